@@ -20,6 +20,7 @@ from . import (
     churn,
     clients,
     cluster,
+    commits,
     compaction,
     counting,
     idle,
@@ -43,6 +44,7 @@ Measurement = Callable[[Sandbox], Iterator[Row]]
 
 FULL: dict[str, Measurement] = {
     "throughput": lambda box: throughput.measure(box, throughput.Turns()),
+    "commits": lambda box: commits.measure(box, commits.Plan()),
     "batches": lambda box: batches.measure(box, batches.Plan()),
     "loading": lambda box: loading.measure(box, loading.Plan()),
     "redis": lambda box: redis.measure(box, redis.Plan()),
@@ -63,6 +65,9 @@ FULL: dict[str, Measurement] = {
 QUICK: dict[str, Measurement] = {
     "throughput": lambda box: throughput.measure(
         box, throughput.Turns(turns=2, seconds=0.5, keys=1000)
+    ),
+    "commits": lambda box: commits.measure(
+        box, commits.Plan(commits=400, sizes=(commits.TARGET_KEYS,))
     ),
     "batches": lambda box: batches.measure(box, batches.Plan(turns=2, seconds=0.5)),
     "loading": lambda box: loading.measure(
