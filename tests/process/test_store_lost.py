@@ -8,7 +8,7 @@ from . import harness
 from .asking import get, put
 
 KEYS = 300
-PAGE_BYTES = 8192
+PAGE_BYTES = 4096
 
 
 class StoreLostTests(harness.ProcessCase):

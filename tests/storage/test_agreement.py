@@ -32,7 +32,7 @@ from twisted_kvs.core.messages import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION, Protocol
 from twisted_kvs.core.versions import Version, insert, maximal
-from twisted_kvs.storage import writing
+from twisted_kvs.storage import fresh
 from twisted_kvs.storage.api import Snapshot, Storage
 from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.storage.sqlite import SqliteStorage
@@ -453,10 +453,8 @@ class AgreementTests(SynchronousTestCase):
     def test_stores_agree_on_small_commits(
         self, steps: list[tuple[str, str, int, bool]]
     ) -> None:
-        """It does not matter when rows of small commits are moved, and how many."""
-        self.patch(writing, "FRESH_MAX", 8)
-        self.patch(writing, "MOVE_S", 0.0)
-        self.patch(writing, "MOVED_MIN", 3)
+        """It does not matter when rows of small commits are moved."""
+        self.patch(fresh, "FRESH_MAX", 8)
         self.agree(steps, PROTOCOL_VERSION)
 
     def agree(

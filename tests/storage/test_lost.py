@@ -16,6 +16,7 @@ from twisted_kvs.storage import sqlite
 from twisted_kvs.storage.api import START
 from twisted_kvs.storage.faults import is_damage
 from twisted_kvs.storage.file_space import Due
+from twisted_kvs.storage.schema import PAGE_BYTES
 
 from .commits import A, B, listed, run_of, version
 from .test_sqlite import SqliteCase
@@ -87,14 +88,16 @@ class LostStoreTests(SqliteCase):
         """Overwrite nearly all of the database, which was not read yet."""
         for n in range(1, 300):
             self.put(version(A, n, f"k{n}", value=b"1" * 500))
+        # Else the rows would be read from the log.
+        self.storage.rest()
         self.restart()
         self.told.clear()
         self.storage.when_broken(self.told.append)
         database = self.path / "kvs.sqlite"
-        pages = database.stat().st_size // 8192
+        pages = database.stat().st_size // PAGE_BYTES
         with database.open("r+b") as file:
-            file.seek(8192)
-            file.write(bytes(range(256)) * 32 * (pages - 1))
+            file.seek(PAGE_BYTES)
+            file.write(bytes(range(256)) * (PAGE_BYTES // 256) * (pages - 1))
 
     def assert_told(self) -> None:
         """Damage was told once, and no commit goes on."""

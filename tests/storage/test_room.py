@@ -284,6 +284,15 @@ class UpgradeTests(_Room):
         hashes = self.query("SELECT key, key_hash FROM version")
         self.assertEqual(hashes, [(key, key_hash(key)) for key, _ in hashes])
 
+    def test_the_log_is_measured_in_the_pages_of_its_store(self) -> None:
+        """Its limit also holds for an old store, whose pages are larger."""
+        self.storage.open()
+        self.assertEqual(self.query("PRAGMA page_size"), [(8192,)])
+        size = self.storage.wal_bytes
+        with closing(sqlite3.connect(self.path / "kvs.sqlite")) as connection:
+            measured = file_space.checkpoint_log(connection)
+        self.assertApproximates(measured / size, 1, 0.01)
+
     def test_format_follows_the_protocol(self) -> None:
         """The last release can open a store until its cluster uses a newer version."""
         state = self.storage.open()

@@ -12,12 +12,12 @@ import time
 
 from .faults import report_full_disk
 from .heap import trim_heap
-from .schema import BUSY_MS, PAGE_BYTES
+from .schema import BUSY_MS
 
-CHECKPOINT_PAGES = 2000
-"""The log is checkpointed after about so many pages: 16 MB, which takes 10 to 30 ms if
-the pages are scattered over a file of 40 MB.  Small commits change the same pages again
-and again, so most of them are copied only once."""
+CHECKPOINT_BYTES = 16_000_000
+"""The log is checkpointed at about this size, which takes 10 to 30 ms if the pages are
+scattered over a file of 40 MB.  Small commits change the same pages again and again, so
+most of them are copied only once."""
 FREE_PAGES = 128
 FREE_SHARE = 10
 """While there are commits, free pages are returned to the system only if they are more
@@ -66,6 +66,7 @@ class FileSpace:
         :param removed: rows that may have been removed since the file was rewritten.
         """
         self._connection = connection
+        self._page_bytes = _page_bytes(connection)
         self._pages = 0
         """Pages written to the log since the last checkpoint, estimated."""
         self._free_max: int | None = None
@@ -88,7 +89,7 @@ class FileSpace:
     @property
     def due(self) -> Due:
         """The most urgent maintenance of the files."""
-        if self._pages >= CHECKPOINT_PAGES:
+        if self._pages * self._page_bytes >= CHECKPOINT_BYTES:
             return Due.CHECKPOINT
         if self._free_max is not None:
             return Due.GIVE_BACK
@@ -154,7 +155,7 @@ class FileSpace:
         :raises DiskFull: if the disk is full.
         """
         self._pack_wanted = False
-        if self._free_pages()[1] * PAGE_BYTES <= PACKED_BYTES_MAX:
+        if self._free_pages()[1] * self._page_bytes <= PACKED_BYTES_MAX:
             with report_full_disk(self._connection):
                 self._connection.execute("VACUUM")
             self._removed = 0
@@ -192,4 +193,9 @@ def checkpoint_log(connection: sqlite3.Connection) -> int:
     with report_full_disk(connection):
         checkpoint = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
         _, pages, _ = checkpoint.fetchone()
-    return int(pages) * PAGE_BYTES
+    return int(pages) * _page_bytes(connection)
+
+
+def _page_bytes(connection: sqlite3.Connection) -> int:
+    (size,) = connection.execute("PRAGMA page_size").fetchone()
+    return int(size)

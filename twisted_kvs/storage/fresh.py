@@ -19,13 +19,14 @@ from itertools import zip_longest
 
 from .rows import Row
 
-FRESH_MAX = 4000
-"""With so many rows in both tables, some are moved."""
-MOVE_S = 0.03
-"""How long a move may take, because commits wait for it.  In a small store many rows
-share a page, so all are moved at once; in a large one this takes several slices."""
-MOVED_MIN = 50
-"""Rows of each table that are moved at once, at least."""
+FRESH_MAX = 3000
+"""With so many rows in both tables, all are moved."""
+LARGE_STORE_ROWS = 50_000
+LARGE_FRESH_MAX = 1000
+"""The same in a large store: there few rows share a page, so a move takes longer, and
+commits wait for it."""
+BYTES_OF_ROW = 1024
+"""So many bytes of a value count as one more row, which limits the bytes of a move."""
 SMALL_ROWS = 300
 SMALL_BYTES = 64 * 1024
 """Limits for the changes of a small commit, and for its values together."""
@@ -47,14 +48,10 @@ TABLES = (
 )
 """Also in a store of the last release's format, where they stay empty."""
 _MOVE = (
-    "DELETE FROM version WHERE dot IN (SELECT dot FROM replaced ORDER BY dot LIMIT ?1)",
-    "DELETE FROM fresh WHERE dot IN (SELECT dot FROM replaced ORDER BY dot LIMIT ?1)",
-    "DELETE FROM replaced WHERE dot IN"
-    " (SELECT dot FROM replaced ORDER BY dot LIMIT ?1)",
-    "INSERT INTO version SELECT * FROM fresh WHERE dot NOT IN replaced"
-    " ORDER BY dot LIMIT ?1",
-    "DELETE FROM fresh WHERE dot IN (SELECT dot FROM fresh WHERE dot NOT IN replaced"
-    " ORDER BY dot LIMIT ?1)",
+    "DELETE FROM version WHERE dot IN replaced",
+    "INSERT INTO version SELECT * FROM fresh WHERE dot NOT IN replaced ORDER BY dot",
+    "DELETE FROM fresh",
+    "DELETE FROM replaced",
 )
 # All changes of a small commit are one statement, and so one transaction.  Python's
 # lock is released while it runs.  After each of several statements, the commit would
@@ -62,14 +59,15 @@ _MOVE = (
 _ACCEPT = """
 CREATE TEMP VIEW arrival AS SELECT *, 0 AS removed, x'' AS record FROM main.fresh;
 CREATE TEMP TRIGGER accept INSTEAD OF INSERT ON arrival BEGIN
-    INSERT INTO replaced SELECT NEW.removed WHERE NEW.removed IS NOT NULL;
+    INSERT INTO replaced SELECT NEW.removed WHERE NEW.removed != 0;
     INSERT INTO fresh SELECT NEW.dot, NEW.key, NEW.value, NEW.ts, NEW.past, NEW.stage,
-        NEW.hash, NEW.expires, NEW.key_hash WHERE NEW.dot IS NOT NULL;
+        NEW.hash, NEW.expires, NEW.key_hash WHERE NEW.dot != 0;
     INSERT OR REPLACE INTO meta
-        SELECT 'record', NEW.record WHERE NEW.record IS NOT NULL;
+        SELECT 'record', NEW.record WHERE NEW.record != 0;
 END;
 """
-_NO_ROW = (None,) * 9
+# No dot is 0.  For each None, Python would look for an adapter first.
+_NO_ROW = (0,) * 9
 ARRIVAL_COLUMNS = len(_NO_ROW) + 2
 _ARRIVAL = f"({', '.join('?' * ARRIVAL_COLUMNS)})"
 _STEP = 8
@@ -90,9 +88,12 @@ def select_stored(columns: str, where: str) -> str:
 
 
 def count_waiting(connection: sqlite3.Connection) -> int:
-    """Return the number of rows in both tables."""
-    query = "SELECT (SELECT count(*) FROM fresh) + (SELECT count(*) FROM replaced)"
-    (rows,) = connection.execute(query).fetchone()
+    """Return the number of rows in both tables; see ``BYTES_OF_ROW``."""
+    (rows,) = connection.execute(
+        "SELECT count(*) + total(length(value) / ?) + (SELECT count(*) FROM replaced)"
+        " FROM fresh",
+        (BYTES_OF_ROW,),
+    ).fetchone()
     return int(rows)
 
 
@@ -106,33 +107,34 @@ def store_small(
     rows: Sequence[Row],
     removed: Sequence[int],
     record: bytes,
-) -> None:
+) -> int:
     """
     Store the changes of a small commit at once.
 
     :param rows: to add.
     :param removed: the dots of stored versions to remove.
+    :returns: by how much ``count_waiting`` has grown.
     """
-    values: list[object] = [*_NO_ROW, None, record]
+    values: list[object] = [*_NO_ROW, 0, record]
     for row, dot in zip_longest(rows, removed):
         values += row or _NO_ROW
-        values += dot, None
+        values += dot or 0, 0
     count = len(values) // ARRIVAL_COLUMNS
     if count > 2 * _STEP:
         missing = -count % _STEP
-        values += (None,) * (missing * ARRIVAL_COLUMNS)
+        values += (0,) * (missing * ARRIVAL_COLUMNS)
         count += missing
     places = ", ".join([_ARRIVAL] * count)
     connection.execute(f"INSERT INTO arrival VALUES {places}", values)  # noqa: S608  # constants
+    return len(removed) + sum([1 + len(row[2]) // BYTES_OF_ROW for row in rows])
 
 
-def move_fresh(connection: sqlite3.Connection, rows: int = -1) -> int:
-    """
-    Store rows of both tables in ``version``, the oldest first.
+def is_move_due(waiting: int, stored: int) -> bool:
+    """Whether so many waiting rows are moved, in a store with ``stored`` rows."""
+    return waiting >= (FRESH_MAX if stored < LARGE_STORE_ROWS else LARGE_FRESH_MAX)
 
-    :param rows: how many of each table; -1: all.
-    :returns: how many are left in both.
-    """
+
+def move_fresh(connection: sqlite3.Connection) -> None:
+    """Empty both tables: store their rows in ``version``."""
     for statement in _MOVE:
-        connection.execute(statement, (rows,))
-    return 0 if rows < 0 else count_waiting(connection)
+        connection.execute(statement)

@@ -7,8 +7,8 @@ under another name and renamed once it is on disk.  Checks do not change it.
 The constants were chosen by measurements with 100,000 to 1,000,000 versions of 120
 bytes, on two cores with SQLite 3.40:
 
-* With pages of 8 KiB, delta parts of 1000 versions are stored a quarter faster than
-  with 4 KiB, and small commits take the same time.  With 16 KiB: a fifth longer.
+* With pages of 4 KiB, small commits write a tenth to a third less than with 8 KiB, and
+  a replica catches up in the same time.
 * A cache of 16 MB is as fast as one of 64 MB.  With 2 MB parts take a sixth longer.
 * ``quick_check`` takes 36 ms for 100,000 versions and 0.3 s for a million (200 MB).  If
   the file is not in the page cache it takes ten times as long, because it reads in
@@ -40,7 +40,8 @@ from .tally import ActiveFence, Tally
 
 CHECK_BYTES_MAX = 256 * 2**20
 READ_BYTES = 2**20
-PAGE_BYTES = 8192
+PAGE_BYTES = 4096
+"""Of new databases; those of release 0.1.0 keep their pages of 8 KiB."""
 CACHE_KIB = 16 * 1024
 SNAPSHOT_CACHE_KIB = 1024
 LOG_KEPT_BYTES = 16 * 2**20

@@ -69,8 +69,10 @@ class Tally:
 
     def copy(self) -> Tally:
         """Return an independent copy."""
-        return replace(
-            self,
+        return Tally(
+            serial=self.serial,
+            live_hash=self.live_hash,
+            visible=self.visible,
             valid=dict(self.valid),
             active_fences=dict(self.active_fences),
             filling=dict(self.filling),

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import math
 import sqlite3
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias, TypeVar
@@ -35,12 +34,10 @@ from .faults import report_full_disk
 from .file_space import Due, FileSpace
 from .fresh import (
     ARRIVAL_COLUMNS,
-    FRESH_MAX,
-    MOVE_S,
-    MOVED_MIN,
     SMALL_BYTES,
     SMALL_ROWS,
     count_waiting,
+    is_move_due,
     move_fresh,
     prepare_arrivals,
     select_stored,
@@ -60,9 +57,10 @@ EXAMINED_PER_REMOVED = 20
 """While it removes doomed versions, a slice examines at most so many versions per
 version that it may remove: usually nearly all of them stay."""
 _COMMIT_PAGES = 3
-_FRESH_PAGES = 6
+_FRESH_PAGES = 16
+"""A small commit writes a page for each of its rows, but about so many at most."""
 _ROW_BYTES = 100
-_KEYS_OF_LEAF = 200
+_KEYS_OF_LEAF = 100
 _ROW_COLUMNS = 9
 ROWS_AT_ONCE = 500
 """Rows per INSERT statement, at most.  Each statement releases the GIL, and while the
@@ -126,7 +124,6 @@ class CommitWriter:
             self._tally = record.tally(self.fences)
         self._fresh = count_waiting(connection)
         """Rows of small commits, and of versions that they removed."""
-        self._moved_at_once = FRESH_MAX
         found = {*self._stages_found(), *listed_stages(connection)}
         self._garbage = sorted(found - self._tally.valid.keys())
         self.first_stage = max(found | self._tally.valid.keys(), default=0)
@@ -163,7 +160,7 @@ class CommitWriter:
             return due
         if self._garbage:
             return Due.SWEEP
-        return Due.MOVE if self._fresh >= FRESH_MAX else due
+        return Due.MOVE if is_move_due(self._fresh, self._tally.rows) else due
 
     def maintain(self, due: Due) -> None:
         """
@@ -182,7 +179,7 @@ class CommitWriter:
             case Due.CUT:
                 self.space.cut()
             case Due.MOVE:
-                self._in_transaction(self._move_slice)
+                self._in_transaction(self._move_fresh)
             case Due.REST:
                 self._in_transaction(self._move_fresh)
                 self.space.rest(self._tally.rows)
@@ -281,9 +278,9 @@ class CommitWriter:
             self._actors.store_new()
             self._store_rest(state)
         encoded = msgspec.msgpack.encode(record)
-        store_small(self._connection, rows, removed, record=encoded)
-        self._fresh += len(rows) + len(removed)
-        self.space.count(_COMMIT_PAGES + _FRESH_PAGES + _pages(rows))
+        self._fresh += store_small(self._connection, rows, removed, record=encoded)
+        scattered = min(len(rows) + len(removed), _FRESH_PAGES)
+        self.space.count(_COMMIT_PAGES + scattered + _pages(rows))
         return record
 
     def _count_removed(self, commit: Commit) -> list[int]:
@@ -330,17 +327,6 @@ class CommitWriter:
             move_fresh(self._connection)
             self.space.count(2 * self._scattered(self._fresh), removed=self._fresh)
             self._fresh = 0
-
-    def _move_slice(self) -> None:
-        began, before = time.monotonic(), self._fresh
-        self._fresh = move_fresh(self._connection, self._moved_at_once)
-        moved = before - self._fresh
-        self.space.count(2 * self._scattered(moved), removed=moved)
-        took = time.monotonic() - began
-        if took > MOVE_S:
-            self._moved_at_once = max(MOVED_MIN, self._moved_at_once // 2)
-        elif took < MOVE_S / 3:
-            self._moved_at_once = min(FRESH_MAX, self._moved_at_once * 2)
 
     def _store_meta(self, name: str, value: bytes) -> None:
         row = name, value
@@ -522,7 +508,7 @@ class CommitWriter:
     # Rows.
 
     def _pack(self, versions: Iterable[Version], stage: int) -> list[Row]:
-        packed = (self._actors.pack(version, stage) for version in versions)
+        packed = [self._actors.pack(version, stage) for version in versions]
         # A version may be there twice; keep one row per dot.
         return list({row[0]: row for row in packed}.values())
 
