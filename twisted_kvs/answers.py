@@ -40,7 +40,7 @@ from twisted_kvs.core.messages import (
 from twisted_kvs.core.outcomes import Read
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica import Replica
-from twisted_kvs.core.versions import JSON, VALUE_BYTES_MAX, etag, unpack
+from twisted_kvs.core.versions import JSON, VALUE_BYTES_MAX, etag, etag_of_name, unpack
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.api import NOT_DECIDING, NOT_SERVING, Answer
@@ -335,15 +335,15 @@ class Answers:
             return Answer(200, body, tuple(headers))
         actor, counter = done.first
         fields = self._fields(actor, done.ts, token)
-        status = 200
+        status, dot = 200, f"{actor}:{counter}"
         if operation is Operation.BATCH:
             fields = b'%b,"writes":[%b]' % (fields, results)
         else:
-            headers.append(("KVS-Dot", f"{actor}:{counter}"))
+            headers.append(("KVS-Dot", dot))
         headers.append(("KVS-Acks", f"{change.copies}/{self._members.replicas_wanted}"))
         if operation is Operation.PUT:
             status = done.statuses[0]
-            headers.append(("ETag", f'"{etag([done.first])}"'))
+            headers.append(("ETag", f'"{etag_of_name(dot)}"'))
             if expires := writes[0].expires_at(done.ts):
                 headers.append((EXPIRES, stamp(expires)))
         if change.repeated:
@@ -361,11 +361,10 @@ class Answers:
 
     def _fields(self, actor: Actor, ts: int, token: str) -> bytes:
         """Return the JSON fields about a write; nothing in them needs an escape."""
-        return b'"node_id":%d,"causal_payload":"%b","timestamp":"%d.%06d"' % (
-            self._replica.membership.view.numbers.get(actor_name(actor), 0),
-            token.encode(),
-            *divmod(ts, 1_000_000),
-        )
+        number = self._replica.membership.view.numbers.get(actor_name(actor), 0)
+        return (
+            f'"node_id":{number},"causal_payload":"{token}","timestamp":"{stamp(ts)}"'
+        ).encode()
 
     def _headers(
         self, token: str, *, stale: bool, alone: bool = False

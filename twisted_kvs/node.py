@@ -193,13 +193,14 @@ class Node:
             recency=Recency(*base, pulls=self.pulls),
             running=self.running,
         )
+        self._writes = WriteAnswers(*base, pushes=self.pushes, running=self.running)
         self.changes = WriteRequests(
             *base,
             forwarder=forwarder,
             fetch=self.fetch,
             deciders=deciders,
             keys=self.keys,
-            writes=WriteAnswers(*base, pushes=self.pushes, running=self.running),
+            writes=self._writes,
             running=self.running,
         )
         self.answers = Answers(
@@ -262,6 +263,7 @@ class Node:
         self.watches.live.stop()
         self.pushes.stop()
         await self.committer.drained()
+        self._writes.stop()
         self.committer.stop()
         self.sender.stop()
 
@@ -272,6 +274,7 @@ class Node:
         self.standing.stop()
         self.watches.live.stop()
         self.pushes.stop()
+        self._writes.stop()
         self.committer.stop()
         self.messenger.close()
 

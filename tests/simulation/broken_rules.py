@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_WAITS_FOR_DISK = "await durable.addTimeout(left_s, clock)"
+_WAITS_FOR_DISK = "await self._group.committer.durable(commit, with_others=True)"
 _RANK = "return version.ts, name_order(version.origin), version.actor, version.counter"
-_KEEPS_ALL = "return (*(x for x in chain if not dominates(version, x)), version)"
+_KEEPS_ALL = "return (*[x for x in chain if not dominates(version, x)], version)"
 _PAST = "past = join(self.replaced(write[0] for write in writes), payload.vector)"
 _HERE = "return join(self._floor, *upto)"
 _NONE = "upto={} if keys else {},"
@@ -92,7 +92,7 @@ RULES = (
         (
             (
                 _WAITS_FOR_DISK,
-                "durable.addErrback(lambda failure: None)",
+                "self._group.committer.durable(commit).addErrback(lambda _: None)",
             ),
         ),
     ),
@@ -135,7 +135,7 @@ RULES = (
     Mutation(
         "R6",
         "a commit does not renew the cached versions of its keys",
-        (("self._recent.put(key, steps[index][1])", "assert steps"),),
+        (("self._recent.put(key, chain)\n                continue", "continue"),),
     ),
     Mutation(
         "R6",
@@ -245,7 +245,7 @@ RULES = (
         "a past is forgotten when only the dot of its version is stable",
         (
             (
-                "and leq(version.upto, stable):\n            floor",
+                "and leq(upto, stable):\n            floor",
                 "and version.counter <= stable.get(version.actor, 0):\n"
                 "            floor",
             ),

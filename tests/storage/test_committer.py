@@ -17,7 +17,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.view import ReplicaCount, View
-from twisted_kvs.storage.committer import CROWD, LINGER_S, Committer
+from twisted_kvs.storage.committer import CROWD, GATHER_S, LINGER_S, Committer
 from twisted_kvs.storage.memory import MemoryStorage
 
 SETTINGS = Settings(value_bytes_max=100)
@@ -141,6 +141,32 @@ class CommitterTests(SynchronousTestCase):
                 self.put("c", ended=[])
                 self.assertIsNotNone(self.storage.waiting)
                 self.storage.flush()
+
+    def turn_with_write(self, took_s: float) -> None:
+        """Take a write, then run the timers that are due, but not new ones."""
+        self.put("b", ended=[])
+        self.clock.rightNow += took_s
+        for call in list(self.clock.calls):
+            if call.getTime() <= self.clock.seconds():
+                self.clock.calls.remove(call)
+                call.func(*call.args)
+
+    def test_a_commit_waits_while_the_crowd_arrives(self) -> None:
+        """It begins after the first turn of the reactor that brings no write."""
+        self.gather()
+        self.turn_with_write(0.003)
+        self.turn_with_write(0.003)
+        self.assertIsNone(self.storage.waiting)
+        self.flush()
+        self.assertEqual(len(self.published[-1].minted), 2)
+
+    def test_a_crowd_that_arrives_slowly(self) -> None:
+        """Writes that keep coming do not delay the first one for long."""
+        self.gather()
+        self.turn_with_write(0.003)
+        self.turn_with_write(GATHER_S)
+        self.assertIsNotNone(self.storage.waiting)
+        self.storage.flush()
 
     def test_others_do_not_wait_for_a_crowd(self) -> None:
         """What a peer waits for is committed at once, with all that is there."""

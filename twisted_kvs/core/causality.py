@@ -103,19 +103,16 @@ def leq(left: VersionVector, right: VersionVector) -> bool:
     return True
 
 
-def join(*vectors: VersionVector) -> VersionVector:
+def join(first: VersionVector = EMPTY, /, *others: VersionVector) -> VersionVector:
     """
-    Return the pointwise maximum: the least vector that covers all ``vectors``.
+    Return the pointwise maximum: the least vector that covers all arguments.
 
     Commutative, associative, idempotent.  Returns the first argument itself if that
     already covers the others, so the usual case allocates nothing.
     """
-    if not vectors:
-        return EMPTY
-    first = vectors[0]
     grown: dict[Actor, int] | None = None
-    for vector in vectors[1:]:
-        if vector is first:
+    for vector in others:
+        if vector is first or not vector:
             continue
         for actor, counter in vector.items():
             if counter > (first if grown is None else grown).get(actor, 0):

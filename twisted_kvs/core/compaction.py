@@ -63,8 +63,9 @@ def forget_stable(
     left: list[Version] = []
     floor: VersionVector = EMPTY
     for version in chain:
-        if (version.past or version.is_seal) and leq(version.upto, stable):
-            floor = join(version.upto, floor)
+        upto = version.upto
+        if (version.past or version.is_seal) and leq(upto, stable):
+            floor = join(upto, floor) if floor else upto
             if version.is_seal:
                 continue
             version = msgspec.structs.replace(version, past={})

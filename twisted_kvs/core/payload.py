@@ -296,7 +296,7 @@ def _sign(mac: MessageMac, body: bytes) -> bytes:
 
 
 def _base64(packed: bytes) -> bytes:
-    return b2a_base64(packed, newline=False).translate(_TO_URL_SAFE, b"=")
+    return b2a_base64(packed).translate(_TO_URL_SAFE, b"=\n")
 
 
 def _unbase64(text: bytes) -> bytes:

@@ -219,12 +219,16 @@ class PendingChains:
             steps = self._steps[key]
             assert steps[-1][0] == commit and len(steps) > 1
             before, after = steps[-2][1], steps[-1][1]
-            old = {(v.actor, v.counter): v for v in before}
-            if len(after) == 1 and (after[0].actor, after[0].counter) not in old:
+            if len(after) == 1 and len(before) < 2:
                 # So it is for nearly all keys.
-                inserted += after
-                removed += before
+                dot = after[0].dot
+                if not before or before[0].dot != dot:
+                    inserted += after
+                    removed += before
+                elif before[0].past and not after[0].past:
+                    without_past.append(dot)
                 continue
+            old = {v.dot: v for v in before}
             came = [v for v in after if v.dot not in old]
             stayed = {v.dot: v for v in after if v.dot in old}
             inserted += came
@@ -269,18 +273,16 @@ class PendingChains:
             # Their stages may hold any key.
             self._validations = [v for v in self._validations if v.commit > commit]
             self._recent.clear()
-        done = []
+        left = {}
         for key, steps in self._steps.items():
-            index = 0
-            while index + 1 < len(steps) and steps[index + 1][0] <= commit:
-                index += 1
-            if index + 1 == len(steps):
-                done.append(key)
-                self._recent.put(key, steps[index][1])
-            elif index:
-                del steps[:index]
-        for key in done:
-            del self._steps[key]
+            last, chain = steps[-1]
+            if last <= commit:
+                self._recent.put(key, chain)
+                continue
+            while steps[1][0] <= commit:
+                del steps[0]
+            left[key] = steps
+        self._steps = left
 
     def clear(self) -> None:
         """Drop every change that is not durable, after a failed commit (R6)."""

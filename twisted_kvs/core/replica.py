@@ -266,19 +266,16 @@ class Replica:
         ts = min(max(wall_us, 0), COUNTER_MAX)
         past = join(self.replaced(write[0] for write in writes), payload.vector)
         writer, past = self.writers.begin(past, self._vv, writes=len(writes))
-        minted = []
+        minted, commit = [], self._commits.number
         for write in writes:
             chain = self.chains.applied(write[0])
             version = writer.mint(write, ts=ts, past=past)
             self._add(version, chain, writer.upto)
+            created = visible(chain, wall_us=wall_us) is None
+            # Covers all of them: so does the past of each.
+            payload = Payload(writer.upto, self._lamport)
             minted.append(
-                Minted(
-                    version=version,
-                    created=visible(chain, wall_us=wall_us) is None,
-                    # Covers all of them: so does the past of each.
-                    payload=Payload(writer.upto, self._lamport),
-                    commit=self._commits.number,
-                )
+                Minted(version=version, created=created, payload=payload, commit=commit)
             )
         return minted
 
@@ -446,7 +443,8 @@ class Replica:
             chain, floor = compaction.forget_stable(before, stable)
             if chain is not before:
                 self._change(key, chain, before)
-                self._graveyard.bury(compaction.dropped_seals(before, chain))
+                if len(chain) < len(before):
+                    self._graveyard.bury(compaction.dropped_seals(before, chain))
                 self._floor = join(self._floor, floor)
             sealed = seal and compaction.awaits_seal(
                 before, stable, passed_us=passed_us

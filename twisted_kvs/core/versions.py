@@ -55,6 +55,9 @@ _BINARY = b"\0"
 DAMAGED = _BINARY
 """Stands for a stored value that does not match its hash; no value is like this."""
 
+_new_hash = hashlib.blake2b(digest_size=8).copy
+"""A copy takes less time than to parse the parameters again."""
+
 Value: TypeAlias = Annotated[
     bytes, msgspec.Meta(min_length=1, max_length=VALUE_BYTES_MAX)
 ]
@@ -82,7 +85,7 @@ def unpack(value: bytes) -> Binary | None:
 
     :raises ValueDamaged: if this node cannot read the value.
     """
-    if not value.startswith(_BINARY):
+    if value[:1] != _BINARY:
         return None
     if value == DAMAGED:
         raise ValueDamaged("a value is damaged on the disk of this node")
@@ -169,7 +172,7 @@ def insert(chain: Antichain, version: Version) -> Antichain:
     for present in chain:
         if present.dot == dot or covers(present.past, dot):
             return chain
-    return (*(x for x in chain if not dominates(version, x)), version)
+    return (*[x for x in chain if not dominates(version, x)], version)
 
 
 def maximal(versions: Iterable[Version]) -> Antichain:
@@ -220,6 +223,8 @@ def count_siblings(chain: Antichain) -> int:
 
 def siblings_etag(chain: Antichain) -> str:
     """Return the ETag of the siblings of a key, which show a value."""
+    if len(chain) == 1 and not chain[0].is_seal:
+        return etag_of_name(f"{chain[0].actor}:{chain[0].counter}")
     # Seals do not count, because replicas drop them at different times.
     return etag([version.dot for version in chain if not version.is_seal])
 
@@ -227,8 +232,14 @@ def siblings_etag(chain: Antichain) -> str:
 def etag(dots: Iterable[Dot]) -> str:
     """Return a text that identifies a set of siblings, the same on all nodes."""
     names = [f"{actor}:{counter}" for actor, counter in dots]
-    text = names[0] if len(names) == 1 else "|".join(sorted(names))
-    return hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+    return etag_of_name("|".join(sorted(names)))
+
+
+def etag_of_name(name: str) -> str:
+    """Return the ETag of a version without siblings, given as ``actor:counter``."""
+    digest = _new_hash()
+    digest.update(name.encode())
+    return digest.hexdigest()
 
 
 def key_hash(key: str) -> int:
@@ -241,8 +252,9 @@ def key_hash(key: str) -> int:
     opening = key.find("{") + 1
     closing = key.find("}", opening) if opening else -1
     counted = key[opening:closing] if closing > opening else key
-    digest = hashlib.blake2b(counted.encode(), digest_size=8).digest()
-    return int.from_bytes(digest[:4], "big")
+    digest = _new_hash()
+    digest.update(counted.encode())
+    return int.from_bytes(digest.digest()[:4], "big")
 
 
 def version_hash(version: Version) -> int:
@@ -255,8 +267,8 @@ def version_hash(version: Version) -> int:
     """
     if version.is_seal:
         return 0
-    dot = f"{version.actor}:{version.counter}:".encode()
-    digest = hashlib.blake2b(dot, digest_size=8)
+    digest = _new_hash()
+    digest.update(f"{version.actor}:{version.counter}:".encode())
     digest.update(version.value or b"")
     if version.expires:
         digest.update(b"%d" % version.expires)

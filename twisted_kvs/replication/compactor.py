@@ -244,7 +244,7 @@ class Compactor:
             self.compacted += compacted.changed
             self.seals += compacted.seals
             if compacted.changed:
-                await group.committer.durable(compacted.commit)
+                await group.committer.durable(compacted.commit, with_others=True)
             await self._rest(settings.compact_pause_s)
             if self._stopped or not self._able:
                 return

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred
-from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
@@ -63,6 +63,8 @@ class WriteAnswers:
         self._pushes = pushes
         self._running = running
         self._waiting: dict[int, list[_Waiting]] = {}
+        self._expiring: IDelayedCall | None = None
+        """One timer for all of them: a cancelled one would still wake the process."""
 
     def confirmed(self, request: KeyRequest, last: Minted) -> Deferred[int]:
         """
@@ -79,6 +81,8 @@ class WriteAnswers:
         copies: Deferred[int] = Deferred()
         until = self._runtime.now() + self._runtime.settings.request_s
         waiting = _Waiting(until, request, last, copies)
+        if self._expiring is None:
+            self._expire_at(until)
         together = self._waiting.get(last.commit)
         if together is not None:
             together.append(waiting)
@@ -87,27 +91,35 @@ class WriteAnswers:
             self._running.run(self._wait(last.commit))
         return copies
 
+    def _expire_at(self, until: float) -> None:
+        wait_s = max(until - self._runtime.now(), 0)
+        self._expiring = self._runtime.clock.callLater(wait_s, self._expire)
+
+    def _expire(self) -> None:
+        """Tell the clients whose time is up that the disk is slow."""
+        self._expiring, now, late = None, self._runtime.now(), []
+        for writes in self._waiting.values():
+            late += [write for write in writes if write.until <= now]
+            writes[:] = [write for write in writes if write.until > now]
+        if left := [writes[0].until for writes in self._waiting.values() if writes]:
+            self._expire_at(min(left))
+        _fail(late, SlowDisk(SLOW_DISK))
+
+    def stop(self) -> None:
+        """Cancel the timer."""
+        if self._expiring is not None:
+            self._expiring.cancel()
+            self._expiring = None
+
     async def _wait(self, commit: int) -> None:
-        clock, writes = self._runtime.clock, self._waiting[commit]
-        stored = False
-        while not stored:
-            durable = self._group.committer.durable(commit, with_others=True)
-            try:
-                left_s = max(writes[0].until - clock.seconds(), 0)
-                await durable.addTimeout(left_s, clock)
-                stored = True
-            except DiskFull as full:
-                _fail(self._waiting.pop(commit), StorageFull(str(full)))
-                return
-            except DeferredTimeoutError:
-                late = [write for write in writes if write.until <= clock.seconds()]
-                del writes[: len(late)]
-                if not writes:
-                    del self._waiting[commit]
-                _fail(late, SlowDisk(SLOW_DISK))
-                if not writes:
-                    return
-        del self._waiting[commit]
+        try:
+            await self._group.committer.durable(commit, with_others=True)
+        except DiskFull as full:
+            _fail(self._waiting.pop(commit), StorageFull(str(full)))
+            return
+        clock, writes = self._runtime.clock, self._waiting.pop(commit)
+        if not writes:
+            return
         durable_at = clock.seconds()
         if not self._members.alone:
             await self._pushes.acknowledged(writes[-1].last.version.dot)

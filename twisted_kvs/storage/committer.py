@@ -34,6 +34,10 @@ many writes costs little more than one.  A client that is alone does not wait.
 
 In a cluster, clients are answered when another replica has confirmed their writes.  The
 time that this took lately is added to the half."""
+GATHER_S = 0.02
+"""While each turn of the reactor brings more of these writes, the commit waits for one
+more turn, for so long at most.  The node is not idle then, and the thread that commits
+would only compete with the reactor for the interpreter's lock."""
 
 
 class Committer:
@@ -133,11 +137,18 @@ class Committer:
 
     def _kick_after(self, wait_s: float) -> None:
         if not self._dead:
-            self._starting = self._clock.callLater(wait_s, self._start)
+            until = self._clock.seconds() + wait_s + GATHER_S
+            self._starting = self._clock.callLater(
+                wait_s, self._start, self.waiting, until
+            )
 
-    def _start(self) -> None:
-        self._starting = None
-        self.kick()
+    def _start(self, waited: int, until: float) -> None:
+        """Start a commit, unless more than ``waited`` writes of a crowd have come."""
+        if waited < self.waiting < self._crowd and self._clock.seconds() < until:
+            self._starting = self._clock.callLater(0, self._start, self.waiting, until)
+        else:
+            self._starting = None
+            self.kick()
 
     def reserve(self, value_bytes: int, *, writes: int = 1) -> None:
         """

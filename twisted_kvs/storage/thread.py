@@ -21,7 +21,7 @@ from twisted.python.failure import Failure
 
 T = TypeVar("T")
 
-SWITCH_S = 0.0001
+SWITCH_S = 0.0005
 """How long a busy event loop may keep the interpreter's lock while a commit needs it.
 Python's default is 5 ms, longer than most commits take."""
 

@@ -47,6 +47,8 @@ Fields: TypeAlias = Mapping[str, str | msgspec.Raw]
 KEYS = b"/kv-store/"
 """Prefix of the paths of keys."""
 FORM = b"application/x-www-form-urlencoded"
+_PERCENT = ord("%")
+"""To look for bytes in bytes, Python first raises and drops a ``TypeError``."""
 _BAD_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _MEDIA_TYPE = re.compile(f"[ -~]{{1,{MEDIA_TYPE_MAX}}}")
 _UTF_8 = frozenset({b"utf-8", b"utf8"})
@@ -87,7 +89,7 @@ def percent_decoded(text: bytes) -> bytes:
 
     :raises BadRequest: if a ``%`` is not followed by two hexadecimal digits.
     """
-    if b"%" not in text:
+    if _PERCENT not in text:
         return text
     if _BAD_ESCAPE.search(text):
         raise BadRequest(
@@ -122,7 +124,7 @@ def parse_pairs(text: bytes, *, fields_max: int = FIELDS_MAX) -> list[tuple[str,
     if text.count(b"&") >= fields_max:
         raise BadRequest(f"too many fields; the limit is {fields_max}")
     pairs = []
-    escaped = b"%" in text
+    escaped = _PERCENT in text
     for pair in text.replace(b"+", b" ").split(b"&"):
         name, _, value = pair.partition(b"=")
         if escaped:
@@ -300,7 +302,7 @@ def check_value(text: bytes, name: str, *, bytes_max: int) -> bytes:
     :raises TooLarge: as ``value_field`` does.
     """
     length = len(text)
-    if text.startswith(b'"'):
+    if length > bytes_max and text.startswith(b'"'):
         # An escape is never shorter than its character, so most need no decoding.
         length -= 2
         if length > bytes_max:

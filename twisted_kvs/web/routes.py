@@ -97,7 +97,9 @@ class Routes:
         if method == b"HEAD":
             # The port leaves out the body.
             method = b"GET"
-        prefix = next(filter(path.startswith, self._by_key), None)
+        prefix: bytes | None = KEYS
+        if not path.startswith(KEYS):
+            prefix = next(filter(path.startswith, self._by_key), None)
         if prefix is not None:
             methods = self._by_key[prefix]
             try:

@@ -75,10 +75,10 @@ class SimpleReader:
         lines = data[start:end]
         # Most clients repeat the same headers in every request.
         read = _read_again if len(lines) <= _CACHED_BYTES_MAX else _read_headers
-        headers = read(lines)
-        if headers is None:
+        found = read(lines)
+        if found is None:
             return None
-        length = int(headers.get(b"content-length", 0))
+        headers, length = found
         method, path, query = first.groups(b"")
         start = end + 2
         end = start + length
@@ -89,11 +89,12 @@ class SimpleReader:
         return [HttpRequest(method, path, query, headers, length), body], None
 
 
-def _read_headers(lines: bytes) -> Mapping[bytes, bytes] | None:
+def _read_headers(lines: bytes) -> tuple[Mapping[bytes, bytes], int] | None:
     """
     Read header lines.
 
-    :returns: values by name in lower case; None if the request is not simple.
+    :returns: values by name in lower case, and the length of the body; None if the
+        request is not simple.
     """
     count = lines.count(b"\n")
     if count > _HEADERS_MAX or not _HEADERS.fullmatch(lines):
@@ -106,9 +107,8 @@ def _read_headers(lines: bytes) -> Mapping[bytes, bytes] | None:
         return None
     if headers.get(b"connection", b"keep-alive").lower() != b"keep-alive":
         return None
-    if not _LENGTH.fullmatch(headers.get(b"content-length", b"0")):
-        return None
-    return headers
+    length = headers.get(b"content-length", b"0")
+    return (headers, int(length)) if _LENGTH.fullmatch(length) else None
 
 
 _read_again = lru_cache(maxsize=1024)(_read_headers)
