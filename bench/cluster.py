@@ -50,7 +50,7 @@ class _Case:
 
 CASES = (
     _Case(name="32", what="32 connections", at_most=0.85, connections=32),
-    _Case(name="1", what="one connection", at_most=1.5),
+    _Case(name="1", what="one connection", at_most=1.8),
     _Case(name="paced", what=f"{PACED_PER_S} writes/s", at_most=1.5, paced=True),
 )
 

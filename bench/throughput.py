@@ -22,10 +22,11 @@ from .wire import Answer, Client, get_request
 
 CONNECTIONS = 32
 CONNECTIONS_MANY = 256
-GET_TARGET = 2.5
+GET_TARGET = 2.6
 PUT_TARGET = 0.8
 PUT_MANY_TARGET = 1.1
-PUT_ALONE_TARGET_MS = 1.2
+PUT_ETCD_TARGET = 1.3
+PUT_ALONE_TARGET_MS = 0.8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,6 +64,13 @@ def measure(sandbox: Sandbox, turns: Turns) -> Iterator[Row]:
         other = ALTERNATIVES[name].start(sandbox)[0]
         order, _ = _filled(other, turns, f"{name} GET")
         cases += _cases(order, name.lower(), name)
+        cases.append(
+            _Case(
+                name=f"put_{name.lower()}_1",
+                what=f"PUT, {name}, one connection",
+                order=replace(cases[-1].order, connections=1),
+            )
+        )
     outcomes: dict[str, list[Outcome]] = {case.name: [] for case in cases}
     for turn in range(turns.turns):
         for case in cases:
@@ -73,6 +81,8 @@ def measure(sandbox: Sandbox, turns: Turns) -> Iterator[Row]:
     memory.stop()
     for case in cases:
         yield _row(case, outcomes[case.name], outcomes["hello"])
+    if installed("etcd"):
+        yield _against_etcd(outcomes["put_durable"], outcomes["put_etcd"])
     for name in ALTERNATIVES:
         if not installed(name):
             yield without(f"throughput.{name.lower()}", f"GET and PUT, {name}", name)
@@ -160,6 +170,21 @@ def _filled(node: Node, turns: Turns, kind: str) -> tuple[Order, Answer]:
 def _check(name: str, outcome: Outcome) -> None:
     if set(outcome.statuses) != {"200"}:
         raise RunFailed(f"{name}: statuses {outcome.statuses}, want 200 only")
+
+
+def _against_etcd(ours: list[Outcome], etcd: list[Outcome]) -> Row:
+    pairs = list(zip(ours, etcd, strict=True))
+    ratios = [mine.per_s / theirs.per_s for mine, theirs in pairs]
+    by_cpu = [theirs.cpu_us / mine.cpu_us for mine, theirs in pairs]
+    return row(
+        "throughput.put_against_etcd",
+        f"PUT, durable store, {CONNECTIONS} connections, against etcd",
+        median(ratios),
+        unit=" x etcd",
+        at_least=PUT_ETCD_TARGET,
+        besides=f"by CPU {median(by_cpu):.2f} x; etcd can use several cores",
+        samples={"ratios": ratios},
+    )
 
 
 def _row(case: _Case, outcomes: list[Outcome], hello: list[Outcome]) -> Row:

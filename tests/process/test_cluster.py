@@ -120,7 +120,7 @@ class RequestsTests(ProcessCase):
         """Of four requests at the same moment that create a key, one succeeds."""
         new = {"If-None-Match": "*"}
         with ThreadPoolExecutor(4) as clients:
-            for number in range(250):
+            for number in range(1000):
                 path = f"/v1/raw/seat{number}"
                 sent = [
                     clients.submit(ask, name, "PUT", path, body=b"me", headers=new)
