@@ -6,7 +6,7 @@ import random
 from base64 import b64decode
 from http.client import HTTPConnection
 
-from .asking import get
+from .asking import Answer, get
 from .harness import MIB, ProcessCase, free_names, wait_until
 
 SLOW_S = 30.0
@@ -32,7 +32,12 @@ class BytesTests(ProcessCase):
         # A slow machine may need more than the second that a request has, so ask again.
         wait_until("it is stored", lambda: ask("PUT", content)[0] < 300, SLOW_S)
         wait_until("it is read", lambda: ask("GET") == (200, content), SLOW_S)
-        shown = get(names[-1], "photo")
+
+        def as_json() -> Answer | None:
+            answer = get(names[-1], "photo")
+            return None if answer.stale else answer
+
+        shown = wait_until("it is read as JSON", as_json, SLOW_S)
         self.assertEqual(shown.headers["kvs-encoding"], "base64")
         self.assertTrue(b64decode(shown.fields["value"]) == content)
         self.assertEqual(ask("PUT", content + b"x")[0], 413)
