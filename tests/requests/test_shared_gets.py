@@ -8,7 +8,9 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.answers import Answers
 from twisted_kvs.core.causality import Actor, Name
+from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.gets import GET_ACTORS_MAX, GETS_BYTES_MAX, GETS_MAX, ForwardGets
 from twisted_kvs.core.messages import NO_OPTIONS, Forward, PeerRequest, RequestOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
@@ -20,19 +22,23 @@ from twisted_kvs.requests.keys import ReadRequests
 PROXY = 3
 
 
-class SharedGetTests(ClusterCase):
+class ProxyCase(ClusterCase):
     """Clients of a proxy that read at the same moment."""
 
+    k = 1
+
     def setUp(self) -> None:
-        self.start(4, k=1)
+        self.start(4, k=self.k)
         self.cluster.advance(1)
         self.sent: list[PeerRequest] = []
+        self.asked: list[Name] = []
         transport = self.node(PROXY).messenger._transport
         ask = transport.ask
 
         def noted(peer: Name, request: PeerRequest, **limits: Any) -> Deferred[Reply]:
             if isinstance(request, Forward | ForwardGets):
                 self.sent.append(request)
+                self.asked.append(peer)
             return ask(peer, request, **limits)
 
         self.patch(transport, "ask", noted)
@@ -63,6 +69,10 @@ class SharedGetTests(ClusterCase):
     def kinds(self) -> list[str]:
         """Return what the proxy has sent."""
         return [type(request).__name__ for request in self.sent]
+
+
+class SharedGetTests(ProxyCase):
+    """With one replica."""
 
     def test_each_gets_its_own_answer_from_one_message(self) -> None:
         """Values, missing keys, ETags and bare values."""
@@ -140,6 +150,66 @@ class SharedGetTests(ClusterCase):
             answer = self.cluster.wait(each)
             self.assertEqual(dict(answer.headers)["KVS-Stale"], "true")
         self.assertLess(self.cluster.clock.seconds() - began, 0.9)
+
+
+class SeveralReplicasTests(ProxyCase):
+    """With two replicas, of which each message may choose one."""
+
+    k = 2
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.put("a", "1")
+        self.cluster.advance(1)
+        # Afterwards it is the turn of the first replica.
+        while self.asked[-1:] != [self.names[1]]:
+            self.read(1)
+        self.sent.clear()
+        self.asked.clear()
+
+    def read(self, count: int) -> float:
+        """Send GETs at once, check their values, and return how long they took."""
+        began = self.cluster.clock.seconds()
+        for reading in [self.get("a") for _ in range(count)]:
+            self.assertEqual(self.value(reading), "1")
+        return self.cluster.clock.seconds() - began
+
+    def test_replicas_take_turns_with_whole_messages(self) -> None:
+        """More replicas do not mean more messages."""
+        for _ in range(3):
+            self.read(10)
+        self.assertEqual(self.asked, [self.names[0], self.names[1], self.names[0]])
+
+    def test_a_slow_replica_costs_one_more_message(self) -> None:
+        """The next replica answers all GETs before the first one has timed out."""
+        self.storm.weather.pause(0, 1000)
+        self.assertLess(self.read(10), self.cluster.settings.read_try_s)
+        self.assertEqual(self.kinds(), ["ForwardGets", "ForwardGets"])
+
+    def test_a_slow_replica_is_asked_again_if_the_next_cannot_answer(self) -> None:
+        """Its answer is late, but better than that of the proxy itself."""
+        self.storm.weather.pause(0, 250)
+        self.node(1).running.refuse()
+        self.read(2)
+
+    def test_all_replicas_are_overloaded(self) -> None:
+        """Each client is told so, and the replicas get no further messages."""
+
+        def overloaded(answers: Answers, message: ForwardGets) -> None:
+            raise Overloaded("a test")
+
+        self.patch(Answers, "forwarded_gets", overloaded)
+        reading = [self.get("a"), self.get("b")]
+        self.cluster.advance(0.1)
+        for each in reading:
+            self.failureResultOf(each, Overloaded)
+        self.assertEqual(self.kinds(), ["ForwardGets", "ForwardGets"])
+
+    def test_a_stop_waits_for_gets_that_are_not_sent_yet(self) -> None:
+        """They were accepted, so they are answered."""
+        reading = self.get("a")
+        self.cluster.wait(self.node(PROXY).stop())
+        self.assertEqual(self.successResultOf(reading).status, 200)
 
 
 def etag_of(case: SharedGetTests, key: str) -> str:

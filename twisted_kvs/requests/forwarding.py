@@ -4,8 +4,7 @@ Forwards clients' requests to replicas, in turn and within the time budget (R13)
 A request is forwarded at most once; the receiving replica answers it or refuses.  The
 only exception is a read that needs writes which that replica cannot get (R14).
 
-* Reads are hedged: a second replica is asked if the first one is slow (Dean and
-  Barroso, "The tail at scale", 2013).
+* Reads are hedged: a second replica is asked if the first one is slow.
 * A write that gets no answer is sent to a second replica.  If that does not answer
   either, this node writes itself.  All of them get the same id, so that a replica which
   has heard of the write does not execute it again (R22).
@@ -15,31 +14,22 @@ only exception is a read that needs writes which that replica cannot get (R14).
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import msgspec
-from twisted.internet.defer import Deferred, ensureDeferred
-from twisted.internet.interfaces import IDelayedCall
-from twisted.logger import Logger
-from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector
-from twisted_kvs.core.errors import (
-    Overloaded,
-    PeerError,
-    PeerUnreachable,
-    Removed,
-    SlowDisk,
-)
+from twisted_kvs.core.errors import PeerError, PeerUnreachable, Removed, SlowDisk
 from twisted_kvs.core.executed import forwarding_id
-from twisted_kvs.core.gets import GET_ACTORS_MAX, Get
 from twisted_kvs.core.messages import (
     NO_OPTIONS,
     Forward,
     ForwardAnswer,
     Operation,
+    PeerAnswer,
+    PeerRequest,
     Refused,
     RequestOptions,
     Standing,
@@ -50,7 +40,7 @@ from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.standing import OwnStanding
 
-from .shared_gets import GETS_PROTOCOL, SharedGets
+from .hedging import HedgedRead, raise_if_overloaded
 
 STALENESS = "KVS-Staleness"
 _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
@@ -94,8 +84,6 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 class Forwarder:
     """Forwards requests to the replicas of a group."""
 
-    _log = Logger()
-
     def __init__(
         self,
         runtime: Runtime,
@@ -111,7 +99,6 @@ class Forwarder:
         self._group = group
         self._standing = standing
         self._messenger = messenger
-        self._gets = SharedGets(runtime, members, group.replica, messenger=messenger)
         self._turn = runtime.rng.randrange(2**16)
         self._ids = 0
         """How many requests got an id from this node."""
@@ -120,6 +107,11 @@ class Forwarder:
     def serves(self) -> bool:
         """Whether this node serves."""
         return self._standing.serves
+
+    @property
+    def version(self) -> int:
+        """The protocol version that the cluster uses (R29)."""
+        return self._messenger.version
 
     @property
     def answers_alone(self) -> bool:
@@ -143,8 +135,12 @@ class Forwarder:
 
         :returns: None if this node must answer, because it serves or no other does.
         """
+        targets = self.others(writing=not request.operation.reads)
+        return await self.forward(request, targets)
+
+    def others(self, *, writing: bool) -> list[Name]:
+        """List the replicas to ask; none if this node should answer itself."""
         me, standing = self._members.me, self._standing.level
-        writing = not request.operation.reads
         able = (
             self._members.is_replica
             and standing is not Standing.LAGGING
@@ -152,11 +148,11 @@ class Forwarder:
         )
         spread = standing is Standing.SERVING and self.runtime.settings.spread
         if able and not spread:
-            return None
+            return []
         targets = self.targets(and_me=able)
         if able and targets[:1] == [me]:
-            return None
-        return await self.forward(request, [name for name in targets if name != me])
+            return []
+        return [name for name in targets if name != me]
 
     def targets(self, *, and_me: bool = False) -> list[Name]:
         """
@@ -193,9 +189,16 @@ class Forwarder:
         :returns: its answer, unchanged; None if no replica has answered in time.
         :raises Overloaded: if all replicas refused because of overload.
         """
+        if not targets:
+            return None
         if not request.operation.reads:
             return await self._write(request, targets)
-        return await _HedgedRead(self, request, targets).answer()
+        return await HedgedRead[ForwardAnswer](
+            self.runtime,
+            lambda name, limit_s: self.try_one(name, request, limit_s),
+            targets=targets,
+            within_s=self.left(request),
+        ).answer()
 
     async def _write(
         self, request: KeyRequest, targets: list[Name]
@@ -224,7 +227,7 @@ class Forwarder:
                 request = _with(request, tried=(*request.options.tried, name))
             refusals.append(answer)
             asked += 1
-        _raise_if_overloaded(refusals, asked)
+        raise_if_overloaded(refusals, asked)
         return None
 
     def with_id(self, request: KeyRequest) -> KeyRequest:
@@ -239,28 +242,22 @@ class Forwarder:
         reserve_s = self.runtime.settings.answer_reserve_s
         return request.deadline - reserve_s - self.runtime.now()
 
-    async def try_read(
-        self, name: Name, request: KeyRequest, limit_s: float
-    ) -> ForwardAnswer | Refused:
+    async def send(
+        self, name: Name, message: PeerRequest, limit_s: float
+    ) -> PeerAnswer:
         """
-        Send a read to one replica, if possible together with others.
+        Send a message to one replica, once.
 
-        :raises PeerError: as ``try_one``.
+        :raises PeerError: if it does not answer; later requests avoid it for a while.
         """
-        if limit_s >= self.runtime.settings.read_try_s and self._may_share(request):
-            answer = await self._gets.ask(name, _as_get(request))
-            if answer is not None:
-                return answer
-            limit_s = min(limit_s, max(self.left(request), 0))
-        return await self.try_one(name, request, limit_s)
-
-    def _may_share(self, request: KeyRequest) -> bool:
-        return (
-            request.operation is Operation.GET
-            and request.options.max_staleness_s is None
-            and len(request.payload.vector) <= GET_ACTORS_MAX
-            and self._messenger.version >= GETS_PROTOCOL
-        )
+        connect_s = min(self.runtime.settings.connect_s, limit_s)
+        try:
+            return await self._messenger.ask(
+                name, message, connect_s=connect_s, total_s=limit_s
+            )
+        except PeerError:
+            self._members.skip(name)
+            raise
 
     async def try_one(
         self, name: Name, request: KeyRequest, limit_s: float
@@ -268,7 +265,7 @@ class Forwarder:
         """
         Send a request to one replica, once.
 
-        :raises PeerError: if it does not answer; later requests avoid it for a while.
+        :raises PeerError: as ``send``.
         """
         replica, keys = self._group.replica, [write.key for write in request.writes]
         message = Forward(
@@ -281,16 +278,7 @@ class Forwarder:
             budget_ms=max(1, int(limit_s * 1000)),
         )
         asked_at = self.runtime.moment()
-        try:
-            answer = await self._messenger.ask(
-                name,
-                message,
-                connect_s=min(self.runtime.settings.connect_s, limit_s),
-                total_s=limit_s,
-            )
-        except PeerError:
-            self._members.skip(name)
-            raise
+        answer = await self.send(name, message, limit_s)
         if isinstance(answer, Refused):
             return answer
         if not isinstance(answer, ForwardAnswer):
@@ -305,104 +293,10 @@ class Forwarder:
         return msgspec.structs.replace(answer, headers=headers)
 
 
-class _HedgedRead:
-    """One read, sent to several replicas if needed; the first answer counts."""
-
-    def __init__(
-        self, forwarder: Forwarder, request: KeyRequest, targets: list[Name]
-    ) -> None:
-        self._forwarder = forwarder
-        self._runtime = forwarder.runtime
-        self._request = request
-        self._targets: Iterator[Name] = iter(targets)
-        self._result: Deferred[ForwardAnswer | None] = Deferred()
-        self._running: set[Deferred[None]] = set()
-        self._refusals: list[Refused] = []
-        self._asked = 0
-        self._timer: IDelayedCall | None = None
-
-    async def answer(self) -> ForwardAnswer | None:
-        """Ask replicas until one answers, all have been asked, or time is up."""
-        self._next()
-        try:
-            return await self._result
-        finally:
-            self._stop()
-
-    def _next(self) -> None:
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-        settings = self._runtime.settings
-        left = self._forwarder.left(self._request)
-        name = next(self._targets, None) if left > 0 else None
-        if name is None:
-            if not self._running:
-                self._finish()
-            return
-        self._timer = self._runtime.clock.callLater(settings.read_hedge_s, self._next)
-        trying = ensureDeferred(self._try(name, min(settings.read_try_s, left)))
-        self._running.add(trying)
-        trying.addBoth(self._ended, trying)
-
-    async def _try(self, name: Name, limit_s: float) -> None:
-        try:
-            answer = await self._forwarder.try_read(name, self._request, limit_s)
-        except PeerUnreachable:
-            pass
-        except PeerError:
-            self._asked += 1
-        else:
-            self._asked += 1
-            if isinstance(answer, ForwardAnswer):
-                if not self._result.called:
-                    self._result.callback(answer)
-                return
-            self._refusals.append(answer)
-        if not self._result.called:
-            self._runtime.clock.callLater(0, self._after_failure)
-
-    def _after_failure(self) -> None:
-        if not self._result.called:
-            self._next()
-
-    def _ended(self, result: Failure | None, trying: Deferred[None]) -> None:
-        self._running.discard(trying)
-        if isinstance(result, Failure) and not self._result.called:
-            self._result.errback(result)
-
-    def _finish(self) -> None:
-        if self._result.called:
-            return
-        try:
-            _raise_if_overloaded(self._refusals, self._asked)
-        except Overloaded:
-            self._result.errback()
-        else:
-            self._result.callback(None)
-
-    def _stop(self) -> None:
-        # Other requests under way are left to end by themselves: HTTP/1.1 can cancel a
-        # request only by closing its connection, which is expensive with high latency.
-        if self._timer is not None and self._timer.active():
-            self._timer.cancel()
-
-
-def _as_get(request: KeyRequest) -> Get:
-    (vector, lamport), options = request.payload, request.options
-    return Get(request.key, dict(vector), lamport, options.unless, options.bare)
-
-
 def _with(request: KeyRequest, **options: object) -> KeyRequest:
     """Return a request with other options."""
     changed = msgspec.structs.replace(request.options, **options)
     return msgspec.structs.replace(request, options=changed)
-
-
-def _raise_if_overloaded(refusals: list[Refused], asked: int) -> None:
-    """Raise ``Overloaded`` if every replica that was asked refused with that."""
-    overloaded = [r for r in refusals if r.status == Overloaded.status]
-    if overloaded and len(overloaded) == asked:
-        raise Overloaded("all replicas are overloaded; try again later")
 
 
 def staleness(late_s: float) -> str:

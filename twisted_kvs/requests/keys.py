@@ -13,7 +13,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import VersionVector, leq
+from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
 from twisted_kvs.core.messages import (
     NO_OPTIONS,
@@ -37,6 +37,7 @@ from .pace import Pace
 from .recency import Recency
 from .results import Looked, ReadResult, Rejected, meets
 from .running import Running
+from .shared_gets import SharedGets
 from .watching import Watches
 
 _Shown = TypeVar("_Shown", Read, Looked)
@@ -72,6 +73,13 @@ class ReadRequests:
         self._pace = pace
         self._lost_writes = lost_writes
         self._running = running
+        self._shared = SharedGets(
+            runtime,
+            group.replica,
+            forwarder=forwarder,
+            running=running,
+            alone=self._answer_through,
+        )
 
     @property
     def answers_alone(self) -> bool:
@@ -103,11 +111,15 @@ class ReadRequests:
         self, key: str, payload: Payload, options: RequestOptions = NO_OPTIONS
     ) -> Read | Deferred[ReadResult]:
         """Read a key for a client (R14)."""
-        if self.answers_alone and options.max_staleness_s is None:
+        alone = self.answers_alone
+        if alone and options.max_staleness_s is None:
             read = self.at_once(key, payload)
             if read is not None:
                 return read
-        return self.look(Operation.GET, key, payload, options)
+        request = self._begin(Operation.GET, key, payload, options)
+        if not alone and self._shared.takes(request):
+            return self._shared.get(request)
+        return self._running.run(self._answer(request))
 
     def at_once(self, key: str, payload: Payload) -> Read | None:
         """Read a key; None if that has to wait for writes, or for another node."""
@@ -126,15 +138,20 @@ class ReadRequests:
 
         :param operation: GET, VERSIONS, or KEYS (R24) with an empty key.
         """
+        request = self._begin(operation, key, payload, options)
+        return self._running.run(self._answer(request))
+
+    def _begin(
+        self, operation: Operation, key: str, payload: Payload, options: RequestOptions
+    ) -> KeyRequest:
         self._running.check()
-        request = KeyRequest(
+        return KeyRequest(
             operation=operation,
             writes=(Write(key),) if key else (),
             options=options,
             payload=self._group.replica.durable.expand(payload),
             deadline=self._runtime.now() + self._runtime.settings.request_s,
         )
-        return self._running.run(self._answer(request))
 
     def show(
         self, key: str, payload: Payload, options: RequestOptions = NO_OPTIONS
@@ -163,7 +180,14 @@ class ReadRequests:
     async def _answer(self, request: KeyRequest) -> ReadResult:
         """Answer a read through a serving replica, or here if none can be reached."""
         await self._forwarder.ready()
-        answer = await self._forwarder.answer_elsewhere(request)
+        targets = self._forwarder.others(writing=False)
+        return await self._answer_through(request, targets)
+
+    async def _answer_through(
+        self, request: KeyRequest, targets: list[Name]
+    ) -> ReadResult:
+        """Answer a read through one of these replicas, or here if none answers."""
+        answer = await self._forwarder.forward(request, targets)
         if answer is not None:
             return answer
         try:

@@ -1,106 +1,144 @@
 """
 Forwards the GETs of several clients in one message (R13).
 
-GETs for one replica that arrive in the same turn of the reactor share a message, which
-is signed, sent and answered once.  The replica answers those for which it need not
-wait.  The others must be forwarded alone, so that none of them delays another.
+GETs that arrive in the same turn of the reactor share everything: the choice of a
+replica, the message, its timers, and the retries.  The replica answers those for which
+it need not wait.  The others are forwarded alone, so that none of them delays another.
 """
 
 from __future__ import annotations
 
-from twisted.internet.defer import Deferred, ensureDeferred
-from twisted.logger import Logger
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, TypeAlias
+
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import Overloaded, PeerError
-from twisted_kvs.core.gets import GETS_MAX, ForwardGets, Get, GetAnswers, Got
+from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.gets import (
+    GET_ACTORS_MAX,
+    GETS_MAX,
+    ForwardGets,
+    Get,
+    GetAnswers,
+    Got,
+)
 from twisted_kvs.core.messages import ForwardAnswer, Refused
 from twisted_kvs.core.replica import Replica
-from twisted_kvs.replication.messenger import Messenger
+
+from .forwarding import Forwarder, KeyRequest
+from .hedging import HedgedRead
+from .results import ReadResult
+from .running import Running
 
 GETS_PROTOCOL = 4
 """The first protocol version in which all nodes know ``ForwardGets``."""
 
-SharedAnswer = ForwardAnswer | Refused | None
-"""None: the GET must be forwarded alone."""
-_Waiting = list[tuple[Get, Deferred[SharedAnswer]]]
+_Waiting: TypeAlias = list[tuple[KeyRequest, Deferred[ReadResult]]]
+_Found: TypeAlias = tuple[Name, list[Got | None]]
+"""The replica that has answered a message, and its answer to each GET."""
 
 
 class SharedGets:
     """Forwards the GETs of each turn of the reactor together."""
 
-    _log = Logger()
-
     def __init__(
         self,
         runtime: Runtime,
-        members: Members,
         replica: Replica,
         *,
-        messenger: Messenger,
+        forwarder: Forwarder,
+        running: Running,
+        alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, ReadResult]],
     ) -> None:
-        """Send through ``messenger``."""
+        """
+        Send through ``forwarder``.
+
+        :param alone: answers one GET through the given replicas, or else at this node.
+        """
         self._runtime = runtime
-        self._members = members
         self._replica = replica
-        self._messenger = messenger
-        self._waiting: dict[Name, _Waiting] = {}
+        self._forwarder = forwarder
+        self._running = running
+        self._alone = alone
+        self._waiting: _Waiting = []
         """What is sent at the end of this turn."""
 
-    def ask(self, name: Name, get: Get) -> Deferred[SharedAnswer]:
-        """
-        Forward a GET to a replica at the end of this turn.
+    def takes(self, request: KeyRequest) -> bool:
+        """Return whether a GET may share a message."""
+        return (
+            request.options.max_staleness_s is None
+            and len(request.payload.vector) <= GET_ACTORS_MAX
+            and self._forwarder.version >= GETS_PROTOCOL
+        )
 
-        :returns: fires within ``read_try_s``; fails with ``PeerError`` if the replica
-            does not answer.
-        """
-        if not self._waiting:
-            self._runtime.clock.callLater(0, self._send_all)
-        answered: Deferred[SharedAnswer] = Deferred()
-        self._waiting.setdefault(name, []).append((get, answered))
+    def get(self, request: KeyRequest) -> Deferred[ReadResult]:
+        """Answer a GET; it is forwarded at the end of this turn."""
+        if not 0 < len(self._waiting) < GETS_MAX:
+            self._waiting = []
+            self._running.run(self._answer_all(self._waiting))
+        answered: Deferred[ReadResult] = Deferred()
+        self._waiting.append((request, answered))
         return answered
 
-    def _send_all(self) -> None:
-        waiting, self._waiting = self._waiting, {}
-        for name, gets in waiting.items():
-            for start in range(0, len(gets), GETS_MAX):
-                some = gets[start : start + GETS_MAX]
-                ensureDeferred(self._send(name, some)).addErrback(self._failed, some)
-
-    async def _send(self, name: Name, gets: _Waiting) -> None:
-        settings = self._runtime.settings
+    async def _answer_all(self, gets: _Waiting) -> None:
+        turn_ended: Deferred[None] = Deferred()
+        self._runtime.clock.callLater(0, turn_ended.callback, None)
+        await turn_ended
+        if gets is self._waiting:
+            self._waiting = []
         try:
-            answer = await self._messenger.ask(
-                name,
-                ForwardGets([get for get, _ in gets]),
-                connect_s=min(settings.connect_s, settings.read_try_s),
-                total_s=settings.read_try_s,
-            )
-        except PeerError:
-            self._members.skip(name)
-            raise
-        answers: list[SharedAnswer] = [None] * len(gets)
-        if isinstance(answer, GetAnswers) and len(answer.answers) == len(gets):
-            self._replica.hear_lamport(answer.lamport)
-            answers = [_as_answer(got) if got else None for got in answer.answers]
-        elif isinstance(answer, Refused) and answer.status == Overloaded.status:
-            answers = [answer] * len(gets)
-        # Any other refusal may be about one GET only.
-        for (_, answered), each in zip(gets, answers, strict=True):
-            answered.callback(each)
-
-    def _failed(self, failure: Failure, gets: _Waiting) -> None:
-        known = failure.check(PeerError)
-        if not known:
-            self._log.failure("internal error while forwarding GETs", failure=failure)
-        for _, answered in gets:
-            if known:
+            answers, targets = await self._forward([request for request, _ in gets])
+        except Exception:
+            failure = Failure()
+            for _, answered in gets:
                 answered.errback(failure)
+            return
+        for (request, answered), got in zip(gets, answers, strict=True):
+            if got is None:
+                self._running.run(self._alone(request, targets)).chainDeferred(answered)
             else:
-                answered.callback(None)
+                answered.callback(_as_answer(got))
+
+    async def _forward(
+        self, requests: list[KeyRequest]
+    ) -> tuple[list[Got | None], list[Name]]:
+        """Return the answers, and the replicas to ask for those that are None."""
+        await self._forwarder.ready()
+        targets = self._forwarder.others(writing=False)
+        found = await HedgedRead[_Found](
+            self._runtime,
+            partial(self._ask, ForwardGets([_as_get(one) for one in requests])),
+            targets=targets,
+            within_s=self._forwarder.left(requests[0]),
+        ).answer()
+        if found is None:
+            return [None] * len(requests), []
+        name, answers = found
+        # Those before it have failed or are slow, so they come last.
+        at = targets.index(name)
+        return answers, targets[at:] + targets[:at]
+
+    async def _ask(
+        self, message: ForwardGets, name: Name, limit_s: float
+    ) -> _Found | Refused:
+        answer = await self._forwarder.send(name, message, limit_s)
+        if isinstance(answer, GetAnswers) and len(answer.answers) == len(message.gets):
+            self._replica.hear_lamport(answer.lamport)
+            return name, answer.answers
+        if isinstance(answer, Refused) and answer.status == Overloaded.status:
+            return answer
+        # Any other refusal may be about one GET only.
+        return name, [None] * len(message.gets)
+
+
+def _as_get(request: KeyRequest) -> Get:
+    (vector, lamport), options = request.payload, request.options
+    key = request.writes[0].key
+    return Get(key, dict(vector), lamport, options.unless, options.bare)
 
 
 def _as_answer(got: Got) -> ForwardAnswer:
