@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import random
+from base64 import b64encode
+
 import msgspec
 import zstandard
 from hypothesis import given
@@ -13,8 +16,9 @@ from tests import strategies as kvs
 from tests.core import peer_messages
 from tests.laws import CodecLaws
 from twisted_kvs.core.causality import COUNTER_MAX, DOT_COUNTER_MAX, Actor
-from twisted_kvs.core.codec import COMPRESS_ABOVE_BYTES, Codec
+from twisted_kvs.core.codec import COMPRESS_ABOVE_BYTES, SAMPLE_BYTES, Codec
 from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.gets import GetAnswers, Got
 from twisted_kvs.core.messages import (
     Hello,
     NextPart,
@@ -135,6 +139,19 @@ class CodecTests(SynchronousTestCase):
         self.assertEqual(
             Comparable(Codec().decode_answer(encoded(long))), Comparable(long)
         )
+
+    def test_what_is_passed_on_is_compressed_only_if_that_helps(self) -> None:
+        """Long texts are, for slow links; small messages and photos are not."""
+        noise = random.Random(1).randbytes(4 * SAMPLE_BYTES)
+        for body, form in (
+            (b"x" * (SAMPLE_BYTES // 2), PLAIN),
+            (noise, PLAIN),
+            (b64encode(noise), PLAIN),
+            (noise.hex().encode(), PACKED),
+        ):
+            answers = GetAnswers(1, [Got(200, body, ())])
+            self.assertEqual(encoded(answers)[:1], form, body[:10])
+            self.assertEqual(Codec().decode_answer(encoded(answers)), answers)
 
     def test_a_request_is_no_answer(self) -> None:
         """What was meant as one is not taken for the other."""

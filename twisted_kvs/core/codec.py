@@ -14,11 +14,13 @@ import msgspec
 import zstandard
 
 from .errors import BadPeerMessage
-from .gets import ForwardGets
+from .gets import ForwardGets, GetAnswers
 from .messages import (
     MESSAGE_BYTES_MAX,
     Delta,
     Executed,
+    Forward,
+    ForwardAnswer,
     Header,
     PeerAnswer,
     PeerRequest,
@@ -29,6 +31,12 @@ from .retiring import is_marker
 from .versions import Version
 
 COMPRESS_ABOVE_BYTES = 1024
+SAMPLE_BYTES = 32 * 1024
+SAMPLE_SHARE_MAX = 2 / 3
+"""A client waits for a forwarded message.  It is compressed only if it is longer than a
+sample, and the sample shrinks to this share.  Else compression takes more time than it
+saves on a fast link: 70 ms to save a quarter of 16 MiB of base64."""
+_FORWARDED = Forward, ForwardAnswer, ForwardGets, GetAnswers
 _PLAIN, _ZSTD = b"\0", b"\1"
 # ValueError: a text is not valid UTF-8.
 _NOT_UNDERSTOOD = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
@@ -59,11 +67,20 @@ class Codec:
         self._decompressor = zstandard.ZstdDecompressor()
 
     def encode(self, message: PeerRequest | PeerAnswer) -> bytes:
-        """Return a message as bytes; compressed above ``COMPRESS_ABOVE_BYTES``."""
+        """Return a message as bytes; compressed if that is worth the time."""
         packed = self._encoder.encode(message)
-        if len(packed) <= COMPRESS_ABOVE_BYTES:
+        if len(packed) <= COMPRESS_ABOVE_BYTES or (
+            isinstance(message, _FORWARDED) and not self._shrinks(packed)
+        ):
             return _PLAIN + packed
         return _ZSTD + self._compressor.compress(packed)
+
+    def _shrinks(self, packed: bytes) -> bool:
+        start = (len(packed) - SAMPLE_BYTES) // 2
+        if start < 0:
+            return False
+        sample = self._compressor.compress(packed[start : start + SAMPLE_BYTES])
+        return len(sample) <= SAMPLE_BYTES * SAMPLE_SHARE_MAX
 
     def decode_request(self, body: bytes) -> PeerRequest:
         """
@@ -88,9 +105,10 @@ class Codec:
             raise BadPeerMessage(
                 f"message has {len(body)} bytes, at most {self._bytes_max} are accepted"
             )
-        form, packed = body[:1], body[1:]
+        # A slice of the bytes would be a copy.
+        form, packed = body[:1], memoryview(body)[1:]
         if form == _ZSTD:
-            packed = self._unpack(packed)
+            packed = memoryview(self._unpack(packed))
         elif form != _PLAIN:
             raise BadPeerMessage("message is empty or has an unknown first byte")
         try:
@@ -107,7 +125,7 @@ class Codec:
                 raise BadPeerMessage(f"message has an invalid actor: {actor[:80]!r}")
         return message
 
-    def _unpack(self, packed: bytes) -> bytes:
+    def _unpack(self, packed: memoryview) -> bytes:
         try:
             size = zstandard.frame_content_size(packed)
             if not 0 <= size <= self._bytes_max:
