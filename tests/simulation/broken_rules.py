@@ -328,7 +328,7 @@ RULES = (
                 _READ_PAYLOAD,
                 _READ_PAYLOAD.replace(
                     "*upto",
-                    "*(v.upto for v in chain if v is winner(chain))",
+                    "*(v.upto for v in chain if v is visible(chain, wall_us=wall_us))",
                 ),
             ),
         ),

@@ -25,6 +25,7 @@ from pathlib import Path
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
 from tests.simulation.mutation import Mutation
+from twisted_kvs.simulation.cluster import Died
 from twisted_kvs.simulation.faults import Op
 
 MUTATIONS = (*RULES, *READS)
@@ -138,7 +139,8 @@ def main(arguments: Iterable[str]) -> int:
         ]
         for future in running:
             caught = future.result()
-            survived += not caught.checker
+            # A crash says that the patch is faulty, not that a checker works.
+            survived += caught.checker in {"", Died.__name__}
             print(caught.row, flush=True)
     seconds = time.monotonic() - began
     print(f"\n{len(running)} rules broken, {survived} not caught; {seconds:.0f} s")
