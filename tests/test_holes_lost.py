@@ -108,6 +108,19 @@ class GivenUpTests(LostWriteCase):
         self.remove(self.names[2])
         self.assertFalse(self.flags(client))
 
+    def test_h12_the_wait_begins_anew_when_a_member_restarts(self) -> None:
+        """The last messages of the old process may still bring the write."""
+        client = self.lose()
+        client.put(self.names[0], "mail", "sent")
+        self.cluster.advance(2 * AFTER_S)
+        self.storm.weather.kill(2, False)
+        self.storm.weather.heal()
+        self.storm.weather.start(2)
+        self.cluster.advance(AFTER_S - 1)
+        self.assertEqual([node.lost_writes.given_up for node in self.nodes()], [0] * 3)
+        self.cluster.advance(HEALED_S)
+        self.assertFalse(self.flags(client))
+
     def test_h12_a_busy_cluster_heals_too(self) -> None:
         """Clocks are always a little ahead of what has arrived."""
         client = self.lose()

@@ -86,3 +86,10 @@ class SettledTests(SynchronousTestCase):
         self.assertFalse(awaits_seal(maximal([value, older]), both))
         self.assertFalse(awaits_seal((seal,), {B: 2}))
         self.assertFalse(awaits_seal((), both))
+
+    def test_an_expired_value_is_sealed_only_when_it_is_stable(self) -> None:
+        """Time alone is not enough: every member must have reported it (R27)."""
+        chain = (Version(A, 1, "k", b"1", 5, {}, 10),)
+        self.assertTrue(awaits_seal(chain, {A: 1}, passed_us=11))
+        self.assertFalse(awaits_seal(chain, {A: 1}, passed_us=9))
+        self.assertFalse(awaits_seal(chain, {}, passed_us=11))
