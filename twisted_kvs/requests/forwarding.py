@@ -136,7 +136,7 @@ class Forwarder:
         :returns: None if this node must answer, because it serves or no other does.
         """
         targets = self.others(writing=not request.operation.reads)
-        return await self.forward(request, targets)
+        return await self.forward(request, targets) if targets else None
 
     def others(self, *, writing: bool) -> list[Name]:
         """List the replicas to ask; none if this node should answer itself."""
@@ -189,8 +189,6 @@ class Forwarder:
         :returns: its answer, unchanged; None if no replica has answered in time.
         :raises Overloaded: if all replicas refused because of overload.
         """
-        if not targets:
-            return None
         if not request.operation.reads:
             return await self._write(request, targets)
         return await HedgedRead[ForwardAnswer](

@@ -187,7 +187,7 @@ class ReadRequests:
         self, request: KeyRequest, targets: list[Name]
     ) -> ReadResult:
         """Answer a read through one of these replicas, or here if none answers."""
-        answer = await self._forwarder.forward(request, targets)
+        answer = await self._forwarder.forward(request, targets) if targets else None
         if answer is not None:
             return answer
         try:
