@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from importlib.resources import files
 from typing import Any
+
+REDRAWS_MAX = 5
 
 
 class Browser:
@@ -72,12 +75,26 @@ class Browser:
         """Click the button or link that has this text, which has no quotes."""
         has_text = f'[normalize-space()="{name}" or *="{name}"]'
         path = f"//*[self::button or self::a]{has_text}"
-        self._driver.find_element("xpath", path).click()
+        self._click("xpath", path)
 
     def click_node(self, number: int) -> None:
         """Click a node in the drawing."""
         path = f"//*[@id='nodes']//a[starts-with(normalize-space(), '{number}')]"
-        self._driver.find_element("xpath", path).click()
+        self._click("xpath", path)
+
+    def click_first(self, selector: str) -> None:
+        """Click the first element that matches."""
+        self._click("css selector", selector)
+
+    def _click(self, by: str, what: str) -> None:
+        """Find an element and click it; again if the page has redrawn it in between."""
+        from selenium.common import StaleElementReferenceException
+
+        for _ in range(REDRAWS_MAX):
+            with suppress(StaleElementReferenceException):
+                self._driver.find_element(by, what).click()
+                return
+        raise AssertionError(f"the page redraws {what} all the time")
 
     def accept(self) -> None:
         """Say yes to the question that the page asks."""

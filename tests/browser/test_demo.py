@@ -97,7 +97,7 @@ class DemoPageTests(BrowserCase):
         self.draw("conflict", width=WIDE, is_dark=True, last="footer")
         self.draw("conflict-phone", width=400, is_dark=False, last="#entry")
         self.check_page()
-        self.browser.find("#versions button").click()
+        self.browser.click_first("#versions button")
         self.shows_not("#versions", "won over")
 
     def test_cut_at_once(self) -> None:
