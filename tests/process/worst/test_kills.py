@@ -9,6 +9,7 @@ watched by ``recorder``, in the midst of a random change of a file, half of it d
 from __future__ import annotations
 
 import random
+import shutil
 import subprocess
 import time
 from collections import Counter
@@ -16,7 +17,7 @@ from pathlib import Path
 
 from tests.process.asking import get
 from tests.process.harness import NodeProcess, free_names, start_all, wait_until
-from tests.process.surviving import check_store, last_said
+from tests.process.surviving import Said, check_store, last_said
 
 from .case import WorstCase, end, number_wanted
 from .recorder import Kill, recorder_variables
@@ -26,6 +27,8 @@ from .stores import check_registers, directory_of
 KILLS = number_wanted("KVS_KILLS", 200)
 NODE_KILLS = KILLS // 2
 STORE_KILLS = KILLS - NODE_KILLS
+KILLS_PER_STORE = 25
+"""Then a new one is begun: a store grows, and all of it is read after each kill."""
 START_S = 0.6
 """About how long a node takes to start."""
 LOADED_S = 0.4
@@ -155,8 +158,11 @@ class StoreKillTests(WorstCase):
 
     def test_kills_lose_nothing(self) -> None:
         """After each kill all that was acknowledged is there, and no half delta."""
-        said = {}
+        said: dict[int, Said] = {}
         for turn in range(1, STORE_KILLS + 1):
+            if len(said) == KILLS_PER_STORE:
+                shutil.rmtree(self.path)
+                said.clear()
             lines = self.killed(turn) if turn % 2 else self.killed_in_a_change(turn)
             said[turn] = last_said(lines)
             if lines:
