@@ -67,21 +67,27 @@ class ExecutedRequests:
 
     def add(self, request: Executed, *, indexed: bool = True) -> None:
         """
-        Remember a request; of two with the same id, the first one counts.
+        Remember a request; of two executions with the same id, ``find`` has the first.
+
+        Both are sent to peers, which may get the versions of only one.
 
         :param indexed: False if this node only forwarded it.
         """
-        if request.id not in self._by_id:
-            self._by_id[request.id] = request
-            forwarded = request.id.startswith(" ")
-            keep_s = FORWARDED_S if forwarded else CLIENTS_S
-            self._ends[forwarded].append((self._now + keep_s, request))
-        known = self._by_id[request.id]
-        if indexed and known.first == request.first:
-            actor, counter = request.first
-            of_actor = self._indexed.setdefault(actor, {})
-            if counter > next(reversed(of_actor), 0):
-                of_actor[counter] = known
+        known = self._by_id.get(request.id)
+        if known is None:
+            known = self._by_id[request.id] = request
+            self._keep_for_a_while(request)
+        actor, counter = request.first
+        if indexed and counter > next(reversed(self._indexed.get(actor, {})), 0):
+            if known.first != request.first:
+                known = request
+                self._keep_for_a_while(request)
+            self._indexed.setdefault(actor, {})[counter] = known
+
+    def _keep_for_a_while(self, request: Executed) -> None:
+        forwarded = request.id.startswith(" ")
+        keep_s = FORWARDED_S if forwarded else CLIENTS_S
+        self._ends[forwarded].append((self._now + keep_s, request))
 
     def add_known(self, requests: Iterable[Executed], vv: VersionVector) -> None:
         """Remember those received requests whose versions ``vv`` covers."""
@@ -131,6 +137,7 @@ class ExecutedRequests:
                 end = ends.popleft()
                 if covers(vv, end[1].first):
                     ends.append(end)
+                    self._by_id.setdefault(end[1].id, end[1])
                 else:
                     self._drop(end[1])
 
@@ -146,7 +153,8 @@ class ExecutedRequests:
                 self._drop(ends.popleft()[1])
 
     def _drop(self, request: Executed) -> None:
-        del self._by_id[request.id]
+        if self._by_id.get(request.id) is request:
+            del self._by_id[request.id]
         actor, counter = request.first
         of_actor = self._indexed.get(actor, {})
         if of_actor.get(counter) is request:
