@@ -2,8 +2,9 @@
 Whether each request was executed once (R22): no node executes one that it has heard of.
 
 A node has heard of a request if it has the request's versions, and got them since it
-started: what it knows of requests is not on its disk.  All values that clients write
-are different, so a value that was written twice belongs to a repeated request.
+started: what it knows of requests is not on its disk.  VV also covers writes that were
+given up (R28), which the node may never have had.  All values that clients write are
+different, so a value that was written twice belongs to a repeated request.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ class Repeats:
             # With the same timestamp it is a copy of what was given up (R28).
             if first.dot != version.dot and first.ts != version.ts:
                 self._events["executed twice"] += 1
-                knew = covers(heard, first.dot)
+                knew = covers(heard, first.dot) and not replica.cuts.above(first.dot)
                 assert not (knew and self._remembered(self._ids.get(value), first)), (
                     f"{process.name} has written {value!r} as {version.dot}, and had "
                     f"heard of {first.dot}"
@@ -105,6 +106,8 @@ class Repeats:
             for process in self._cluster.processes
             if process.node.members.is_replica
         ]
+        if any(p.node.replica.cuts.above(first.dot) for p in replicas):
+            return
         assert not all(covers(self.known(p), first.dot) for p in replicas), (
             f"{name} is answered with 404, and has deleted something: {first.dot}"
         )
