@@ -25,6 +25,8 @@ from twisted_kvs.core.messages import (
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.cluster import SimulatedCluster
+from twisted_kvs.simulation.histories import SETTINGS
+from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.storage.memory import MemoryStorage
 
 NAMES = [Name(f"127.0.0.1:{port}") for port in range(8080, 8084)]
@@ -387,3 +389,27 @@ class ReportTests(SynchronousTestCase):
         group.forget_reports()
         group.learn_report(A, vectors)
         self.assertIsNone(group.of(A).report)
+
+
+class RepeatedRequestTests(SynchronousTestCase):
+    """The ids of requests travel with their writes (R22)."""
+
+    def test_a_request_is_not_executed_a_third_time(self) -> None:
+        """Found by `kvs simulate`: a delta did not name the second execution."""
+        storm = Storm(SETTINGS["small limits"], seed=5000377, nodes=4, k=2, keys=2)
+        storm.run(
+            [
+                ("roam", 0, 0, 0),
+                ("hop", 3, 0),
+                ("burst", 2, 0, 0),
+                ("repeat", 0, 2),
+                ("divorce", 2, 3),
+                ("repeat", 1, 0),
+                ("lend", 0, 2, 1, 1),
+                ("tie", 0, 1, 1),
+                ("divorce", 0, 1),
+                ("batch", 0, 1, 0),
+                ("repeat", 1, 3),
+            ]
+        )
+        self.assertGreater(storm.events["write repeated"], 0)
