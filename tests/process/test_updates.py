@@ -117,12 +117,12 @@ class UpdateTests(ReleasedCase):
         second.settings["PYTHONPATH"] = str(self.released)
         second.start()
         self.assertNotEqual(second.ended(), 0)
-        self.assertIn("has format 4, this version reads", second.tail())
+        self.assertIn("has format 5, this version reads", second.tail())
         second.data.rename(second.data.with_name("kept"))
         self.start_released(second)
         wait_until(
             "the old program is refused",
-            lambda: "speaks protocol version 3" in first.log_text,
+            lambda: "speaks protocol version 4" in first.log_text,
         )
         wait_until(
             "it does not count as alive",

@@ -23,7 +23,6 @@ from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.messages import Commit, CommitResult
 from twisted_kvs.core.pending import PendingChains
-from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
 from twisted_kvs.storage.sqlite import WAL_BYTES_MAX, SqliteStorage
 from twisted_kvs.storage.thread import CallersThread, CallRunner, StoreThread
@@ -117,14 +116,6 @@ class SqliteTests(
     changes.ChangesContract,
 ):
     """Commits written where they are made, without a thread."""
-
-
-class LastFormatTests(SqliteTests):
-    """The same while other nodes of the cluster run the last release."""
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.commits.protocol = PROTOCOL_MIN
 
 
 class DiskTests(SqliteCase):

@@ -10,10 +10,11 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 
-PROTOCOL_MIN = 3
+PROTOCOL_MIN = 4
 """The oldest version that this program speaks: the one of the last release."""
-PROTOCOL_VERSION = 4
+PROTOCOL_VERSION = 5
 """The newest one.  Raise it, once for each release, when the last release would refuse
 a message or lose a part of it."""
 
-Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=PROTOCOL_MIN, le=2**16)]
+Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]
+"""Also older ones: stores name them, and so does a new node of the last release."""

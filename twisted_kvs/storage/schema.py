@@ -87,7 +87,7 @@ _ADDED_IN_FORMAT_3 = (
 )
 FORMAT_MIN = 2
 """The oldest format that can be upgraded."""
-FORMAT_KEPT = 3
+FORMAT_KEPT = 4
 """The format of the last release.  A store keeps it as long as the cluster uses
 ``PROTOCOL_MIN``, so that a node can be put back to that release with its data (R29)."""
 
@@ -176,11 +176,18 @@ def bring_up_to_date(connection: sqlite3.Connection) -> None:
     :raises sqlite3.Error: if the database cannot be written.
     """
     (format_,) = connection.execute("PRAGMA user_version").fetchone()
-    if format_ > FORMAT_MIN:
-        connection.executescript(f"BEGIN; {'; '.join(TABLES)}; COMMIT")
+    if format_ >= FORMAT_KEPT:
         return
-    connection.create_function("key_hash", 1, key_hash, deterministic=True)
     connection.execute("BEGIN IMMEDIATE")
+    if format_ == 2:
+        _convert_to_format_3(connection)
+    # One by one: executescript would commit what was done so far.
+    for statement in (*TABLES, f"PRAGMA user_version = {FORMAT_KEPT}", "COMMIT"):
+        connection.execute(statement)
+
+
+def _convert_to_format_3(connection: sqlite3.Connection) -> None:
+    connection.create_function("key_hash", 1, key_hash, deterministic=True)
     for column in ("expires", "key_hash"):
         connection.execute(
             f"ALTER TABLE version ADD COLUMN {column} INTEGER NOT NULL DEFAULT 0"
@@ -192,13 +199,7 @@ def bring_up_to_date(connection: sqlite3.Connection) -> None:
             "INSERT INTO meta VALUES ('membership', ?)",
             (msgspec.msgpack.encode(membership),),
         )
-    # One by one: executescript would commit what was done so far.
-    for statement in (
-        *_ADDED_IN_FORMAT_3,
-        *TABLES,
-        f"PRAGMA user_version = {FORMAT_KEPT}",
-        "COMMIT",
-    ):
+    for statement in _ADDED_IN_FORMAT_3:
         connection.execute(statement)
 
 
@@ -226,7 +227,9 @@ class _RecordOfFormat2(msgspec.Struct):
 def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
     stored = read_meta(connection, "membership")
     if stored:
-        return msgspec.msgpack.decode(stored, type=ViewRecord)
+        record = msgspec.msgpack.decode(stored, type=ViewRecord)
+        spoken = max(record.protocol, PROTOCOL_MIN)
+        return msgspec.structs.replace(record, protocol=spoken)
     stored = read_meta(connection, "record")
     old = msgspec.msgpack.decode(stored, type=_RecordOfFormat2).state
     return ViewRecord(

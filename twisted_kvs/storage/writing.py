@@ -25,7 +25,6 @@ import msgspec
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.fence import Fence
 from twisted_kvs.core.messages import Burials, Commit, ReplicaState
-from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.stages import StagePart, ValidateStage
 from twisted_kvs.core.versions import DAMAGED, Version, version_hash
 
@@ -311,11 +310,9 @@ class CommitWriter:
 
     def _can_wait(self, commit: Commit) -> bool:
         """Whether a commit is small, and nothing else than versions may change."""
-        last, tally = self._state, self._tally
+        tally = self._tally
         return (
-            # The last release could not read the rows that wait.
-            last is not None
-            and last.membership.protocol > PROTOCOL_MIN
+            self._state is not None
             and not (tally.valid or tally.filling or self._garbage)
             and not (commit.stage or commit.validate or commit.forget_all)
             and max(len(commit.insert), len(commit.remove)) <= self._small_rows
