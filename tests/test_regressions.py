@@ -13,16 +13,10 @@ from zope.interface import implementer
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import Overloaded, SlowDisk
 from twisted_kvs.core.executed import forwarding_id
-from twisted_kvs.core.messages import (
-    Forward,
-    Hello,
-    Operation,
-    Refused,
-    RequestOptions,
-    Standing,
-    Write,
-)
+from twisted_kvs.core.forwards import Forward
+from twisted_kvs.core.messages import Hello, Refused, Standing
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.cluster import SimulatedCluster
 from twisted_kvs.simulation.histories import SETTINGS

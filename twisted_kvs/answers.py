@@ -26,30 +26,30 @@ from twisted_kvs.core.errors import (
     Unauthorized,
     ValueDamaged,
 )
-from twisted_kvs.core.gets import GETS_BYTES_MAX, ForwardGets, GetAnswers, Got
-from twisted_kvs.core.messages import (
-    NO_OPTIONS,
+from twisted_kvs.core.forwards import (
+    GETS_BYTES_MAX,
     Forward,
     ForwardAnswer,
-    Operation,
-    Refused,
-    RequestOptions,
-    Standing,
-    Write,
+    ForwardGets,
+    GetAnswers,
+    Got,
 )
+from twisted_kvs.core.messages import Refused, Standing
 from twisted_kvs.core.outcomes import Read
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica import Replica
-from twisted_kvs.core.versions import JSON, VALUE_BYTES_MAX, etag, etag_of_name, unpack
+from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
+from twisted_kvs.core.values import JSON, VALUE_BYTES_MAX, unpack
+from twisted_kvs.core.versions import etag, etag_of_name
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.api import NOT_DECIDING, NOT_SERVING, Answer
 from twisted_kvs.requests.bodies import stamp, to_json
-from twisted_kvs.requests.changes import WriteRequests
 from twisted_kvs.requests.forwarding import STALENESS, KeyRequest, staleness
-from twisted_kvs.requests.keys import ReadRequests
+from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.results import Changed, Dated, Looked, Rejected, Result, meets
 from twisted_kvs.requests.tokens import ClientTokens
+from twisted_kvs.requests.writes import WriteRequests
 
 TEXT = "text/plain; charset=utf-8"
 INERT = (

@@ -21,13 +21,10 @@ from .cluster.runtime import Runtime
 from .cluster.view_changes import ViewChanges
 from .core.causality import Name
 from .core.errors import KVSError
-from .core.gets import ForwardGets
+from .core.forwards import Forward, ForwardGets
 from .core.membership import fresh_state
 from .core.messages import (
-    Commit,
     Exchange,
-    Following,
-    Forward,
     Hello,
     NextPart,
     PeerAnswer,
@@ -35,14 +32,15 @@ from .core.messages import (
     Pull,
     Push,
     Refused,
-    ReplicaState,
     Tell,
     TellAnswer,
 )
 from .core.payload import Payload, PayloadCodec
 from .core.protocol import PROTOCOL_VERSION
 from .core.replica import Replica
+from .core.requests import Following
 from .core.settings import Settings
+from .core.state import Commit, ReplicaState
 from .core.view import ReplicaCount, View
 from .peers.api import PeerTransport
 from .replication.compactor import Compactor
@@ -57,17 +55,17 @@ from .replication.standing import OwnStanding
 from .requests.api import NOT_SERVING, Stream
 from .requests.bodies import ViewUpdated
 from .requests.causal_fetch import CausalFetch
-from .requests.changes import WriteRequests
+from .requests.confirmations import Confirmations
 from .requests.forwarding import Forwarder
-from .requests.keys import ReadRequests
 from .requests.lookups import Lookups
 from .requests.pace import Pace
+from .requests.reads import ReadRequests
 from .requests.recency import Recency
 from .requests.running import Running
 from .requests.tokens import ClientTokens
 from .requests.view import ViewRequests
 from .requests.watching import Watches
-from .requests.write_answers import WriteAnswers
+from .requests.writes import WriteRequests
 from .storage.api import Storage
 from .storage.committer import Committer
 
@@ -193,7 +191,7 @@ class Node:
             recency=Recency(*base, pulls=self.pulls),
             running=self.running,
         )
-        self._writes = WriteAnswers(*base, pushes=self.pushes, running=self.running)
+        self._writes = Confirmations(*base, pushes=self.pushes, running=self.running)
         self.changes = WriteRequests(
             *base,
             forwarder=forwarder,

@@ -30,9 +30,9 @@ from . import clock
 from .cluster.runtime import Runtime
 from .core.codec import Codec
 from .core.errors import BadConfiguration, KVSError, StoreRefused
-from .core.messages import ReplicaState
 from .core.names import is_loopback
 from .core.payload import PayloadCodec
+from .core.state import ReplicaState
 from .core.view import View
 from .limits.port import Port
 from .peers.api import PeerTransport

@@ -7,20 +7,23 @@ from hypothesis.strategies import SearchStrategy
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import COUNTER_MAX
-from twisted_kvs.core.gets import ForwardGets, Get, GetAnswers, Got
+from twisted_kvs.core.forwards import (
+    Forward,
+    ForwardAnswer,
+    ForwardGets,
+    Get,
+    GetAnswers,
+    Got,
+)
 from twisted_kvs.core.gossip import DIGEST_BYTES
 from twisted_kvs.core.messages import (
     Delta,
     Exchange,
     ExchangeAnswer,
-    Executed,
-    Forward,
-    ForwardAnswer,
     Header,
     Hello,
     HelloAnswer,
     NextPart,
-    Operation,
     PartAnswer,
     PeerAnswer,
     PeerRequest,
@@ -29,13 +32,12 @@ from twisted_kvs.core.messages import (
     Push,
     PushAnswer,
     Refused,
-    RequestOptions,
     Standing,
     Tell,
     TellAnswer,
     Vectors,
-    Write,
 )
+from twisted_kvs.core.requests import Executed, Operation, RequestOptions, Write
 
 NATURALS = st.integers(0, 3) | st.integers(0, COUNTER_MAX)
 VECTORS = kvs.vectors().map(dict)

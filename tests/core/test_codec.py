@@ -18,7 +18,7 @@ from tests.laws import CodecLaws
 from twisted_kvs.core.causality import COUNTER_MAX, DOT_COUNTER_MAX, Actor
 from twisted_kvs.core.codec import COMPRESS_ABOVE_BYTES, SAMPLE_BYTES, Codec
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.gets import GetAnswers, Got
+from twisted_kvs.core.forwards import GetAnswers, Got
 from twisted_kvs.core.messages import (
     Hello,
     NextPart,

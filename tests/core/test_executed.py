@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.executed import CLIENTS_S, ExecutedRequests
-from twisted_kvs.core.messages import Executed
+from twisted_kvs.core.requests import Executed
 
 A = make_actor(Name("10.0.0.1:8080"), 1)
 B = make_actor(Name("10.0.0.2:8080"), 1)

@@ -11,8 +11,8 @@ from tests.strategies import ACTORS
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.listing import PAGE_BYTES_MAX, KeyPage, find_page, read_keys
-from twisted_kvs.core.messages import Selection
 from twisted_kvs.core.pending import PendingChains
+from twisted_kvs.core.requests import Selection
 from twisted_kvs.core.versions import Version
 
 from .test_pending import Disk

@@ -8,10 +8,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.membership import fresh_state
-from twisted_kvs.core.messages import MESSAGE_BYTES_MAX, Commit, Standing
+from twisted_kvs.core.messages import MESSAGE_BYTES_MAX, Standing
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.stages import StagePart, ValidateStage
-from twisted_kvs.core.versions import VALUE_BYTES_MAX, Version
+from twisted_kvs.core.state import Commit
+from twisted_kvs.core.values import VALUE_BYTES_MAX
+from twisted_kvs.core.versions import Version
 from twisted_kvs.core.view import ReplicaCount, View
 
 STATE = fresh_state(View(), ReplicaCount(0, 3))

@@ -7,7 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.messages import Forward, Operation, Write
+from twisted_kvs.core.forwards import Forward
+from twisted_kvs.core.requests import Operation, Write
 
 
 class NewerNodeTests(SynchronousTestCase):

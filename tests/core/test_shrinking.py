@@ -9,7 +9,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests import strategies as kvs
 from tests.core.peer_messages import answers, requests
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.messages import Forward, Operation, PeerAnswer, PeerRequest, Write
+from twisted_kvs.core.forwards import Forward
+from twisted_kvs.core.messages import PeerAnswer, PeerRequest
+from twisted_kvs.core.requests import Operation, Write
 from twisted_kvs.core.retiring import NOBODY, NOTHING
 from twisted_kvs.core.shrinking import grow, shrink
 

@@ -14,15 +14,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.memory_network import MemoryNetwork
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.codec import Codec
-from twisted_kvs.core.messages import (
-    Forward,
-    NextPart,
-    Operation,
-    PartAnswer,
-    PeerAnswer,
-    PeerRequest,
-    Write,
-)
+from twisted_kvs.core.forwards import Forward
+from twisted_kvs.core.messages import NextPart, PartAnswer, PeerAnswer, PeerRequest
+from twisted_kvs.core.requests import Operation, Write
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.limits.admission import PortState

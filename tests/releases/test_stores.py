@@ -11,8 +11,8 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name, covers
-from twisted_kvs.core.messages import NO_OPTIONS, Operation
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.requests import NO_OPTIONS, Operation
 from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.versions import Version
 from twisted_kvs.requests.bodies import stamp

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from twisted_kvs.core.messages import Write
+from twisted_kvs.core.requests import Write
 
 from .test_changes import NO_VALUE, PUT, ChangeCase, header
 

@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 
 from twisted_kvs.answers import EXPIRES
-from twisted_kvs.core.messages import Operation, RequestOptions, Selection, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.requests import Operation, RequestOptions, Selection, Write
 
 from .test_changes import BATCH, DELETE, NO_VALUE, PUT, ChangeCase, header
 

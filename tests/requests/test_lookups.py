@@ -13,16 +13,16 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Dot, Name
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.requests import (
     NO_OPTIONS,
     Operation,
     RequestOptions,
     Selection,
     Write,
 )
-from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.versions import Binary, pack
+from twisted_kvs.core.values import Binary, pack
 from twisted_kvs.requests.api import Answer
 from twisted_kvs.requests.live import PAUSE_MAX_S, Live
 from twisted_kvs.requests.pace import SHARE, Pace

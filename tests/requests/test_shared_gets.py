@@ -11,13 +11,20 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.answers import Answers
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import Overloaded
-from twisted_kvs.core.gets import GET_ACTORS_MAX, GETS_BYTES_MAX, GETS_MAX, ForwardGets
-from twisted_kvs.core.messages import NO_OPTIONS, Forward, PeerRequest, RequestOptions
+from twisted_kvs.core.forwards import (
+    GET_ACTORS_MAX,
+    GETS_BYTES_MAX,
+    GETS_MAX,
+    Forward,
+    ForwardGets,
+)
+from twisted_kvs.core.messages import PeerRequest
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.requests import NO_OPTIONS, RequestOptions
 from twisted_kvs.core.versions import etag
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.requests.api import Answer
-from twisted_kvs.requests.keys import ReadRequests
+from twisted_kvs.requests.reads import ReadRequests
 
 PROXY = 3
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.messages import WRITES_MAX, Write
+from twisted_kvs.core.requests import WRITES_MAX, Write
 from twisted_kvs.requests.transactions import Transaction, Transactions
 
 _T = TypeVar("_T")

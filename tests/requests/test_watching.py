@@ -10,8 +10,8 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadCheckpoint, NotServing
-from twisted_kvs.core.messages import NOW, Following
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.requests import NOW, Following
 from twisted_kvs.requests.api import Stream
 from twisted_kvs.requests.watching import PAGES_BYTES_MAX, SharedPage
 

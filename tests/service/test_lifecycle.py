@@ -17,7 +17,7 @@ from zope.interface import implementer
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.membership import fresh_state
-from twisted_kvs.core.messages import ReplicaState
+from twisted_kvs.core.state import ReplicaState
 from twisted_kvs.core.view import ReplicaCount, View
 from twisted_kvs.service.lifecycle import (
     STOP_CONNECTIONS_S,

@@ -15,11 +15,12 @@ from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.membership import fresh_state
-from twisted_kvs.core.messages import Commit, Delta, PeerAnswer, PeerRequest, Vectors
+from twisted_kvs.core.messages import Delta, PeerAnswer, PeerRequest, Vectors
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.state import Commit
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.view import ReplicaCount, View
 from twisted_kvs.peers.api import Reply

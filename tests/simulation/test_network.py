@@ -17,7 +17,8 @@ from twisted_kvs.core.errors import (
     PeerUnreachable,
 )
 from twisted_kvs.core.membership import fresh_state
-from twisted_kvs.core.messages import Commit, NextPart, PeerAnswer, PeerRequest, Refused
+from twisted_kvs.core.messages import NextPart, PeerAnswer, PeerRequest, Refused
+from twisted_kvs.core.state import Commit
 from twisted_kvs.core.view import ReplicaCount, View
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.simulation.disk import SimulatedDisk

@@ -9,9 +9,9 @@ import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, join, make_actor
 from twisted_kvs.core.fence import Fence, LiveDots
-from twisted_kvs.core.messages import Commit, ReplicaState
 from twisted_kvs.core.protocol import PROTOCOL_VERSION, Protocol
 from twisted_kvs.core.stages import StagePart, ValidateStage
+from twisted_kvs.core.state import Commit, ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version, version_hash
 from twisted_kvs.core.view import NO_MEMBERSHIP, Member, ReplicaCount, ViewRecord
 from twisted_kvs.storage.api import START, Cursor, Snapshot, Storage

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from twisted_kvs.core.causality import Dot
-from twisted_kvs.core.versions import UNREAD
+from twisted_kvs.core.values import UNREAD
 
 from .commits import A, B, dots, tombstone, version
 from .contract import StorageCase

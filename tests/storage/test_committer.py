@@ -11,11 +11,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.membership import fresh_state
-from twisted_kvs.core.messages import Commit
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.state import Commit
 from twisted_kvs.core.view import ReplicaCount, View
 from twisted_kvs.storage.committer import CROWD, GATHER_S, LINGER_S, Committer
 from twisted_kvs.storage.memory import MemoryStorage

@@ -8,7 +8,7 @@ from contextlib import closing
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.versions import DAMAGED
+from twisted_kvs.core.values import DAMAGED
 
 from .commits import A, dots, listed, run_of, version
 from .test_sqlite import SqliteCase

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from twisted_kvs.core.versions import DAMAGED
+from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.storage import fresh
 
 from . import test_sqlite

@@ -14,9 +14,9 @@ from twisted.internet.task import Clock
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.messages import Commit
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
+from twisted_kvs.core.state import Commit
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.storage import file_space, heap
 from twisted_kvs.storage.api import STORE_FORMAT

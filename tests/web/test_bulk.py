@@ -16,7 +16,7 @@ from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import Overloaded, StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.versions import VALUE_BYTES_MAX
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests.results import Changed
 from twisted_kvs.web import loads

@@ -17,7 +17,7 @@ from twisted_kvs.core.errors import (
     UnsupportedBody,
 )
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.versions import VALUE_BYTES_MAX
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.web import parsing
 
 MIB = 2**20

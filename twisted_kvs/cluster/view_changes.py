@@ -12,8 +12,8 @@ from twisted.logger import Logger
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.messages import ReplicaState
 from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.state import ReplicaState
 from twisted_kvs.core.view import ReplicaCount, View, may_adopt
 
 from .members import Members

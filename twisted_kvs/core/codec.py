@@ -14,19 +14,10 @@ import msgspec
 import zstandard
 
 from .errors import BadPeerMessage
-from .gets import ForwardGets, GetAnswers
-from .messages import (
-    MESSAGE_BYTES_MAX,
-    Delta,
-    Executed,
-    Forward,
-    ForwardAnswer,
-    Header,
-    PeerAnswer,
-    PeerRequest,
-    Vectors,
-)
+from .forwards import Forward, ForwardAnswer, ForwardGets, GetAnswers
+from .messages import MESSAGE_BYTES_MAX, Delta, Header, PeerAnswer, PeerRequest, Vectors
 from .names import is_actor
+from .requests import Executed
 from .retiring import is_marker
 from .versions import Version
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from .messages import Burials, Commit, ReplicaState
 from .pending import PendingChains
 from .stages import StagePart, ValidateStage
+from .state import Burials, Commit, ReplicaState
 from .versions import Version
 
 

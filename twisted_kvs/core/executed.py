@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Iterable
 
 from .causality import EMPTY, Actor, VersionVector, covers, join
-from .messages import Executed
+from .requests import Executed
 from .versions import Version
 
 CLIENTS_S = 120.0

@@ -15,9 +15,9 @@ store may show a commit before it is published, and until then the old horizon c
 from __future__ import annotations
 
 from .causality import EMPTY, VersionVector
-from .messages import Burials, ReplicaState
 from .reader import Change, VersionReader
 from .retiring import Retired
+from .state import Burials, ReplicaState
 from .versions import Version
 
 GRAVES_SHARE = 10

@@ -15,9 +15,10 @@ from typing import NamedTuple
 
 from .causality import Actor, VersionVector, join
 from .errors import TooLarge
-from .messages import Selection
 from .pending import PendingChains
-from .versions import KEY_CODE_POINTS_MAX, Antichain, shown_bytes, visible
+from .requests import Selection
+from .values import shown_bytes
+from .versions import KEY_CODE_POINTS_MAX, Antichain, visible
 
 PAGE_BYTES_MAX = 2**20
 READ_BYTES_MAX = 4 * 2**20

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from .messages import ReplicaState
+from .state import ReplicaState
 from .view import ReplicaCount, View, ViewRecord
 
 

@@ -12,9 +12,10 @@ import msgspec
 
 from .causality import Actor, VersionVector, join
 from .fence import Fence
-from .messages import Executed, ReplicaState
 from .payload import Payload
+from .requests import Executed
 from .retiring import NOBODY, Retired
+from .state import ReplicaState
 from .versions import Version
 
 

@@ -46,14 +46,16 @@ from .cuts import Cuts
 from .executed import ExecutedRequests
 from .graveyard import Graveyard
 from .membership import Membership
-from .messages import Burials, Commit, Delta, Executed, ReplicaState
+from .messages import Delta
 from .outcomes import Compacted, Frontier, Minted, Read, Stage, Taken
 from .payload import Payload
 from .pending import PendingChains
 from .reader import VersionReader
+from .requests import Executed
 from .retiring import NOTHING, Retired
 from .stages import ValidateStage
 from .staging import Staging, refuse_early, refuse_floor
+from .state import Burials, Commit, ReplicaState
 from .versions import (
     SEAL_TS,
     Antichain,

@@ -15,7 +15,7 @@ import msgspec
 
 from .causality import VersionVector
 from .errors import BadPeerMessage
-from .gets import ForwardGets
+from .forwards import ForwardGets
 from .messages import Delta, PeerAnswer, PeerRequest, Vectors
 from .retiring import Retired, has_marker
 

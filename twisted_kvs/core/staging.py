@@ -14,9 +14,10 @@ from .causality import DOT_COUNTER_MAX, EMPTY, Actor, VersionVector, covers, joi
 from .commits import CommitCollector
 from .errors import BadPeerMessage
 from .fence import Fence, LiveDots
-from .messages import Commit, Delta
+from .messages import Delta
 from .outcomes import Stage
 from .stages import StagePart
+from .state import Commit
 from .versions import Version
 
 STAGE_BITS = 48

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
-from typing import Annotated, NamedTuple, TypeAlias
+from typing import Annotated, TypeAlias
 
 import msgspec
 
@@ -34,70 +34,18 @@ from .causality import (
     actor_name,
     covers,
 )
-from .errors import ValueDamaged
 from .names import name_order
+from .values import Value
 
 KEY_CODE_POINTS_MAX = 200
 SEAL_TS = -1
 """Timestamp of a seal: lower than that of any client's write."""
-VALUE_BYTES_MAX = 16 * 2**20
-"""Limit of the protocol for one value.  The limit for clients is an option."""
-
-UNREAD = b"null"
-"""Stands for a value where only keys are listed."""
-
-JSON = "application/json"
-MEDIA_TYPE_MAX = 100
-"""Characters of the media type of a binary value."""
-_BINARY = b"\0"
-"""Begins a binary value and ends its media type.  JSON text does not contain it."""
-
-DAMAGED = _BINARY
-"""Stands for a stored value that does not match its hash; no value is like this."""
 
 _new_hash = hashlib.blake2b(digest_size=8).copy
 """A copy takes less time than to parse the parameters again."""
 
-Value: TypeAlias = Annotated[
-    bytes, msgspec.Meta(min_length=1, max_length=VALUE_BYTES_MAX)
-]
 Counter: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=DOT_COUNTER_MAX)]
 WireVector: TypeAlias = dict[Actor, Counter]
-
-
-class Binary(NamedTuple):
-    """Any bytes, with their media type."""
-
-    media_type: str
-    content: bytes
-
-
-def pack(binary: Binary) -> bytes:
-    """Return a binary value as it is stored."""
-    return b"%b%b%b%b" % (_BINARY, binary.media_type.encode(), _BINARY, binary.content)
-
-
-def unpack(value: bytes) -> Binary | None:
-    """
-    Return a stored value as a binary one; None if it is JSON text.
-
-    Call it before a value is shown.
-
-    :raises ValueDamaged: if this node cannot read the value.
-    """
-    if value[:1] != _BINARY:
-        return None
-    if value == DAMAGED:
-        raise ValueDamaged("a value is damaged on the disk of this node")
-    media_type, _, content = value[1:].partition(_BINARY)
-    return Binary(media_type.decode(), content)
-
-
-def shown_bytes(value: bytes | None) -> int:
-    """Return how many bytes a value takes in JSON; a binary one is in base64 there."""
-    if value is None:
-        return 0
-    return len(value) * 4 // 3 if value.startswith(_BINARY) else len(value)
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):

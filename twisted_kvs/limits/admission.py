@@ -18,7 +18,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.settings import MIB, Settings
-from twisted_kvs.core.versions import VALUE_BYTES_MAX
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.metrics import RequestMetrics
 
 from .seats import Seated, Seats

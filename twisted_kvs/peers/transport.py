@@ -24,8 +24,8 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
-from twisted_kvs.core.gets import ForwardGets
-from twisted_kvs.core.messages import Forward, PeerRequest, Push, Tell
+from twisted_kvs.core.forwards import Forward, ForwardGets
+from twisted_kvs.core.messages import PeerRequest, Push, Tell
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Traffic

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from twisted_kvs.core.versions import JSON
+from twisted_kvs.core.values import JSON
 
 NOT_SERVING = 421
 """The asking peer should try another node.  Not 503: the peer would take it for

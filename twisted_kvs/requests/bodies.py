@@ -12,7 +12,8 @@ from typing import Annotated, Literal, TypeAlias, TypedDict, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from twisted_kvs.core.versions import Version, unpack
+from twisted_kvs.core.values import unpack
+from twisted_kvs.core.versions import Version
 
 _T = TypeVar("_T")
 Optional: TypeAlias = _T | UnsetType

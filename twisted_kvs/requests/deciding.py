@@ -24,7 +24,8 @@ from twisted_kvs.core.errors import (
     SlowDisk,
     Unanswered,
 )
-from twisted_kvs.core.messages import ForwardAnswer, Refused
+from twisted_kvs.core.forwards import ForwardAnswer
+from twisted_kvs.core.messages import Refused
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.group import Group

@@ -22,8 +22,9 @@ from twisted_kvs.core.errors import (
     TooLarge,
     Unanswered,
 )
-from twisted_kvs.core.messages import ForwardAnswer, Operation
-from twisted_kvs.core.versions import JSON, Binary, pack
+from twisted_kvs.core.forwards import ForwardAnswer
+from twisted_kvs.core.requests import Operation
+from twisted_kvs.core.values import JSON, Binary, pack
 
 from .bodies import KeyState, Listing
 

@@ -23,19 +23,10 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector
 from twisted_kvs.core.errors import PeerError, PeerUnreachable, Removed, SlowDisk
 from twisted_kvs.core.executed import forwarding_id
-from twisted_kvs.core.messages import (
-    NO_OPTIONS,
-    Forward,
-    ForwardAnswer,
-    Operation,
-    PeerAnswer,
-    PeerRequest,
-    Refused,
-    RequestOptions,
-    Standing,
-    Write,
-)
+from twisted_kvs.core.forwards import Forward, ForwardAnswer
+from twisted_kvs.core.messages import PeerAnswer, PeerRequest, Refused, Standing
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.standing import OwnStanding

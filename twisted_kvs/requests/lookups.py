@@ -10,13 +10,12 @@ from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.listing import find_page, read_keys
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.values import VALUE_BYTES_MAX, shown_bytes
 from twisted_kvs.core.versions import (
-    VALUE_BYTES_MAX,
     Antichain,
     Version,
     count_siblings,
     rank,
-    shown_bytes,
     siblings_etag,
     visible,
 )

@@ -12,9 +12,10 @@ from typing import TypeAlias
 import msgspec
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.messages import ANY_VALUE, Executed, ForwardAnswer
+from twisted_kvs.core.forwards import ForwardAnswer
 from twisted_kvs.core.outcomes import Read
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.requests import ANY_VALUE, Executed
 
 from .bodies import Listing, Versions
 

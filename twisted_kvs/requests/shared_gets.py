@@ -18,15 +18,16 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Overloaded
-from twisted_kvs.core.gets import (
+from twisted_kvs.core.forwards import (
     GET_ACTORS_MAX,
     GETS_MAX,
+    ForwardAnswer,
     ForwardGets,
     Get,
     GetAnswers,
     Got,
 )
-from twisted_kvs.core.messages import ForwardAnswer, Refused
+from twisted_kvs.core.messages import Refused
 from twisted_kvs.core.replica import Replica
 
 from .forwarding import Forwarder, KeyRequest

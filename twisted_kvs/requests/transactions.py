@@ -28,32 +28,26 @@ from twisted_kvs.core.errors import (
     Overloaded,
     TooLarge,
 )
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.forwards import ForwardAnswer
+from twisted_kvs.core.outcomes import Frontier, Read
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, join_payloads
+from twisted_kvs.core.pending import PendingChains
+from twisted_kvs.core.requests import (
     ANY_VALUE,
     KEYS_MAX,
     NO_OPTIONS,
     NOTHING_TO_DELETE,
     WRITES_MAX,
-    ForwardAnswer,
     Operation,
     RequestOptions,
     Selection,
     Write,
 )
-from twisted_kvs.core.outcomes import Frontier, Read
-from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, join_payloads
-from twisted_kvs.core.pending import PendingChains
-from twisted_kvs.core.versions import (
-    DAMAGED,
-    VALUE_BYTES_MAX,
-    Version,
-    siblings_etag,
-    visible,
-)
+from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX
+from twisted_kvs.core.versions import Version, siblings_etag, visible
 from twisted_kvs.replication.group import Group
 
 from .bodies import Listing
-from .changes import WriteRequests
 from .forward_answers import (
     NOTHING,
     Held,
@@ -65,9 +59,10 @@ from .forward_answers import (
     statuses_in,
     value_in,
 )
-from .keys import ReadRequests
+from .reads import ReadRequests
 from .results import Changed, Dated, Looked, ReadResult, Rejected
 from .tokens import ClientTokens
+from .writes import WriteRequests
 
 READ_BYTES_MAX = 2 * VALUE_BYTES_MAX
 """Limit for the values that a step reads."""

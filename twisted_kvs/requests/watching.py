@@ -22,15 +22,10 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, join, leq
 from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.feed import Feed, FeedPage, Place, from_reader
-from twisted_kvs.core.messages import (
-    NOW,
-    Following,
-    ForwardAnswer,
-    Operation,
-    RequestOptions,
-)
+from twisted_kvs.core.forwards import ForwardAnswer
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
 from twisted_kvs.core.recent import Recent
+from twisted_kvs.core.requests import NOW, Following, Operation, RequestOptions
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.standing import OwnStanding
 

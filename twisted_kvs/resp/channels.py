@@ -17,8 +17,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.messages import NOW, Following
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.requests import NOW, Following
 from twisted_kvs.node import Node
 from twisted_kvs.requests.api import Pieces
 from twisted_kvs.requests.bodies import CheckpointLine, KeyLine, ResetLine

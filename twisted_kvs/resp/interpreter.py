@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
 from twisted_kvs.core.errors import InternalError, KVSError, Unauthorized
-from twisted_kvs.core.messages import Write
+from twisted_kvs.core.requests import Write
 from twisted_kvs.metrics import Kind
 from twisted_kvs.requests.transactions import Transaction
 

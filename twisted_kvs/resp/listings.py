@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 
 from twisted_kvs.core.errors import Forbidden
-from twisted_kvs.core.messages import LISTED_MAX, WRITES_MAX, Selection, Write
+from twisted_kvs.core.requests import LISTED_MAX, WRITES_MAX, Selection, Write
 from twisted_kvs.metrics import Kind
 from twisted_kvs.requests.bodies import Listing
 

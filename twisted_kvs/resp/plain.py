@@ -12,8 +12,9 @@ from typing import NamedTuple, Protocol
 
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.core.keys import RESERVED
-from twisted_kvs.core.messages import WRITES_MAX, Write
-from twisted_kvs.core.versions import DAMAGED, Version
+from twisted_kvs.core.requests import WRITES_MAX, Write
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Kind
 
 from .wire import NIL, encode_error, from_stored, to_stored

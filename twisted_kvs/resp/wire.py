@@ -19,7 +19,7 @@ from twisted_kvs.core.errors import (
     Unanswered,
     Unauthorized,
 )
-from twisted_kvs.core.versions import Binary, pack, unpack
+from twisted_kvs.core.values import Binary, pack, unpack
 
 OCTETS = "application/octet-stream"
 _UNREADABLE = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")

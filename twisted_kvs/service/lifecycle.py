@@ -39,7 +39,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import KVSError, StoreRefused
-from twisted_kvs.core.messages import ReplicaState
+from twisted_kvs.core.state import ReplicaState
 
 from .options import DRAIN_DEFAULT_S, Configuration
 

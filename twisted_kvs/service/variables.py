@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from twisted_kvs.core.settings import MIB, Settings
-from twisted_kvs.core.versions import VALUE_BYTES_MAX
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 
 @dataclass(frozen=True, slots=True)

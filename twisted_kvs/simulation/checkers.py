@@ -36,9 +36,10 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, Name, actor_name, both_actors, leq
-from twisted_kvs.core.messages import Commit, Operation
 from twisted_kvs.core.payload import Payload, PayloadCodec, before
+from twisted_kvs.core.requests import Operation
 from twisted_kvs.core.retiring import NOBODY, Retired, has_marker
+from twisted_kvs.core.state import Commit
 from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
 from twisted_kvs.requests.api import Answer

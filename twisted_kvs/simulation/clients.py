@@ -21,7 +21,7 @@ from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.requests import (
     NO_OPTIONS,
     Operation,
     RequestOptions,

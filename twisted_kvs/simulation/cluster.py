@@ -18,11 +18,11 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.messages import Commit
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, PayloadCodec
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.state import Commit
 from twisted_kvs.core.view import View
 from twisted_kvs.node import Node
 from twisted_kvs.requests.api import Answer

@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.messages import Commit, CommitResult
+from twisted_kvs.core.state import Commit, CommitResult
 from twisted_kvs.storage.memory import MemoryStorage
 
 SLOW_S = 0.02

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, meet
 from twisted_kvs.core.executed import CLIENTS_S, FORWARDED_S
-from twisted_kvs.core.messages import Write
+from twisted_kvs.core.requests import Write
 
 from .cluster import Process, SimulatedCluster
 

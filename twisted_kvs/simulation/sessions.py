@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 import msgspec
 
 from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name, leq
-from twisted_kvs.core.messages import Operation, RequestOptions
-from twisted_kvs.core.messages import Write as RequestedWrite
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
+from twisted_kvs.core.requests import Operation, RequestOptions
+from twisted_kvs.core.requests import Write as RequestedWrite
 from twisted_kvs.node import Node
 from twisted_kvs.requests.api import Answer
 

@@ -30,8 +30,8 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.causality import DOT_COUNTER_MAX, VersionVector
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.fence import LiveDots
-from twisted_kvs.core.messages import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.reader import VersionReader
+from twisted_kvs.core.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version
 
 Cursor = NewType("Cursor", int)

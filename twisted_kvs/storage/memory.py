@@ -21,16 +21,11 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.fence import LiveDots
-from twisted_kvs.core.messages import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.reader import Change
 from twisted_kvs.core.stages import ValidateStage
-from twisted_kvs.core.versions import (
-    UNREAD,
-    Antichain,
-    Version,
-    maximal,
-    version_hash,
-)
+from twisted_kvs.core.state import Commit, CommitResult, ReplicaState
+from twisted_kvs.core.values import UNREAD
+from twisted_kvs.core.versions import Antichain, Version, maximal, version_hash
 
 from .api import (
     EXAMINED_PER_LISTED,

@@ -18,7 +18,8 @@ from typing import TypeAlias
 import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
-from twisted_kvs.core.versions import DAMAGED, Version, key_hash, version_hash
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import Version, key_hash, version_hash
 
 from .api import STORED_COUNTER_MAX
 

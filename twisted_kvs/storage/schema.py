@@ -28,8 +28,8 @@ import msgspec
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.fence import Fence
-from twisted_kvs.core.messages import ReplicaState
 from twisted_kvs.core.protocol import PROTOCOL_MIN
+from twisted_kvs.core.state import ReplicaState
 from twisted_kvs.core.versions import WireVector, key_hash
 from twisted_kvs.core.view import NO_MEMBERSHIP, Member, ReplicaCount, ViewRecord
 

@@ -15,8 +15,9 @@ import msgspec
 from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.fence import LiveDots
-from twisted_kvs.core.messages import CommitResult, ReplicaState
-from twisted_kvs.core.versions import DAMAGED, Version, key_hash
+from twisted_kvs.core.state import CommitResult, ReplicaState
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import Version, key_hash
 
 from .api import (
     EXAMINED_PER_LISTED,

@@ -33,9 +33,10 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Dot, Name, VersionVector
 from twisted_kvs.core.errors import DiskFull, StoreRefused
-from twisted_kvs.core.messages import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.reader import Change
-from twisted_kvs.core.versions import UNREAD, Antichain, Version, maximal
+from twisted_kvs.core.state import Commit, CommitResult, ReplicaState
+from twisted_kvs.core.values import UNREAD
+from twisted_kvs.core.versions import Antichain, Version, maximal
 
 from .api import Cursor, Expiry, Storage
 from .damaged import DamagedValues

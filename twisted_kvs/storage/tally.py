@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.fence import Fence
-from twisted_kvs.core.messages import CommitResult
+from twisted_kvs.core.state import CommitResult
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,9 +24,10 @@ import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.fence import Fence
-from twisted_kvs.core.messages import Burials, Commit, ReplicaState
 from twisted_kvs.core.stages import StagePart, ValidateStage
-from twisted_kvs.core.versions import DAMAGED, Version, version_hash
+from twisted_kvs.core.state import Burials, Commit, ReplicaState
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import Version, version_hash
 
 from .api import STORED_COUNTER_MAX
 from .faults import report_full_disk

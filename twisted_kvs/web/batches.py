@@ -10,7 +10,7 @@ import msgspec
 
 from twisted_kvs.core.errors import BadRequest, KVSError
 from twisted_kvs.core.keys import check_key
-from twisted_kvs.core.messages import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
+from twisted_kvs.core.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
 
 from . import parsing
 

@@ -15,8 +15,8 @@ import msgspec
 
 from twisted_kvs.core.errors import BadRequest, UnsupportedBody
 from twisted_kvs.core.keys import RESERVED, check_key
-from twisted_kvs.core.messages import Write
-from twisted_kvs.core.versions import VALUE_BYTES_MAX
+from twisted_kvs.core.requests import Write
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from . import parsing
 from .batches import KeyWrite, expiring, parse_value

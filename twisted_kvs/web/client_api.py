@@ -10,9 +10,9 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import BadName, BadRequest, InternalError, TooLarge
 from twisted_kvs.core.keys import RESERVED
-from twisted_kvs.core.messages import Operation, RequestOptions, Write
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, join_payloads
+from twisted_kvs.core.requests import Operation, RequestOptions, Write
 from twisted_kvs.metrics import Kind
 from twisted_kvs.node import Node
 from twisted_kvs.requests.api import Answer, Stream

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from twisted_kvs.core.causality import Actor, Dot
 from twisted_kvs.core.errors import BadRequest, KVSError
 from twisted_kvs.core.keys import RESERVED, check_key
-from twisted_kvs.core.messages import KEYS_MAX, LISTED_MAX, Following, Selection
+from twisted_kvs.core.requests import KEYS_MAX, LISTED_MAX, Following, Selection
 
 from . import parsing
 

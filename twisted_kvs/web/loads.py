@@ -34,17 +34,17 @@ from twisted_kvs.core.errors import (
     Overloaded,
     TooLarge,
 )
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.forwards import ForwardAnswer
+from twisted_kvs.core.payload import Payload, join_payloads
+from twisted_kvs.core.requests import (
     KEYS_MAX,
     NOTHING_TO_DELETE,
     WRITES_MAX,
-    ForwardAnswer,
     Operation,
     RequestOptions,
     Selection,
     Write,
 )
-from twisted_kvs.core.payload import Payload, join_payloads
 from twisted_kvs.node import Node
 from twisted_kvs.requests.api import Answer
 from twisted_kvs.requests.bodies import Listing, Loaded, stamp, to_json

@@ -24,12 +24,7 @@ import msgspec
 
 from twisted_kvs.core.errors import BadRequest, TooLarge, UnsupportedBody
 from twisted_kvs.core.keys import check_key
-from twisted_kvs.core.versions import (
-    MEDIA_TYPE_MAX,
-    VALUE_BYTES_MAX,
-    Binary,
-    pack,
-)
+from twisted_kvs.core.values import MEDIA_TYPE_MAX, VALUE_BYTES_MAX, Binary, pack
 
 FIELDS_MAX = 100
 """Limit for a form, a query or the JSON object of a body."""

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import Forbidden, Unauthorized
-from twisted_kvs.core.messages import Write
+from twisted_kvs.core.requests import Write
 
 from .request import HttpRequest, Right
 

@@ -29,27 +29,27 @@ from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.forwards import ForwardAnswer
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.requests import (
     NO_OPTIONS,
     NOTHING_TO_DELETE,
     Executed,
-    ForwardAnswer,
     Operation,
     RequestOptions,
     Write,
 )
-from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.retiring import has_marker
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.group import Group
 
 from .causal_fetch import CausalFetch
+from .confirmations import SLOW_DISK, Confirmations
 from .deciding import ConditionalWrites
 from .forwarding import Forwarder, KeyRequest
-from .keys import ReadRequests
+from .reads import ReadRequests
 from .results import Changed, Rejected, Result, meets
 from .running import Running
-from .write_answers import SLOW_DISK, WriteAnswers
 
 
 class WriteRequests:
@@ -65,7 +65,7 @@ class WriteRequests:
         fetch: CausalFetch,
         deciders: Deciders,
         keys: ReadRequests,
-        writes: WriteAnswers,
+        writes: Confirmations,
         running: Running,
     ) -> None:
         """Write to the replica of ``group``, or through ``forwarder``."""

@@ -10,14 +10,9 @@ from twisted.internet.defer import Deferred
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.errors import NotServing, PeerTimedOut, Unanswered
-from twisted_kvs.core.messages import (
-    ANY_VALUE,
-    Operation,
-    Refused,
-    RequestOptions,
-    Write,
-)
+from twisted_kvs.core.messages import Refused
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.requests import ANY_VALUE, Operation, RequestOptions, Write
 from twisted_kvs.core.versions import etag
 from twisted_kvs.requests.api import Answer
 from twisted_kvs.requests.forwarding import Forwarder

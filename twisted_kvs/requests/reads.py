@@ -15,17 +15,12 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
-from twisted_kvs.core.messages import (
-    NO_OPTIONS,
-    ForwardAnswer,
-    Operation,
-    RequestOptions,
-    Write,
-)
+from twisted_kvs.core.forwards import ForwardAnswer
 from twisted_kvs.core.outcomes import Read
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
 from twisted_kvs.core.retiring import has_marker
-from twisted_kvs.core.versions import DAMAGED
+from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.standing import OwnStanding

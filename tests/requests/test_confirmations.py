@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from tests.requests.test_changes import PUT, ChangeCase, header
+from tests.requests.test_writes import PUT, ChangeCase, header
 from twisted_kvs.core.causality import both_actors
-from twisted_kvs.core.messages import Write
+from twisted_kvs.core.requests import Write
 
 
 class AcksTests(ChangeCase):

@@ -44,7 +44,7 @@ class _Waiting(Struct):
     copies: Deferred[int]
 
 
-class WriteAnswers:
+class Confirmations:
     """Writes that were minted and are not answered yet, by their commit."""
 
     def __init__(

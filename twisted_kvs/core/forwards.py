@@ -1,0 +1,93 @@
+"""Messages that carry the requests of clients to another node, and back (R13)."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from .requests import NO_OPTIONS, Executed, Operation, RequestOptions, Write
+from .values import JSON, MEDIA_TYPE_MAX
+from .versions import KEY_CODE_POINTS_MAX, WireVector
+from .wire import Natural, PeerMessage
+
+GETS_MAX = 100
+"""GETs in one message."""
+GETS_BYTES_MAX = 256 * 1024
+"""Bytes of all values in one answer; a larger value is sent alone."""
+GET_ACTORS_MAX = 64
+"""Actors in the vector of a GET that shares a message."""
+_WITHOUT_KEY = frozenset({Operation.KEYS, Operation.WATCH})
+
+
+class Forward(PeerMessage, frozen=True, kw_only=True):
+    """
+    A client's request that a node forwards.  The receiver answers or refuses it (R13).
+    """
+
+    operation: Operation
+    writes: tuple[Write, ...]
+    """Of a GET or VERSIONS: the key, without a value.  KEYS has none."""
+    vector: WireVector
+    """P: the vector of the client's payload, which the forwarder has verified."""
+    lamport: Natural
+    upto: WireVector
+    """Covers the versions that the forwarder has of these keys: a write replaces them,
+    too."""
+    budget_ms: Natural
+    """Time limit of this try, milliseconds."""
+    options: RequestOptions = NO_OPTIONS
+
+    def __post_init__(self) -> None:
+        """Check that there is a write if the operation needs one."""
+        if not self.writes and self.operation not in _WITHOUT_KEY:
+            raise ValueError("the request names no key")
+
+
+class ForwardAnswer(PeerMessage, frozen=True, kw_only=True):
+    """The answer for the client, which the forwarder passes on unchanged."""
+
+    status: Annotated[int, msgspec.Meta(ge=200, le=599)]
+    body: bytes
+    headers: list[tuple[str, str]]
+    vector: WireVector
+    """Vector of the answer's payload."""
+    lamport: Natural
+    executed: Executed | None = None
+    """If the client has given the request an id."""
+    content_type: Annotated[str, msgspec.Meta(max_length=MEDIA_TYPE_MAX)] = JSON
+
+
+class Get(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A client's GET."""
+
+    key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_CODE_POINTS_MAX)]
+    vector: WireVector
+    """P: the vector of the client's payload, which the forwarder has verified."""
+    lamport: Natural
+    unless: tuple[str, ...] = ()
+    """As in ``RequestOptions``, like the next one."""
+    bare: bool = False
+
+
+class Got(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The answer for a client, which the forwarder passes on unchanged."""
+
+    status: Annotated[int, msgspec.Meta(ge=200, le=599)]
+    body: bytes
+    headers: tuple[tuple[str, str], ...]
+    content_type: Annotated[str, msgspec.Meta(max_length=MEDIA_TYPE_MAX)] = JSON
+
+
+class ForwardGets(PeerMessage, frozen=True):
+    """Forwards GETs.  The receiver answers those for which it need not wait."""
+
+    gets: Annotated[list[Get], msgspec.Meta(min_length=1, max_length=GETS_MAX)]
+
+
+class GetAnswers(PeerMessage, frozen=True):
+    """Answers ForwardGets."""
+
+    lamport: Natural
+    answers: list[Got | None]
+    """In the order of the GETs.  None: forward this one alone."""

@@ -1,0 +1,182 @@
+"""What clients ask for, whatever their protocol and whichever node answers."""
+
+from __future__ import annotations
+
+import enum
+from typing import Annotated
+
+import msgspec
+
+from .causality import COUNTER_MAX, Dot, Name
+from .values import Value
+from .versions import KEY_CODE_POINTS_MAX
+from .wire import Natural
+
+REQUEST_ID_MAX = 100
+"""Characters of the id of a request."""
+
+
+class Operation(enum.StrEnum):
+    """What a client does with keys."""
+
+    GET = "GET"
+    PUT = "PUT"
+    DELETE = "DELETE"
+    BATCH = "BATCH"
+    KEYS = "KEYS"
+    """Lists keys."""
+    VERSIONS = "VERSIONS"
+    """Reads all versions of a key."""
+    WATCH = "WATCH"
+    """Reads a page of the feed (R26)."""
+
+    @property
+    def reads(self) -> bool:
+        """Whether it changes nothing."""
+        return self in _READS
+
+
+_READS = frozenset(Operation) - {Operation.PUT, Operation.DELETE, Operation.BATCH}
+
+
+TTL_S_MAX = 10**9
+
+
+class Write(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One write of a request."""
+
+    key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_CODE_POINTS_MAX)]
+    value: Value | None = None
+    """JSON text; None deletes."""
+    expects: tuple[str, ...] | None = None
+    """The condition: the key must have one of these ETags; ``ANY_VALUE``: any value;
+    empty: no value.  None: there is no condition."""
+    checks_only: bool = False
+    """Whether the condition is all there is: nothing is written."""
+    ttl_s: Annotated[int, msgspec.Meta(ge=0, le=TTL_S_MAX)] = 0
+    """The value expires so many seconds after its timestamp; 0: see ``expires``."""
+    expires: Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)] = 0
+    """When the value expires, microseconds since the epoch; 0: never."""
+
+    def expires_at(self, ts: int) -> int:
+        """Return when the value expires if it gets this timestamp; 0: never."""
+        return ts + self.ttl_s * 1_000_000 if self.ttl_s else self.expires
+
+    def made_version(self, status: int) -> bool:
+        """Return whether the write has made a version, if this was its result."""
+        return not self.checks_only and status != NOTHING_TO_DELETE
+
+
+ANY_VALUE = ("*",)
+NOTHING_TO_DELETE = 404
+
+
+LISTED_MAX = 1000
+KEYS_MAX = 100
+WRITES_MAX = 500
+"""Keys that a client can write together."""
+
+
+class Selection(
+    msgspec.Struct,
+    frozen=True,
+    kw_only=True,
+    omit_defaults=True,
+    forbid_unknown_fields=True,
+    gc=False,
+):
+    """Which keys to list."""
+
+    keys: Annotated[tuple[str, ...], msgspec.Meta(max_length=KEYS_MAX)] = ()
+    """Exactly these; then the other fields but ``values`` do not count."""
+    prefix: str = ""
+    after: str = ""
+    """Only what sorts after this key or folder."""
+    delimiter: Annotated[str, msgspec.Meta(max_length=1)] = ""
+    """Keys that contain it after the prefix are grouped into folders."""
+    limit: Annotated[int, msgspec.Meta(ge=1, le=LISTED_MAX)] = 100
+    """For keys and folders together."""
+    values: bool = True
+
+
+ALL_KEYS = Selection()
+NOW = "now"
+
+
+class Following(
+    msgspec.Struct,
+    frozen=True,
+    kw_only=True,
+    omit_defaults=True,
+    forbid_unknown_fields=True,
+    gc=False,
+):
+    """Which keys a reader of the feed follows, and where it continues (R26)."""
+
+    prefix: str = ""
+    since: str = ""
+    """A checkpoint; empty: begin with all keys; ``NOW``: with future changes."""
+    values: bool = True
+    may_reset: bool = False
+    """Begin anew if the node lacks what the reader has received; else refuse."""
+    wait_s: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
+    """How long to wait for a change if there is none."""
+
+
+EVERYTHING = Following()
+
+
+class RequestOptions(
+    msgspec.Struct,
+    frozen=True,
+    kw_only=True,
+    omit_defaults=True,
+    forbid_unknown_fields=True,
+    gc=False,
+):
+    """
+    What else a request asks for.
+
+    A node refuses a forwarded request with an option that it does not know.
+    """
+
+    id: Annotated[str, msgspec.Meta(max_length=REQUEST_ID_MAX)] = ""
+    """The client's ``Idempotency-Key``; or one that the forwarding node has made, which
+    begins with a space (R22)."""
+    copies: Annotated[int, msgspec.Meta(ge=1)] = 1
+    """How many replicas should have the write on disk before it is answered."""
+    unless: tuple[str, ...] = ()
+    """Of a GET: answer 304 if the key has one of these ETags."""
+    tried: tuple[Name, ...] = ()
+    """Replicas that got this write before and did not answer; or that should have
+    decided a conditional one, and could not (R23)."""
+    selection: Selection = ALL_KEYS
+    """Which keys a KEYS lists."""
+    following: Following = EVERYTHING
+    """Of WATCH."""
+    dot: Dot | None = None
+    """Of VERSIONS: answer what became of this write, too."""
+    max_staleness_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
+    """Of a read: ask the other members first if this node may lack writes that they
+    have acknowledged longer ago (R25)."""
+    bare: bool = False
+    """Of a request to ``/v1/raw/``: answer a GET with the value alone, in its own media
+    type, and errors with their code.  Of a batch: answer only with the statuses."""
+
+
+NO_OPTIONS = RequestOptions()
+
+
+class Executed(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A request to write that has been executed, for when it is repeated (R22)."""
+
+    id: Annotated[str, msgspec.Meta(min_length=1, max_length=REQUEST_ID_MAX)]
+    digest: Annotated[bytes, msgspec.Meta(max_length=32)]
+    """Hash of what it writes, if a client chose the id: the same id with another
+    request is an error."""
+    first: Dot
+    """The dot of its first version; the others follow without a gap."""
+    ts: Natural
+    """Their timestamp, microseconds since the epoch."""
+    statuses: list[Natural]
+    """The result of each of its writes; see ``Write.made_version``."""

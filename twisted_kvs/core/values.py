@@ -1,0 +1,71 @@
+"""
+The kinds of stored values.  Only this module tells them apart, by their first byte.
+
+======== ==========================================================
+text     a JSON string
+JSON     any other JSON text, in UTF-8, as its client has sent it
+binary   NUL, a media type, NUL, and any bytes
+======== ==========================================================
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, NamedTuple, TypeAlias
+
+import msgspec
+
+from .errors import ValueDamaged
+
+VALUE_BYTES_MAX = 16 * 2**20
+"""Limit of the protocol for one value.  The limit for clients is an option."""
+
+UNREAD = b"null"
+"""Stands for a value where only keys are listed."""
+
+JSON = "application/json"
+MEDIA_TYPE_MAX = 100
+"""Characters of the media type of a binary value."""
+_BINARY = b"\0"
+"""Begins a binary value and ends its media type.  JSON text does not contain it."""
+
+DAMAGED = _BINARY
+"""Stands for a stored value that does not match its hash; no value is like this."""
+
+Value: TypeAlias = Annotated[
+    bytes, msgspec.Meta(min_length=1, max_length=VALUE_BYTES_MAX)
+]
+
+
+class Binary(NamedTuple):
+    """Any bytes, with their media type."""
+
+    media_type: str
+    content: bytes
+
+
+def pack(binary: Binary) -> bytes:
+    """Return a binary value as it is stored."""
+    return b"%b%b%b%b" % (_BINARY, binary.media_type.encode(), _BINARY, binary.content)
+
+
+def unpack(value: bytes) -> Binary | None:
+    """
+    Return a stored value as a binary one; None if it is JSON text.
+
+    Call it before a value is shown.
+
+    :raises ValueDamaged: if this node cannot read the value.
+    """
+    if value[:1] != _BINARY:
+        return None
+    if value == DAMAGED:
+        raise ValueDamaged("a value is damaged on the disk of this node")
+    media_type, _, content = value[1:].partition(_BINARY)
+    return Binary(media_type.decode(), content)
+
+
+def shown_bytes(value: bytes | None) -> int:
+    """Return how many bytes a value takes in JSON; a binary one is in base64 there."""
+    if value is None:
+        return 0
+    return len(value) * 4 // 3 if value.startswith(_BINARY) else len(value)

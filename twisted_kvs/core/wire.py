@@ -1,0 +1,18 @@
+"""Types that messages and stored records share; decoders check their ranges."""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+import msgspec
+
+from .causality import COUNTER_MAX, Actor
+
+Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
+Cuts: TypeAlias = dict[Actor, Natural]
+
+
+class PeerMessage(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """
+    Base of peer messages: encoded as an array that starts with the name of the class.
+    """
