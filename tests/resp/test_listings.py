@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from twisted_kvs.resp import client, listings
+from twisted_kvs.resp import client
+from twisted_kvs.resp.commands import listings
 
 from .redis_case import OneNodeCase
 

@@ -10,11 +10,12 @@ binary   NUL, a media type, NUL, and any bytes
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec
 
-from .errors import ValueDamaged
+from .errors import TooLarge, ValueDamaged
 
 VALUE_BYTES_MAX = 16 * 2**20
 """Limit of the protocol for one value.  The limit for clients is an option."""
@@ -30,6 +31,11 @@ _BINARY = b"\0"
 
 DAMAGED = _BINARY
 """Stands for a stored value that does not match its hash; no value is like this."""
+
+OCTETS = "application/octet-stream"
+_UNREADABLE = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
+"""Text with these is stored as bytes: JSON would need six characters for each."""
+_to_json, _text_of = msgspec.json.encode, msgspec.json.Decoder(str).decode
 
 Value: TypeAlias = Annotated[
     bytes, msgspec.Meta(min_length=1, max_length=VALUE_BYTES_MAX)
@@ -69,3 +75,27 @@ def shown_bytes(value: bytes | None) -> int:
     if value is None:
         return 0
     return len(value) * 4 // 3 if value.startswith(_BINARY) else len(value)
+
+
+def to_stored(content: bytes, bytes_max: int) -> bytes:
+    """
+    Return a value as it is stored: readable text as a JSON string, the rest as bytes.
+
+    :raises TooLarge: if it has more than ``bytes_max`` bytes.
+    """
+    if len(content) > bytes_max:
+        raise TooLarge(f"the value has {len(content)} bytes; the limit is {bytes_max}")
+    if not _UNREADABLE.search(content):
+        try:
+            return _to_json(content.decode())
+        except UnicodeDecodeError:
+            pass
+    return pack(Binary(OCTETS, content))
+
+
+def from_stored(value: bytes) -> bytes:
+    """Return a stored value as clients get it: text and bytes as they are, or JSON."""
+    if value.startswith(b'"'):
+        return _text_of(value).encode() if b"\\" in value else value[1:-1]
+    binary = unpack(value)
+    return value if binary is None else binary.content

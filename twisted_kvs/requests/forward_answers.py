@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from twisted_kvs.commands.keyspace import Held
 from twisted_kvs.core.errors import (
     BadRequest,
     ConditionFailed,
@@ -42,14 +43,6 @@ _ERRORS = {
         Unanswered,
     )
 }
-
-
-class Held(NamedTuple):
-    """A value as it is stored."""
-
-    value: bytes
-    expires: int = 0
-    """Microseconds since the epoch; 0: never."""
 
 
 class Seen(NamedTuple):

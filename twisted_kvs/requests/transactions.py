@@ -20,6 +20,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.keyspace import Held
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.causality import join, leq
 from twisted_kvs.core.errors import (
@@ -50,7 +51,6 @@ from twisted_kvs.replication.group import Group
 from .bodies import Listing
 from .forward_answers import (
     NOTHING,
-    Held,
     Seen,
     check,
     header,

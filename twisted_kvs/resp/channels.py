@@ -16,6 +16,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twisted_kvs.commands.replies import Pushed, RedisError, Reply
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import NOW, Following
@@ -24,7 +25,6 @@ from twisted_kvs.requests.api import Pieces
 from twisted_kvs.requests.bodies import CheckpointLine, KeyLine, ResetLine
 
 from .globs import fixed_beginning, matcher
-from .wire import Pushed, RedisError, Reply
 
 OF_KEY, OF_EVENT = b"__keyspace@0__:", b"__keyevent@0__:"
 CHANNELS_MAX = 1000

@@ -2,26 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
+from twisted_kvs.commands.command import Command, RedisCall
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.replies import Reply, settled
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import Overloaded, Unauthorized
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.metrics import Kind
 from twisted_kvs.node import Node
-from twisted_kvs.requests.transactions import Transaction, Transactions
+from twisted_kvs.requests.transactions import Transactions
 
 from .channels import Channels
-from .strings import Command, RedisCall
-from .wire import Reply, wrong_count
 
 CURSORS_MAX = 10_000
 RECENT_S = 5.0
 """A new client may have lost its node.  For so long, nodes that are asked for it first
 ask the others for what they have acknowledged.  Later gossip has spread that."""
 _Result = TypeVar("_Result")
+Later: TypeAlias = Coroutine[Any, Any, Reply]
 
 
 class Access:
@@ -44,7 +45,7 @@ class Access:
         """
         Return the token of a client; None if clients need none.
 
-        RedisCall it for each command: tokens expire, and secrets change.
+        Call it for each command: tokens expire, and secrets change.
 
         :raises Unauthorized: if it is not valid now.
         """
@@ -68,6 +69,8 @@ class Shared:
     """What all clients of the port share."""
 
     node: Node
+    commands: Mapping[bytes, Command[Any, Any]]
+    """By their names in upper case."""
     transactions: Transactions
     channels: Channels
     access: Access
@@ -87,13 +90,6 @@ class Shared:
         self.cursors[cursor] = after
         if len(self.cursors) > CURSORS_MAX:
             del self.cursors[next(iter(self.cursors))]
-
-
-class Queued(NamedTuple):
-    """A command that waits for EXEC."""
-
-    known: Command | Service
-    call: RedisCall
 
 
 @dataclass(kw_only=True, eq=False)
@@ -117,7 +113,7 @@ class RedisClient:
     library: dict[bytes, bytes] = field(default_factory=dict)
     password: bytes = b""
     """The access token that it has sent."""
-    queue: list[Queued] | None = None
+    queue: list[RedisCall] | None = None
     """After MULTI."""
     queued_bytes: int = 0
     spoilt: bool = False
@@ -170,7 +166,7 @@ class RedisClient:
         return is_new and not node.keys.answers_alone
 
     async def run(
-        self, step: Callable[[Transaction], _Result], *, writes: bool = False
+        self, step: Callable[[Keyspace], _Result], *, writes: bool = False
     ) -> tuple[_Result, dict[str, int]]:
         """Run a step for the client; returns what ``Transactions.run`` does."""
         recent = await self.catch_up()
@@ -180,41 +176,13 @@ class RedisClient:
             step, token=self.token(), recent=recent
         )
 
+    async def reply_to(
+        self, step: Callable[[Keyspace], Reply], *, writes: bool
+    ) -> Reply:
+        """Run a step for the client, and return its reply."""
+        return settled(*await self.run(step, writes=writes))
+
     def forget_transaction(self) -> None:
         """End MULTI and WATCH."""
         self.queue, self.queued_bytes = None, 0
         self.spoilt, self.watched = False, {}
-
-
-Later: TypeAlias = Coroutine[Any, Any, Reply]
-Answering = Callable[[RedisClient, list[bytes]], "Reply | Later"]
-
-
-class Service(NamedTuple):
-    """A command that uses no keys, or chooses them itself."""
-
-    answer: Answering
-    arity: int
-    kind: Kind = Kind.OTHER
-    writes: bool = False
-
-    def check(self, name: bytes, count: int) -> None:
-        """Raise an error if the number of arguments, name included, is wrong."""
-        if count != self.arity if self.arity > 0 else count < -self.arity:
-            raise wrong_count(name)
-
-
-SERVICES: dict[bytes, Service] = {}
-
-
-def service(
-    names: str, arity: int, kind: Kind = Kind.OTHER
-) -> Callable[[Answering], Answering]:
-    """Declare such a command, with other names that do the same."""
-
-    def add(answer: Answering) -> Answering:
-        for name in names.upper().encode().split():
-            SERVICES[name] = Service(answer, arity, kind)
-        return answer
-
-    return add

@@ -11,18 +11,16 @@ wait for a while, and refuses only then.
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Any
 
 from twisted.internet.defer import Deferred, ensureDeferred
-from twisted.internet.interfaces import (
-    IDelayedCall,
-    IPushProducer,
-    ITCPTransport,
-)
+from twisted.internet.interfaces import IPushProducer, ITCPTransport
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import KVSError, Overloaded, TooLarge
 from twisted_kvs.limits.outbox import Outbox
 from twisted_kvs.limits.port import Port
@@ -30,12 +28,12 @@ from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.tls import HANDSHAKE
 
 from .client import RedisClient, Shared
+from .commands.subscriptions import leave_all
 from .interpreter import Interpreter
 from .plain import Answered, begins_plain, find, lone_key
 from .reader import CommandReader, ProtocolFault
 from .request_log import RequestLog
-from .subscriptions import leave_all
-from .wire import NIL, RedisError, Reply, encode, encode_error
+from .wire import NIL, encode, encode_error
 
 READ_AHEAD_BYTES = 64 * 1024
 """Reading pauses if more than this waits for its turn."""
@@ -57,6 +55,22 @@ _OF_HTTP = (b"POST", b"HOST:")
 """A web page can make a browser send a form whose lines are commands."""
 
 
+class RedisStage(Enum):
+    """What a connection does."""
+
+    READING = auto()
+    """It runs commands as they arrive."""
+    RUNNING = auto()
+    """A command waits, as for the disk."""
+    DELAYED = auto()
+    """A command waits until the node has room."""
+    CLOSING = auto()
+    """It runs no more commands, or is closed."""
+
+
+READING, RUNNING, DELAYED, CLOSING = RedisStage
+
+
 @implementer(IPushProducer)
 class RedisConnection(Protocol):
     """The connection of one client."""
@@ -67,9 +81,10 @@ class RedisConnection(Protocol):
     _interpreter: Interpreter
     _kept: list[bytes] | KVSError | None = None
     """What was read and has to wait: a command, or what is wrong with it."""
-    _reads = _busy = _ends = _paused = _outlived_pause = False
-    """Whether commands are being read; one is running; no more are read; the transport
-    is paused; the connection is older than the last pause of this process."""
+    stage = READING
+    _reads = _paused = _outlived_pause = False
+    """Whether ``_read_on`` is on the stack; the transport is paused; the connection is
+    older than the last pause of this process."""
     _is_ready = False
     """Whether a plain GET could be answered at once."""
     _held = 0
@@ -78,8 +93,6 @@ class RedisConnection(Protocol):
     """When the incomplete command began, or the end of the connection."""
     _refused_at: float | None = None
     """Since when commands wait because the node is overloaded."""
-    _retry: IDelayedCall | None = None
-    """Looks again whether the node has room."""
 
     def __init__(self, port: Port, shared: Shared, log: RequestLog | None) -> None:
         """Prepare a connection to ``port``."""
@@ -116,7 +129,7 @@ class RedisConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Release everything that the connection has reserved."""
-        self._ends = True
+        self.stage = CLOSING
         self.outbox.forget()
         self._reserve(0)
         leave_all(self.client)
@@ -125,13 +138,17 @@ class RedisConnection(Protocol):
 
     def _has_left(self) -> bool:
         self._port.notice_pause()
-        return self._outlived_pause or self._ends or self.outbox.closed_by_peer()
+        return (
+            self._outlived_pause
+            or self.stage is CLOSING
+            or self.outbox.closed_by_peer()
+        )
 
     # Input.
 
     def dataReceived(self, data: bytes) -> None:
         """Read commands."""
-        if self._ends:
+        if self.stage is CLOSING:
             return
         if self._is_ready and self._answer_alone(data):
             return
@@ -167,8 +184,8 @@ class RedisConnection(Protocol):
         """Run the commands that are here, until one has to wait."""
         if self._reads:
             return
-        if (self._outlived_pause or self._port.closing) and not self._busy:
-            self._end()
+        if self._outlived_pause or self._port.closing:
+            self.close()
         self._reads = True
         began = self._now()
         while not self._must_wait():
@@ -188,9 +205,7 @@ class RedisConnection(Protocol):
     def _must_wait(self) -> bool:
         outbox = self.outbox
         return (
-            self._busy
-            or self._ends
-            or self._retry is not None
+            self.stage is not READING
             or outbox.full
             or outbox.unread_bytes > UNREAD_BYTES_MAX
         )
@@ -226,16 +241,18 @@ class RedisConnection(Protocol):
             if self._refused_at is None or now - self._refused_at > OVERLOADED_S:
                 self._refused_at = now
             if now - self._refused_at < PATIENCE_S:
-                self._kept = command
-                self._retry = self._port.reactor.callLater(RETRY_S, self._look_again)
+                self._kept, self.stage = command, DELAYED
+                self._port.reactor.callLater(RETRY_S, self._go_on)
             else:
                 self._refuse(error)
             return False
         self._refused_at = None
         return True
 
-    def _look_again(self) -> None:
-        self._retry = None
+    def _go_on(self) -> None:
+        """Read on after a command has waited."""
+        if self.stage is not CLOSING:
+            self.stage = READING
         self._read_on()
 
     def _take_plain(self, began: float) -> bool:
@@ -272,20 +289,19 @@ class RedisConnection(Protocol):
         self, running: Deferred[Answered], began: float, args: list[bytes] | None = None
     ) -> None:
         """Let the next commands wait until this one is answered."""
-        self._busy = True
+        self.stage = RUNNING
         self._state.clients.requests.used += 1
 
         def answered(result: Answered) -> None:
-            self._busy = False
             self._state.clients.requests.give_back(1)
             self._say(result, began, args)
-            self._read_on()
+            self._go_on()
 
         running.addCallback(answered)
 
     def _after_reading(self, now: float) -> None:
         """Send the replies, pause or go on reading, and reserve memory."""
-        if self._ends:
+        if self.stage is CLOSING:
             return
         if self._state.draining and self._rests():
             self._end()
@@ -307,8 +323,13 @@ class RedisConnection(Protocol):
 
     def _rests(self) -> bool:
         """Return whether the client expects no reply, and is in no transaction."""
-        client, waits = self.client, self._kept is not None or self._reader.held_bytes
-        return not (self._busy or waits or client.queue is not None or client.watched)
+        client = self.client
+        return self.stage is READING and not (
+            self._kept
+            or self._reader.held_bytes
+            or client.queue is not None
+            or client.watched
+        )
 
     def _reserve(self, length: int) -> None:
         """Reserve memory for incomplete commands, or raise ``Overloaded``."""
@@ -333,7 +354,7 @@ class RedisConnection(Protocol):
         self, answered: Answered, began: float, args: list[bytes] | None = None
     ) -> None:
         """Send replies, and count the commands."""
-        if self._ends:
+        if self.stage is CLOSING:
             return
         self._put(answered.replies)
         seconds, requests = self._now() - began, self._state.requests
@@ -349,7 +370,7 @@ class RedisConnection(Protocol):
 
     def _deliver(self, message: Reply) -> None:
         """Send a message of a channel."""
-        if self._ends:
+        if self.stage is CLOSING:
             return
         encoded = encode(message, self.client.protocol)
         if self.outbox.put(encoded, counted=len(encoded)):
@@ -379,19 +400,21 @@ class RedisConnection(Protocol):
 
     def _end(self, error: KVSError | None = None) -> None:
         """Read no more, and close when all replies are sent."""
-        if self._ends:
+        if self.stage is CLOSING:
             return
         if error is not None:
             self._put(encode_error(error))
         self.outbox.send()
-        self._ends, self._is_ready, self._since = True, False, self._now()
+        self.stage, self._is_ready, self._since = CLOSING, False, self._now()
         self._state.seats.idles(self, False)
         self.transport.unregisterProducer()
         self.transport.loseConnection()
 
     def check(self, now: float) -> None:
         """Close the connection if it exceeds a time limit; called every second."""
-        if self.outbox.is_overdue() or (self._ends and now - self._since > CLOSE_S):
+        if self.outbox.is_overdue() or (
+            self.stage is CLOSING and now - self._since > CLOSE_S
+        ):
             self.transport.abortConnection()
         elif (
             self._reader.held_bytes
@@ -410,7 +433,7 @@ class RedisConnection(Protocol):
 
     def close(self) -> None:
         """Close now, or after the command in progress."""
-        if not self._busy:
+        if self.stage is not RUNNING:
             self._end()
 
     def give_way(self) -> None:

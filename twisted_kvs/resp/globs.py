@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from functools import lru_cache
 
-from .wire import RedisError
+from twisted_kvs.commands.replies import RedisError
 
 PATTERN_BYTES_MAX = 1024
 STARS_MAX = 8

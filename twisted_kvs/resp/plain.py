@@ -13,11 +13,11 @@ from typing import NamedTuple, Protocol
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.core.keys import RESERVED
 from twisted_kvs.core.requests import WRITES_MAX, Write
-from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.values import DAMAGED, from_stored, to_stored
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Kind
 
-from .wire import NIL, encode_error, from_stored, to_stored
+from .wire import NIL, encode_error
 
 _COMMAND = re.compile(
     rb"\*2\r\n\$3\r\n(?:GET|get)\r\n\$([0-9]{1,3})\r\n([!-~]{1,200})\r\n"

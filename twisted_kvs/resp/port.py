@@ -15,14 +15,11 @@ from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.tls import TlsServer
 from twisted_kvs.requests.transactions import Transactions
 
-from . import listings, reports
 from .channels import Channels
 from .client import Access, Shared
+from .commands.table import COMMANDS
 from .connection import RedisConnection
 from .request_log import RequestLog
-
-SERVED = listings, reports
-"""The modules that declare commands and that nothing else imports."""
 
 
 class RedisPort(Port, Factory):
@@ -62,6 +59,7 @@ class RedisPort(Port, Factory):
         self._log = RequestLog() if logs_requests else None
         self.shared = Shared(
             node=node,
+            commands=COMMANDS,
             transactions=transactions,
             channels=Channels(node),
             access=Access(decode, wall_us=runtime.wall_us),

@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import re
 
+from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.errors import TooLarge
-
-from .wire import RedisError
 
 ARGUMENTS_MAX = 10_000
 BULK_BYTES_MAX = 512 * 2**20

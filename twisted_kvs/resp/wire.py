@@ -1,13 +1,15 @@
-"""Writes replies in RESP2 and RESP3, and converts values between clients and store."""
+"""Writes replies in RESP2 and RESP3."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
-from typing import NamedTuple, TypeAlias, Union
-
-import msgspec
-
+from twisted_kvs.commands.replies import (
+    NoArray,
+    Pushed,
+    RedisError,
+    Reply,
+    Several,
+    Status,
+)
 from twisted_kvs.core.errors import (
     Forbidden,
     KVSError,
@@ -15,88 +17,11 @@ from twisted_kvs.core.errors import (
     Overloaded,
     Removed,
     StorageFull,
-    TooLarge,
     Unanswered,
     Unauthorized,
 )
-from twisted_kvs.core.values import Binary, pack, unpack
 
-OCTETS = "application/octet-stream"
-_UNREADABLE = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
-"""Text with these is stored as bytes: JSON would need six characters for each."""
-_to_json, _text_of = msgspec.json.encode, msgspec.json.Decoder(str).decode
-
-
-class Status(NamedTuple):
-    """A reply that only says how a command went."""
-
-    text: str
-
-
-class Pushed(NamedTuple):
-    """A message that no command has asked for; RESP3 marks it."""
-
-    items: list[Reply]
-
-
-class NoArray(NamedTuple):
-    """A missing array, which RESP2 tells from a missing value."""
-
-
-class Deletions(NamedTuple):
-    """How many keys a command has deleted; see ``settled``."""
-
-    known: int
-    keys: list[str]
-    """Those of which only the result of the write says whether they had a value."""
-
-
-class Several(NamedTuple):
-    """Replies to one command, each on its own."""
-
-    replies: list[Reply]
-
-
-class RedisError(KVSError):
-    """An error of this protocol; its text begins with the code that clients know."""
-
-    code = "redis"
-    status = 400
-
-
-Reply: TypeAlias = Union[
-    bytes,
-    int,
-    Status,
-    Pushed,
-    NoArray,
-    Deletions,
-    Several,
-    RedisError,
-    "list[Reply]",
-    "dict[bytes, Reply]",
-    None,
-]
-"""What a command returns; None: there is no value."""
-
-OK = Status("OK")
 NIL = {2: b"$-1\r\n", 3: b"_\r\n"}
-
-
-def wrong_count(name: bytes) -> RedisError:
-    """Return the error for a command with too few or too many arguments."""
-    shown = name[:100].decode("latin-1").lower()
-    return RedisError(f"ERR wrong number of arguments for '{shown}' command")
-
-
-def settled(reply: Reply, statuses: Mapping[str, int]) -> Reply:
-    """Return a reply when the status of each write is known."""
-    if isinstance(reply, Deletions):
-        # 201 created the key, and 404 did not find it.
-        return reply.known + sum(statuses.get(key) == 200 for key in reply.keys)
-    if isinstance(reply, list):
-        return [settled(item, statuses) for item in reply]
-    return reply
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
@@ -117,7 +42,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
             return _many(mark, len(items), items, protocol)
         case Several(replies):
             return b"".join([encode(one, protocol) for one in replies])
-        case RedisError():
+        case KVSError():
             return encode_error(reply)
         case dict():
             parts = [part for pair in reply.items() for part in pair]
@@ -155,27 +80,3 @@ def encode_error(error: KVSError) -> bytes:
         case _:
             word = "ERR"
     return b"-%b %b\r\n" % (word.encode(), text.encode("utf-8", "replace"))
-
-
-def to_stored(content: bytes, bytes_max: int) -> bytes:
-    """
-    Return a value as it is stored: readable text as a JSON string, the rest as bytes.
-
-    :raises TooLarge: if it has more than ``bytes_max`` bytes.
-    """
-    if len(content) > bytes_max:
-        raise TooLarge(f"the value has {len(content)} bytes; the limit is {bytes_max}")
-    if not _UNREADABLE.search(content):
-        try:
-            return _to_json(content.decode())
-        except UnicodeDecodeError:
-            pass
-    return pack(Binary(OCTETS, content))
-
-
-def from_stored(value: bytes) -> bytes:
-    """Return a stored value as clients get it: text and bytes as they are, or JSON."""
-    if value.startswith(b'"'):
-        return _text_of(value).encode() if b"\\" in value else value[1:-1]
-    binary = unpack(value)
-    return value if binary is None else binary.content

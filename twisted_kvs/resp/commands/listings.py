@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import hashlib
 
+from twisted_kvs.commands.args import Args, integer
+from twisted_kvs.commands.replies import (
+    OK,
+    RedisError,
+    Reply,
+)
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.requests import LISTED_MAX, WRITES_MAX, Selection, Write
-from twisted_kvs.metrics import Kind
 from twisted_kvs.requests.bodies import Listing
-
-from .client import RedisClient, service
-from .globs import fixed_beginning, matcher
-from .strings import SYNTAX, number
-from .wire import OK, RedisError, Reply
+from twisted_kvs.resp.client import RedisClient
+from twisted_kvs.resp.globs import fixed_beginning, matcher
 
 LISTED_KEYS_MAX = 100_000
 """Limit for KEYS, whose answer is one reply."""
@@ -33,23 +35,14 @@ async def _page(client: RedisClient, selection: Selection) -> Listing:
     return await client.shared.transactions.list(selection, recent=recent)
 
 
-@service("scan", -2, Kind.LIST)
-async def scan(client: RedisClient, args: list[bytes]) -> Reply:
+async def scan(client: RedisClient, args: Args) -> Reply:
     """Return some keys, and a cursor for the next ones."""
-    pattern, limit, kind = b"*", 10, b"STRING"
-    if len(args) % 2 == 0:
-        raise RedisError(SYNTAX)
-    for word, value in zip(args[1::2], args[2::2], strict=True):
-        match word.upper():
-            case b"MATCH":
-                pattern = value
-            case b"COUNT":
-                limit = min(max(number(value), 1), LISTED_MAX)
-            case b"TYPE":
-                kind = value.upper()
-            case _:
-                raise RedisError(SYNTAX)
-    shared, cursor, after = client.shared, number(args[0]), ""
+    shared, cursor, after = client.shared, args.integer(), ""
+    options = args.options({b"MATCH": 1}, {b"COUNT": 1}, {b"TYPE": 1})
+    (pattern,) = options.get(b"MATCH", [b"*"])
+    (count,) = options.get(b"COUNT", [b"10"])
+    (kind,) = options.get(b"TYPE", [b"string"])
+    limit = min(max(integer(count), 1), LISTED_MAX)
     if cursor:
         if cursor not in shared.cursors:
             raise RedisError(
@@ -68,7 +61,7 @@ async def scan(client: RedisClient, args: list[bytes]) -> Reply:
     if page.next is not None:
         following = _cursor(page.next)
         shared.remember(following, page.next)
-    keys = [state.key.encode() for state in page.keys] if kind == b"STRING" else []
+    keys = [state.key.encode() for state in page.keys if kind.lower() == b"string"]
     return [b"%d" % following, [key for key in keys if matches(key)]]
 
 
@@ -99,20 +92,17 @@ async def _find(client: RedisClient, pattern: bytes, most: int) -> list[bytes]:
         after = page.next
 
 
-@service("keys", 2, Kind.LIST)
-async def keys(client: RedisClient, args: list[bytes]) -> Reply:
+async def keys(client: RedisClient, args: Args) -> Reply:
     """Return all keys that match a pattern."""
-    return [*await _find(client, args[0], LISTED_KEYS_MAX)]
+    return [*await _find(client, args.take(), LISTED_KEYS_MAX)]
 
 
-@service("dbsize", 1, Kind.LIST)
-async def dbsize(client: RedisClient, args: list[bytes]) -> Reply:
+async def dbsize(client: RedisClient, args: Args) -> Reply:
     """Return the number of keys."""
     return len(await _find(client, b"*", LISTED_KEYS_MAX))
 
 
-@service("randomkey", 1, Kind.LIST)
-async def randomkey(client: RedisClient, args: list[bytes]) -> Reply:
+async def randomkey(client: RedisClient, args: Args) -> Reply:
     """Return one of the first keys."""
     page = await _page(client, Selection(limit=100, values=False))
     if not page.keys:
@@ -120,11 +110,9 @@ async def randomkey(client: RedisClient, args: list[bytes]) -> Reply:
     return client.shared.node.runtime.rng.choice(page.keys).key.encode()
 
 
-@service("flushdb flushall", -1, Kind.BATCH)
-async def flush(client: RedisClient, args: list[bytes]) -> Reply:
+async def flush(client: RedisClient, args: Args) -> Reply:
     """Delete all keys, some at a time."""
-    if args and (len(args) > 1 or args[0].upper() not in {b"SYNC", b"ASYNC"}):
-        raise RedisError(SYNTAX)
+    args.options({b"SYNC": 0, b"ASYNC": 0})
     token, pattern = client.token(), b"*"
     if token is not None:
         token.check_right("write")

@@ -1,0 +1,1 @@
+"""The commands of Redis that use keys: functions of a keyspace, without I/O."""

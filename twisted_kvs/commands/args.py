@@ -1,0 +1,114 @@
+"""Reads the arguments of a command: keys, values, numbers and options."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.keys import check_key, check_not_reserved
+from twisted_kvs.core.values import to_stored
+
+from .replies import RedisError
+
+SYNTAX = "ERR syntax error"
+INTEGERS = range(-(2**63), 2**63)
+_INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+
+
+class Args:
+    """A cursor over the arguments of one command."""
+
+    def __init__(self, name: str, words: Sequence[bytes], value_bytes_max: int) -> None:
+        """
+        Begin before the first argument.
+
+        :param name: of the command, in lower case, for errors.
+        """
+        self.name = name
+        self._words, self._at = words, 0
+        self._value_bytes_max = value_bytes_max
+
+    def __len__(self) -> int:
+        """Return how many arguments are left."""
+        return len(self._words) - self._at
+
+    def take(self) -> bytes:
+        """Return the next argument."""
+        if not self:
+            raise wrong_count(self.name)
+        self._at += 1
+        return self._words[self._at - 1]
+
+    def rest(self) -> list[bytes]:
+        """Return all arguments that are left."""
+        at, self._at = self._at, len(self._words)
+        return list(self._words[at:])
+
+    def key(self) -> str:
+        """Return the next argument as a key."""
+        return key_of(self.take())
+
+    def keys(self) -> list[str]:
+        """Return all arguments that are left as keys."""
+        return [key_of(raw) for raw in self.rest()]
+
+    def value(self) -> bytes:
+        """Return the next argument as a value, in the form that is stored."""
+        return to_stored(self.take(), self._value_bytes_max)
+
+    def integer(self) -> int:
+        """Return the next argument as a number."""
+        return integer(self.take())
+
+    def options(
+        self, *groups: Mapping[bytes, int], unknown: str = SYNTAX
+    ) -> dict[bytes, list[bytes]]:
+        """
+        Return all that is left as options, in upper case, with their arguments.
+
+        Of an option that is repeated, the last one counts.
+
+        :param groups: options that exclude each other, and how many arguments follow.
+        :param unknown: the error for any other word, which takes the place of ``{}``.
+        """
+        found: dict[bytes, list[bytes]] = {}
+        while self:
+            word = self.take()
+            name = word.upper()
+            group = next((group for group in groups if name in group), None)
+            if group is None or group[name] > len(self):
+                raise RedisError(unknown.format(quoted(word)))
+            if any(other in found for other in group if other != name):
+                raise RedisError(SYNTAX)
+            found[name] = [self.take() for _ in range(group[name])]
+        return found
+
+
+def key_of(raw: bytes) -> str:
+    """
+    Return a key.
+
+    :raises KVSError: if this store cannot have it.
+    """
+    try:
+        return check_not_reserved(check_key(raw.decode()))
+    except UnicodeDecodeError:
+        raise BadRequest("the key is not valid UTF-8") from None
+
+
+def integer(raw: bytes) -> int:
+    """Return a number of 64 bits, written without a plus or leading zeros."""
+    if _INTEGER.fullmatch(raw) and int(raw) in INTEGERS:
+        return int(raw)
+    raise RedisError("ERR value is not an integer or out of range")
+
+
+def quoted(raw: bytes) -> str:
+    """Return as much of an argument as an error may repeat."""
+    return raw[:128].decode(errors="replace")
+
+
+def wrong_count(name: str) -> RedisError:
+    """Return the error for a command with too few or too many arguments."""
+    return RedisError(f"ERR wrong number of arguments for '{name}' command")

@@ -1,0 +1,88 @@
+"""A row of the table of commands, and a call of one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Flag, auto
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from twisted_kvs.metrics import Kind
+
+from .args import Args, key_of, wrong_count
+
+_Subject = TypeVar("_Subject")
+_Result = TypeVar("_Result")
+
+
+class Runs(Flag):
+    """When a command runs although others are refused or queued."""
+
+    NORMALLY = 0
+    BEFORE_LOGIN = auto()
+    IN_MULTI = auto()
+    SUBSCRIBED = auto()
+    ALWAYS = BEFORE_LOGIN | IN_MULTI | SUBSCRIBED
+
+
+class KeyPlaces(NamedTuple):
+    """Which arguments are keys, counted from 1; ``last`` is -1 for the last one."""
+
+    first: int
+    last: int
+    step: int = 1
+
+
+class Command(NamedTuple, Generic[_Subject, _Result]):
+    """A command of Redis."""
+
+    name: str
+    """In lower case."""
+    arity: int
+    """The number of arguments, name included; negative: at least so many."""
+    run: Callable[[_Subject, Args], _Result]
+    kind: Kind = Kind.OTHER
+    keys: KeyPlaces | None = None
+    """With keys the command is a function of a ``Keyspace``, else of its client."""
+    runs: Runs = Runs.NORMALLY
+
+    @property
+    def writes(self) -> bool:
+        """Whether it may change the keys that it names."""
+        return self.keys is not None and self.kind is not Kind.GET
+
+    def check(self, count: int) -> None:
+        """Raise an error if the number of arguments, name included, is wrong."""
+        if count != self.arity if self.arity > 0 else count < -self.arity:
+            raise wrong_count(self.name)
+
+
+class RedisCall(NamedTuple):
+    """A command with the arguments that a client has sent."""
+
+    command: Command[Any, Any]
+    words: list[bytes]
+    """Without the name."""
+    value_bytes_max: int
+
+    def args(self) -> Args:
+        """Return a new cursor, for one run of the command."""
+        return Args(self.command.name, self.words, self.value_bytes_max)
+
+    def named(self) -> list[str]:
+        """
+        Return the keys that the call names.
+
+        :raises KVSError: if this store cannot have one of them.
+        """
+        if self.command.keys is None:
+            return []
+        first, last, step = self.command.keys
+        named = self.words[first - 1 : last if last > 0 else None : step]
+        return [key_of(raw) for raw in named]
+
+
+def by_name(
+    *commands: Command[_Subject, _Result],
+) -> dict[bytes, Command[_Subject, _Result]]:
+    """Return commands by their names in upper case."""
+    return {command.name.upper().encode(): command for command in commands}

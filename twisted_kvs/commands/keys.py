@@ -1,0 +1,64 @@
+"""The commands for keys, whatever their values are."""
+
+from __future__ import annotations
+
+from .args import Args, integer
+from .keyspace import Keyspace
+from .replies import OK, Deletions, RedisError, Reply, Status
+
+
+def exists(keyspace: Keyspace, args: Args) -> Reply:
+    """Return how many of these keys have a value."""
+    keys = args.keys()
+    keyspace.will_read(keys)
+    return sum(keyspace.get(key) is not None for key in keys)
+
+
+def type_(keyspace: Keyspace, args: Args) -> Reply:
+    """Return the type of a value: all are strings."""
+    return Status("none" if keyspace.get(args.key()) is None else "string")
+
+
+def delete(keyspace: Keyspace, args: Args) -> Reply:
+    """Delete keys, and return how many had a value."""
+    # Without a condition, so that it is possible in every partition.
+    before = {key: keyspace.delete(key) for key in dict.fromkeys(args.keys())}
+    unknown = [key for key, had in before.items() if had is None]
+    return Deletions(sum(had is True for had in before.values()), unknown)
+
+
+def rename(keyspace: Keyspace, args: Args, *, replaces: bool) -> Reply:
+    """Move a value to another key."""
+    old, new = args.key(), args.key()
+    keyspace.will_read([old, new])
+    held = keyspace.get(old)
+    if held is None:
+        raise RedisError("ERR no such key")
+    if not replaces and keyspace.get(new) is not None:
+        return 0
+    if old != new:
+        keyspace.put(new, *held)
+        keyspace.delete(old)
+    return OK if replaces else 1
+
+
+def copy(keyspace: Keyspace, args: Args) -> Reply:
+    """Copy a value to another key."""
+    old, new = args.key(), args.key()
+    options = args.options({b"REPLACE": 0}, {b"DB": 1})
+    if b"DB" in options:
+        check_database(options[b"DB"][0])
+    if old == new:
+        raise RedisError("ERR source and destination objects are the same")
+    keyspace.will_read([old, new])
+    held = keyspace.get(old)
+    if held is None or (b"REPLACE" not in options and keyspace.get(new) is not None):
+        return 0
+    keyspace.put(new, *held)
+    return 1
+
+
+def check_database(raw: bytes) -> None:
+    """Raise an error unless an argument names the only database."""
+    if integer(raw) != 0:
+        raise RedisError("ERR DB index is out of range; there is only 0")

@@ -1,0 +1,1 @@
+"""The commands of Redis that the node of the client answers itself."""

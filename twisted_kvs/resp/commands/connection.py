@@ -1,0 +1,162 @@
+"""The commands about the connection itself."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.args import SYNTAX, Args, integer, wrong_count
+from twisted_kvs.commands.keys import check_database
+from twisted_kvs.commands.replies import (
+    OK,
+    RedisError,
+    Reply,
+    Status,
+)
+from twisted_kvs.core.errors import Unauthorized
+from twisted_kvs.resp.client import RedisClient
+
+from .subscriptions import leave_all
+
+VERSION = "7.0.0"
+"""Of Redis, whose commands these are; clients choose commands by it."""
+LIBRARY_BYTES_MAX = 100
+
+
+def ping(client: RedisClient, args: Args) -> Reply:
+    """Answer."""
+    if len(args) > 1:
+        raise wrong_count(args.name)
+    if client.subscribed and client.protocol == 2:
+        return [b"pong", args.take() if args else b""]
+    return args.take() if args else Status("PONG")
+
+
+def echo(client: RedisClient, args: Args) -> Reply:
+    """Return the argument."""
+    return args.take()
+
+
+def _log_in(client: RedisClient, password: bytes) -> None:
+    try:
+        token = client.shared.access.token(password)
+    except Unauthorized as error:
+        raise RedisError(f"WRONGPASS {error}") from None
+    if token is None:
+        raise RedisError(
+            "ERR AUTH <password> called without any password configured for the "
+            "default user. Are you sure your configuration is correct?"
+        )
+    client.password = password
+
+
+def auth(client: RedisClient, args: Args) -> Reply:
+    """Take an access token as the password; the user does not count."""
+    if len(args) > 2:
+        raise RedisError(SYNTAX)
+    _log_in(client, args.rest()[-1])
+    return OK
+
+
+def hello(client: RedisClient, args: Args) -> Reply:
+    """Choose the version of the protocol, and log in."""
+    protocol = args.take() if args else b"%d" % client.protocol
+    if protocol not in {b"2", b"3"}:
+        raise RedisError("NOPROTO unsupported protocol version")
+    options = args.options(
+        {b"AUTH": 2}, {b"SETNAME": 1}, unknown="ERR Syntax error in HELLO option '{}'"
+    )
+    name = _name(options[b"SETNAME"][0]) if b"SETNAME" in options else client.name
+    if b"AUTH" in options:
+        _log_in(client, options[b"AUTH"][1])
+    client.token()
+    client.protocol, client.name = int(protocol), name
+    return {
+        b"server": b"redis",
+        b"version": VERSION.encode(),
+        b"proto": client.protocol,
+        b"id": client.number,
+        b"mode": b"standalone",
+        b"role": b"master",
+        b"modules": [],
+    }
+
+
+def _name(raw: bytes) -> bytes:
+    if len(raw) > LIBRARY_BYTES_MAX or not all(33 <= byte <= 126 for byte in raw):
+        raise RedisError(
+            "ERR Client names cannot contain spaces, newlines or special characters."
+        )
+    return raw
+
+
+def select(client: RedisClient, args: Args) -> Reply:
+    """Accept the only database."""
+    check_database(args.take())
+    return OK
+
+
+def quit_(client: RedisClient, args: Args) -> Reply:
+    """Close the connection."""
+    client.leaves = True
+    return OK
+
+
+def reset(client: RedisClient, args: Args) -> Reply:
+    """Begin anew, as if the client had just connected."""
+    leave_all(client)
+    client.forget_transaction()
+    client.protocol, client.name, client.password = 2, b"", b""
+    return Status("RESET")
+
+
+def client_(client: RedisClient, args: Args) -> Reply:
+    """Describe clients, and let them describe themselves."""
+    token = client.token()
+    match args.take().upper(), args.rest():
+        case b"SETNAME", [name]:
+            client.name = _name(name)
+            return OK
+        case b"SETINFO", [option, text] if option.upper() in {b"LIB-NAME", b"LIB-VER"}:
+            client.library[option.lower()] = _name(text)
+            return OK
+        case b"GETNAME", []:
+            return client.name or None
+        case b"ID", []:
+            return client.number
+        case b"INFO", []:
+            return _line(client)
+        case b"LIST", _ if token is not None and "admin" not in token.rights:
+            # It shows the addresses of others.
+            token.check_right("admin")
+        case b"LIST", []:
+            return b"".join([_line(one) for one in client.shared.clients.values()])
+        case b"LIST", [option, *numbers] if option.upper() == b"ID" and numbers:
+            known, wanted = client.shared.clients, map(integer, numbers)
+            return b"".join([_line(known[one]) for one in wanted if one in known])
+        case ((b"NO-EVICT" | b"NO-TOUCH"), [_]):
+            return OK
+    raise RedisError("ERR unknown subcommand or wrong number of arguments for 'client'")
+
+
+def _line(client: RedisClient) -> bytes:
+    host, port = client.own_address
+    fields = {
+        "id": client.number,
+        "addr": client.address,
+        "laddr": f"{host}:{port}",
+        "fd": 0,
+        "name": client.name.decode(),
+        "age": int(client.shared.node.runtime.now() - client.began),
+        "idle": 0,
+        "flags": "N",
+        "db": 0,
+        "sub": len(client.channels),
+        "psub": len(client.patterns),
+        "ssub": 0,
+        "multi": -1 if client.queue is None else len(client.queue),
+        "resp": client.protocol,
+        "user": "default",
+        "lib-name": client.library.get(b"lib-name", b"").decode(),
+        "lib-ver": client.library.get(b"lib-ver", b"").decode(),
+    }
+    return (
+        " ".join(f"{name}={value}" for name, value in fields.items()).encode() + b"\n"
+    )

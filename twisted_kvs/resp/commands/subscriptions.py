@@ -1,0 +1,67 @@
+"""The commands by which a client chooses its channels."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.replies import (
+    Pushed,
+    RedisError,
+    Reply,
+    Several,
+)
+from twisted_kvs.resp.channels import CHANNELS_MAX, keys_of
+from twisted_kvs.resp.client import RedisClient
+
+
+async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
+    """Subscribe the client to channels."""
+    token, hub = client.token(), client.shared.channels
+    if len(client.channels) + len(client.patterns) + len(args) > CHANNELS_MAX:
+        raise RedisError(f"ERR the limit is {CHANNELS_MAX} channels for a client")
+    streams = client.shared.state.streams
+    mine = client.patterns if pattern else client.channels
+    replies: list[Reply] = []
+    for name in args.rest():
+        if token is not None:
+            token.check_right("read")
+            token.check_key(keys_of(name))
+        if not client.subscribed:
+            streams.check(1)
+        await hub.join(name, client.deliver, pattern=pattern)
+        if not client.subscribed:
+            streams.used += 1
+        mine[name] = None
+        replies.append(_told(client, args, name))
+    return Several(replies)
+
+
+def unsubscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
+    """End subscriptions of the client; without arguments all of them."""
+    mine = client.patterns if pattern else client.channels
+    replies: list[Reply] = []
+    for name in args.rest() or list(mine):
+        _leave(client, name, pattern=pattern)
+        replies.append(_told(client, args, name))
+    return Several(replies or [_told(client, args, None)])
+
+
+def _told(client: RedisClient, args: Args, name: bytes | None) -> Reply:
+    count = len(client.channels) + len(client.patterns)
+    return Pushed([args.name.encode(), name, count])
+
+
+def _leave(client: RedisClient, name: bytes, *, pattern: bool) -> None:
+    mine = client.patterns if pattern else client.channels
+    if name in mine:
+        del mine[name]
+        client.shared.channels.leave(name, client.deliver, pattern=pattern)
+        if not client.subscribed:
+            client.shared.state.streams.give_back(1)
+
+
+def leave_all(client: RedisClient) -> None:
+    """End all subscriptions of a client."""
+    for name in list(client.channels):
+        _leave(client, name, pattern=False)
+    for name in list(client.patterns):
+        _leave(client, name, pattern=True)
