@@ -23,7 +23,6 @@ class Loop:
     """Counts what is done until the time is over."""
 
     def __init__(self, seconds: float) -> None:
-        """Begin at the first request."""
         self._seconds = seconds
         self._until = self._began = self._cpu = 0.0
         self._count = -1

@@ -24,7 +24,6 @@ class Hello:
 
     @app.route("/")
     def home(self, request: IRequest) -> str:
-        """Greet."""
         return "Hello, world!"
 
 

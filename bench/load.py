@@ -88,7 +88,6 @@ class Outcome:
 
     @property
     def per_s(self) -> float:
-        """Requests a second."""
         return self.requests / self.seconds
 
     @property

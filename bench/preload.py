@@ -117,7 +117,6 @@ class Store:
             after = then
 
     def close(self) -> None:
-        """Close it."""
         _now(self._storage.close())
 
 

@@ -60,7 +60,6 @@ class Sandbox:
         self.directory: Path
 
     def __enter__(self) -> Sandbox:
-        """Make the directory."""
         self.directory = Path(tempfile.mkdtemp(prefix="kvs-bench-", dir=self._parent))
         return self
 
@@ -81,7 +80,6 @@ class Sandbox:
         return Address(self.host, self._port)
 
     def addresses(self, count: int) -> list[Address]:
-        """Give several."""
         return [self.address() for _ in range(count)]
 
     def spawn(
@@ -226,12 +224,10 @@ class Node:
 
     @property
     def log(self) -> Path:
-        """Where it writes its log."""
         return self.sandbox.directory / f"{self.address.port}.log"
 
     @property
     def pid(self) -> int:
-        """Of the process."""
         assert self.process is not None
         return self.process.pid
 
@@ -286,7 +282,6 @@ class Node:
             self.until("standing 'serving'", serving)
 
     def client(self) -> Client:
-        """Make a client of it."""
         return Client(self.listens or self.address)
 
     def stop(self) -> float:
@@ -303,11 +298,9 @@ class Node:
         )
 
     def cpu_s(self) -> float:
-        """Tell its CPU time so far."""
         return cpu_s(self.pid)
 
     def rss_bytes(self) -> int:
-        """Tell its resident memory."""
         return rss_bytes(self.pid)
 
     def _log_end(self) -> str:

@@ -26,7 +26,6 @@ class Row:
 
     @property
     def verdict(self) -> str:
-        """One word."""
         return {True: "met", False: "missed", None: "-"}[self.met]
 
 

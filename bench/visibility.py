@@ -132,7 +132,6 @@ class Probe:
     """Writes one key after the other at the first node and looks for it at all."""
 
     def __init__(self, nodes: list[Address]) -> None:
-        """Connect."""
         self._selector = selectors.DefaultSelector()
         self._writer = self._line(nodes[0])
         self._readers = [self._line(node) for node in nodes]

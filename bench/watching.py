@@ -141,12 +141,10 @@ class Crowd:
         self._thread = Thread(target=self._read)
 
     def __enter__(self) -> Crowd:
-        """Begin to read."""
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Disconnect."""
         self._ended.set()
         self._thread.join()
         for reader in self._readers:

@@ -115,7 +115,6 @@ class AnswerReader:
     """Puts one answer after the other together."""
 
     def __init__(self) -> None:
-        """Start before the first byte."""
         self._buffer = b""
 
     def feed(self, piece: bytes) -> Answer | None:
@@ -207,7 +206,6 @@ class Client:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Close the connection."""
         self.close()
 
     def close(self) -> None:

@@ -45,7 +45,6 @@ class Histogram:
         """Sum of all observed values."""
 
     def observe(self, value: float) -> None:
-        """Count one value."""
         self.counts[bisect_left(self.bounds, value)] += 1
         self.total += value
 
@@ -106,7 +105,6 @@ class RequestMetrics:
     """Answered requests of all kinds."""
 
     def __init__(self) -> None:
-        """Start at zero."""
         self.kinds = {kind: KindMetrics(kind) for kind in Kind}
 
     def answered(self, kind: Kind, status: int, seconds: float | None) -> None:
@@ -130,7 +128,6 @@ class Traffic:
     __slots__ = ("received", "sent")
 
     def __init__(self) -> None:
-        """Start at zero."""
         self.received = 0
         self.sent = 0
 
@@ -139,7 +136,6 @@ class CommitMetrics:
     """Commits that became durable."""
 
     def __init__(self) -> None:
-        """Start at zero."""
         self.versions = Histogram(VERSIONS)
         self.seconds = Histogram(SECONDS)
         self.conflicts = 0
@@ -178,7 +174,6 @@ class WriteAges:
     """Per incarnation; as steps grow with age, years of writes fill only half of it."""
 
     def __init__(self) -> None:
-        """Start without any write."""
         self._last: dict[Actor, int] = {}
         self._marks: dict[Actor, list[tuple[int, float]]] = {}
 

@@ -68,7 +68,6 @@ class CommitCollector:
         return self._stage_part is not None
 
     def state_changed(self) -> None:
-        """Note that the state record has changed."""
         self._changed = True
 
     def touch(self, key: str) -> None:

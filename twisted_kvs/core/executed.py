@@ -38,7 +38,6 @@ class ExecutedRequests:
     """The requests that one node knows, by id and by their first version."""
 
     def __init__(self) -> None:
-        """Start without any."""
         self._now = 0.0
         self._by_id: dict[str, Executed] = {}
         self._indexed: dict[Actor, dict[int, Executed]] = {}
@@ -49,11 +48,9 @@ class ExecutedRequests:
         """Covers the versions of the requests that other nodes have executed."""
 
     def __len__(self) -> int:
-        """Return how many requests are known."""
         return len(self._by_id)
 
     def find(self, request_id: str) -> Executed | None:
-        """Return the request with an id."""
         return self._by_id.get(request_id)
 
     def add_forwarded(self, request: Executed, vector: VersionVector) -> None:

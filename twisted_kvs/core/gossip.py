@@ -52,7 +52,6 @@ class Deck:
     """All members in random order; shuffled anew when each was drawn once."""
 
     def __init__(self) -> None:
-        """Start empty; the first draw shuffles."""
         self._cards: list[Name] = []
 
     def draw(self, members: Collection[Name], rng: random.Random) -> Name | None:

@@ -147,7 +147,6 @@ class Liveness:
         return self._alive
 
     def suspects(self, now: float) -> list[Name]:
-        """Return the members believed dead, sorted."""
         return [x for x, e in self._watched.items() if not self._lives(e, now)]
 
     def quiet(self, now: float) -> list[Name]:

@@ -45,7 +45,6 @@ class Membership:
         return self.record.started_with_k
 
     def set_view(self, view: View, replica_count: ReplicaCount) -> None:
-        """Switch to another view and K."""
         if view != self.view or replica_count != self.replica_count:
             self.view = view
             self._change(entries=view.entries, replica_count=replica_count)

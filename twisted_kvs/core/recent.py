@@ -29,14 +29,12 @@ class Recent(Generic[K, V]):
         self.clear()
 
     def clear(self) -> None:
-        """Drop all entries."""
         self._young: dict[K, tuple[V, int]] = {}
         self._old: dict[K, tuple[V, int]] = {}
         """Each value with its size."""
         self._bytes = 0
 
     def get(self, key: K) -> V | None:
-        """Return the value of a key, if it is still there."""
         found = self._young.get(key)
         if found is None:
             found = self._old.get(key)

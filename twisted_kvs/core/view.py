@@ -116,11 +116,9 @@ class View:
         return {name: number for number, name in enumerate(names)}
 
     def knows(self, name: Name) -> bool:
-        """Return whether a name was ever in the view."""
         return name in self._entries
 
     def removed(self, name: Name) -> bool:
-        """Return whether a name was removed from the view."""
         return name in self._entries and name not in self.members
 
     def shares_name(self, other: View) -> bool:

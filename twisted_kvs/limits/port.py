@@ -23,7 +23,6 @@ class Port:
     """The open connections of a port."""
 
     def __init__(self, state: PortState, reactor: IReactorTime) -> None:
-        """Start without connections; ``state`` has the limits."""
         self.state, self.reactor = state, reactor
         self.closing = False
         """Whether each connection closes after its next answer."""
@@ -36,11 +35,9 @@ class Port:
 
     @property
     def connections(self) -> int:
-        """Number of open connections."""
         return len(self._open)
 
     def made(self, connection: Seated) -> None:
-        """Add a new connection."""
         self.notice_pause()
         self._open[connection] = None
         self.state.seats.arrive(connection)
@@ -50,7 +47,6 @@ class Port:
             connection.close()
 
     def lost(self, connection: Seated) -> None:
-        """Remove a closed connection."""
         del self._open[connection]
         self.state.seats.leave(connection)
         if self._open:

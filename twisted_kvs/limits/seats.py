@@ -75,7 +75,6 @@ class Seats:
 
     @property
     def taken(self) -> int:
-        """Number of open connections."""
         return len(self._clients) + len(self._peers) + len(self.surplus)
 
     @property
@@ -85,7 +84,6 @@ class Seats:
 
     @property
     def peers(self) -> int:
-        """Number of connections of peers."""
         return len(self._peers)
 
     def arrive(self, connection: Seated) -> None:
@@ -106,7 +104,6 @@ class Seats:
         self.surplus[connection] = None
 
     def leave(self, connection: Seated) -> None:
-        """Remove a connection."""
         for among in (self._clients, self._peers, self.surplus, self._idle):
             among.pop(connection, None)
 

@@ -74,7 +74,6 @@ class AuthFile(Service):
         self._loop.clock = clock
 
     def startService(self) -> None:
-        """Look at the file from now on."""
         super().startService()
         self._remember(self._is_open)
         if self._is_open:
@@ -84,7 +83,6 @@ class AuthFile(Service):
         self._loop.start(LOOK_S, now=False)
 
     def stopService(self) -> None:
-        """Stop looking at the file."""
         super().stopService()
         if self._loop.running:
             self._loop.stop()

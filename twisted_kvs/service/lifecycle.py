@@ -117,7 +117,6 @@ class NodeService(Service):
         self._start_lines = start_lines
 
     def startService(self) -> None:
-        """Start the node."""
         super().startService()
         for line in self._start_lines:
             self._log.info("{line}", line=line)
@@ -175,7 +174,6 @@ class GossipService(Service):
         self._later(self._rng.random() * self._interval_s, self._begin)
 
     def stopService(self) -> None:
-        """Start no more rounds."""
         super().stopService()
         if self._pending is not None:
             self._pending.cancel()

@@ -48,13 +48,11 @@ class TurnProbe(Service):
         return max(self._slices)
 
     def startService(self) -> None:
-        """Start the timer."""
         super().startService()
         self._slice_ends = self._clock.seconds() + self.SLICE_S
         self._next()
 
     def stopService(self) -> None:
-        """Cancel the timer."""
         super().stopService()
         if self._pending is not None:
             self._pending.cancel()

@@ -33,12 +33,10 @@ class Limit(Variable):
 
     @property
     def field(self) -> str:
-        """The name of the field of ``Settings``."""
         return self.option.replace("-", "_")
 
     @property
     def whole(self) -> bool:
-        """Whether the value must be a whole number."""
         return isinstance(self.least, int)
 
 

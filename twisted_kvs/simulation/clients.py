@@ -74,12 +74,10 @@ class Clients:
 
     @operation
     def advance(self, milliseconds: int) -> None:
-        """Time passes."""
         self.cluster.advance(milliseconds / 1000)
 
     @operation
     def put(self, client: int, node: int, key: int) -> None:
-        """A client writes."""
         self.serial += 1
         write = Write(self.key(key), f'"{self.serial}"'.encode())
         self._ask(client, self.at(node), Operation.PUT, write)
@@ -93,7 +91,6 @@ class Clients:
 
     @operation
     def get(self, client: int, node: int, key: int) -> None:
-        """A client reads."""
         self._ask(client, self.at(node), Operation.GET, Write(self.key(key)))
 
     @operation
@@ -116,7 +113,6 @@ class Clients:
 
     @operation
     def delete(self, client: int, node: int, key: int) -> None:
-        """A client deletes."""
         self._ask(client, self.at(node), Operation.DELETE, Write(self.key(key)))
 
     @operation
@@ -202,7 +198,6 @@ class Clients:
             self.get(client, node + offset, key)
 
     def until_answered(self, session: Session) -> None:
-        """Wait until a client has its answer."""
         for _ in range(ROAM_STEPS_MAX):
             if session.asking is None:
                 return
@@ -228,7 +223,6 @@ class Clients:
         self.readers.move(reader, self._serving(self.at(node)), waits=waits)
 
     def key(self, number: int) -> str:
-        """Return the key with this number."""
         return self.keys[number % len(self.keys)]
 
     def _ask(

@@ -62,7 +62,6 @@ class Client:
     """A client that sends the latest payload with every request."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        """Start without history."""
         self._cluster = cluster
         self.token = ""
         self.stale = False
@@ -391,7 +390,6 @@ class SimulatedCluster:
         return result
 
     def client(self) -> Client:
-        """Return a new client without history."""
         return Client(self)
 
     def versions(self, name: Name) -> dict[str, str | None]:

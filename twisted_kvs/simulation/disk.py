@@ -56,7 +56,6 @@ class SimulatedDisk(MemoryStorage):
         """Number of commits that took ``SLOW_S`` or longer."""
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
-        """Begin a commit."""
         self._on_commit(commit)
         done = super().commit(commit)
         delay = self._rng.uniform(*self.delay_s)

@@ -185,7 +185,6 @@ class Network:
         return lost
 
     def cut(self, one: Name, other: Name) -> None:
-        """Cut a link, both ways."""
         self.faults.cuts |= {(one, other), (other, one)}
 
     def partition(self, *groups: list[Name]) -> None:
@@ -197,7 +196,6 @@ class Network:
                         self.cut(one, other)
 
     def heal(self) -> None:
-        """Repair all links."""
         self.faults.cuts.clear()
         self.faults.causes.clear()
 
@@ -304,7 +302,6 @@ class SimulatedTransport:
         return asking.result
 
     def close(self) -> Deferred[None]:
-        """Send no more requests."""
         self.closed = True
         return succeed(None)
 
@@ -322,7 +319,6 @@ class _Asking:
         self.result: Deferred[Reply] = Deferred(lambda _: self._end())
 
     def fail(self, error: Exception) -> None:
-        """Give up."""
         self._end()
         if not self.result.called:
             self.result.errback(error)

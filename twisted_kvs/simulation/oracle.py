@@ -30,7 +30,6 @@ class Write:
 
     @property
     def dot(self) -> Dot:
-        """The name of this write."""
         return self.actor, self.counter
 
     @property
@@ -75,7 +74,6 @@ class Oracle:
     """Every write that was ever minted, in the order of minting."""
 
     def __init__(self) -> None:
-        """Start without writes."""
         self.writes: dict[Dot, Write] = {}
         self.by_key: dict[str, list[Write]] = {}
         self.unfinished: dict[Dot, Dot] = {}

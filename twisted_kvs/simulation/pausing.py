@@ -65,12 +65,10 @@ class ProcessClock(SimulatedClock):
     """How long it has stood still."""
 
     def __init__(self, time: Clock) -> None:
-        """Follow the common clock ``time``."""
         super().__init__()
         self._time = time
 
     def seconds(self) -> float:
-        """Return the time that this clock shows."""
         return float(self._time.rightNow) - self.behind_s
 
     def next_at(self) -> float:
@@ -78,7 +76,6 @@ class ProcessClock(SimulatedClock):
         return self.calls[0].time + self.behind_s if self.calls else math.inf
 
     def due(self) -> bool:
-        """Return whether a call is due."""
         return self.next_at() <= self._time.rightNow
 
     def run_out(self) -> None:

@@ -21,7 +21,6 @@ class RedisLine:
     """One connection to the port of one node."""
 
     def __init__(self, cluster: SimulatedCluster, port: RedisPort) -> None:
-        """Connect."""
         self._cluster = cluster
         self.transport = StringTransport()
         self.protocol = port.buildProtocol(None)
@@ -38,7 +37,6 @@ class RedisLine:
         self.protocol.dataReceived(data)
 
     def send(self, *args: str | bytes | int) -> None:
-        """Send a command."""
         self.write(encode_command(*args))
 
     def received(self) -> list[object]:
@@ -71,7 +69,6 @@ class RedisLine:
         return found[0]
 
     def hang_up(self) -> None:
-        """Close the connection."""
         self.protocol.connectionLost(Failure(ConnectionDone()))
 
 

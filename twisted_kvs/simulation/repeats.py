@@ -32,7 +32,6 @@ class Repeats:
     """Watches which requests the nodes of one cluster execute."""
 
     def __init__(self, cluster: SimulatedCluster, events: Counter[str]) -> None:
-        """Start without requests."""
         self._cluster = cluster
         self._events = events
         self._ids: dict[bytes, str] = {}

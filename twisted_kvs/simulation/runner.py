@@ -61,7 +61,6 @@ class Totals:
     """Hash of all messages of all runs."""
 
     def take(self, plan: Plan, storm: Storm) -> None:
-        """Count a run."""
         traffic = storm.cluster.network.traffic
         self.histories += 1
         self.operations += storm.operations

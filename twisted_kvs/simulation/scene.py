@@ -70,7 +70,6 @@ class Scene:
         """When any disk was last seen full, and slow."""
 
     def at(self, index: int) -> Name:
-        """Return the node with this number."""
         return self.names[index % len(self.names)]
 
     def main(self, name: Name) -> Process | None:

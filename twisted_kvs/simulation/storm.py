@@ -117,7 +117,6 @@ class Storm:
         return self
 
     def step(self, op: Op) -> None:
-        """Do one operation."""
         name, *arguments = op
         self.operations += 1
         method = OPERATIONS[str(name)]

@@ -42,7 +42,6 @@ class Weather:
     """Every fault that can happen to a cluster."""
 
     def __init__(self, scene: Scene, clients: Clients) -> None:
-        """Begin without faults."""
         self.scene = scene
         self.clients = clients
         self.cluster, self.names, self.at = scene.cluster, scene.names, scene.at
@@ -98,7 +97,6 @@ class Weather:
 
     @operation
     def heal(self) -> None:
-        """All links work again."""
         self.cluster.network.heal()
 
     # Messages.
@@ -113,7 +111,6 @@ class Weather:
 
     @operation
     def lose(self, percent: int) -> None:
-        """Messages are lost."""
         self.cluster.network.faults.loss = percent / 100
 
     @operation
@@ -145,7 +142,6 @@ class Weather:
 
     @operation
     def kill(self, node: int, keep_disk: bool = True) -> None:
-        """A process is killed."""
         self.events["crashed"] += keep_disk and self.at(node) in self.cluster.nodes
         self.end(node, keep_disk=keep_disk)
 
@@ -204,7 +200,6 @@ class Weather:
 
     @operation
     def start(self, node: int) -> None:
-        """A process is started again."""
         name = self.at(node)
         if name not in self.cluster.nodes:
             self._start(name)
@@ -283,7 +278,6 @@ class Weather:
 
     @operation
     def backup(self, node: int) -> None:
-        """A backup of a disk is made."""
         if self.at(node) in self.cluster.disks:
             self._backups[self.at(node)] = self.cluster.disks[self.at(node)].copied()
 
