@@ -10,19 +10,16 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import FrameType
 
 from . import (
     batches,
     catch_up,
-    churn,
     clients,
     cluster,
     commits,
     compaction,
-    counting,
     idle,
     listing,
     loading,
@@ -40,78 +37,25 @@ from .processes import RunFailed, Sandbox
 from .report import Row, as_json, table
 from .wire import BrokenAnswer
 
-Measurement = Callable[[Sandbox], Iterator[Row]]
-
-FULL: dict[str, Measurement] = {
-    "throughput": lambda box: throughput.measure(box, throughput.Turns()),
-    "commits": lambda box: commits.measure(box, commits.Plan()),
-    "batches": lambda box: batches.measure(box, batches.Plan()),
-    "loading": lambda box: loading.measure(box, loading.Plan()),
-    "redis": lambda box: redis.measure(box, redis.Plan()),
-    "tls": lambda box: tls.measure(box, tls.Plan()),
-    "clients": lambda box: clients.measure(box, clients.Plan()),
-    "cluster": lambda box: cluster.measure(box, cluster.Plan()),
-    "proxies": lambda box: proxies.measure(box, proxies.Plan()),
-    "visible": lambda box: visibility.measure(box, visibility.Plan()),
-    "catch-up": lambda box: catch_up.measure(box, catch_up.Plan()),
-    "idle": lambda box: idle.measure(box, idle.Plan()),
-    "start": lambda box: start.measure(box, start.Plan()),
-    "counting": lambda box: counting.measure(box, counting.Plan()),
-    "listing": lambda box: listing.measure(box, listing.Plan()),
-    "watching": lambda box: watching.measure(box, watching.Plan()),
-    "compaction": lambda box: compaction.measure(box, compaction.Plan()),
-    "tokens": lambda box: tokens.measure(box, tokens.Plan()),
-}
-QUICK: dict[str, Measurement] = {
-    "throughput": lambda box: throughput.measure(
-        box, throughput.Turns(turns=2, seconds=0.5, keys=1000)
-    ),
-    "commits": lambda box: commits.measure(
-        box, commits.Plan(commits=400, sizes=(commits.TARGET_KEYS,))
-    ),
-    "batches": lambda box: batches.measure(box, batches.Plan(turns=2, seconds=0.5)),
-    "loading": lambda box: loading.measure(
-        box, loading.Plan(turns=2, seconds=0.5, keys=20_000)
-    ),
-    "redis": lambda box: redis.measure(box, redis.Plan(turns=2, seconds=0.5)),
-    "tls": lambda box: tls.measure(box, tls.Plan(turns=2, seconds=0.5, connections=50)),
-    "clients": lambda box: clients.measure(box, clients.Plan(turns=1, seconds=0.5)),
-    "cluster": lambda box: cluster.measure(
-        box, cluster.Plan(turns=2, seconds=0.5, paced_s=2, idle_s=5)
-    ),
-    "proxies": lambda box: proxies.measure(box, proxies.Plan(turns=2, seconds=0.5)),
-    "visible": lambda box: visibility.measure(box, visibility.Plan(seconds=2)),
-    "catch-up": lambda box: catch_up.measure(
-        box, catch_up.Plan(turns=1, sizes=(2_000, 10_000))
-    ),
-    "idle": lambda box: idle.measure(box, idle.Plan(sizes=(10, 5_000), seconds=2)),
-    "start": lambda box: start.measure(box, start.Plan(turns=2, keys=10_000)),
-    "counting": lambda box: counting.measure(box, counting.Plan(pairs=10)),
-    "listing": lambda box: listing.measure(
-        box, listing.Plan(keys=10_000, turns=2, seconds=0.5)
-    ),
-    "watching": lambda box: watching.measure(
-        box, watching.Plan(writes=50, readers=(100,), turns=2, seconds=0.5)
-    ),
-    "compaction": lambda box: compaction.measure(
-        box,
-        compaction.Plan(
-            keys=10_000,
-            before_s=0,
-            load_keys=50_000,
-            turns=1,
-            seconds=0.5,
-            slice_keys=5_000,
-            churn=churn.Plan(keys=200, times=3, live=100),
-            join=catch_up.Plan(turns=1, sizes=(5_000,), forgotten=True),
-        ),
-    ),
-    "tokens": lambda box: tokens.measure(box, tokens.Plan(turns=2, seconds=0.5)),
-}
-LARGE: dict[str, Measurement] = {
-    "compaction": lambda box: compaction.measure(
-        box, compaction.Plan(keys=1_000_000, churn=churn.Plan(keys=10_000))
-    ),
+# Each module has ``measure``, a ``Plan`` whose defaults are a full run, and ``QUICK``.
+MEASUREMENTS = {
+    "throughput": throughput,
+    "commits": commits,
+    "batches": batches,
+    "loading": loading,
+    "redis": redis,
+    "tls": tls,
+    "clients": clients,
+    "cluster": cluster,
+    "proxies": proxies,
+    "visible": visibility,
+    "catch-up": catch_up,
+    "idle": idle,
+    "start": start,
+    "listing": listing,
+    "watching": watching,
+    "compaction": compaction,
+    "tokens": tokens,
 }
 
 
@@ -131,7 +75,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--only",
         action="append",
-        choices=sorted(FULL),
+        choices=sorted(MEASUREMENTS),
         help="only this measurement; may be given again",
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="all samples, too")
@@ -140,12 +84,6 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         type=Path,
         default=Path(tempfile.gettempdir()),
         help="where stores are made: the disk that counts [%(default)s]",
-    )
-    parser.add_argument(
-        "--profile",
-        type=Path,
-        metavar="DIRECTORY",
-        help="say where the nodes' CPU time goes, one file for each start of a node",
     )
     return parser.parse_args(arguments)
 
@@ -156,23 +94,20 @@ def main() -> int:
     signal.signal(signal.SIGTERM, _end)
     signal.signal(signal.SIGHUP, _end)
     directory = options.directory.resolve()
-    profile = options.profile.resolve() if options.profile else None
-    if profile is not None:
-        profile.mkdir(parents=True, exist_ok=True)
-    chosen = QUICK if options.quick else FULL
-    if options.large:
-        chosen = chosen | LARGE
     machine = f"{machine_line()}, stores on {file_system(directory)}"
     began, busy = time.monotonic(), machine_cpu_s()
     rows: list[Row] = []
     failed = False
     try:
-        for name, measurement in chosen.items():
+        for name, module in MEASUREMENTS.items():
             if not options.only or name in options.only:
                 print(f"{name} ...", file=sys.stderr, flush=True)
+                plan = module.QUICK if options.quick else module.Plan()
+                if options.large:
+                    plan = getattr(module, "LARGE", plan)
                 try:
-                    with Sandbox(parent=directory, profile=profile) as sandbox:
-                        rows += measurement(sandbox)
+                    with Sandbox(parent=directory) as sandbox:
+                        rows += module.measure(sandbox, plan)
                 except (RunFailed, BrokenAnswer, OSError) as error:
                     print(f"bench: {name}: {error}", file=sys.stderr)
                     failed = True

@@ -31,6 +31,9 @@ class Plan:
     seconds: float = 2.0
 
 
+QUICK = Plan(turns=2, seconds=0.5)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure; the rows are known at the end."""
     node = Node(sandbox, sandbox.address(), sandbox.directory / "batches").start()

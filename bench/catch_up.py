@@ -55,6 +55,9 @@ class Plan:
     """Whether what was missed takes a full join."""
 
 
+QUICK = Plan(turns=1, sizes=(2_000, 10_000))
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Turn:
     """What one start of the third replica gave."""

@@ -19,12 +19,12 @@ from resource import RUSAGE_CHILDREN, getrusage
 
 from twisted_kvs.client import Client
 
+from . import throughput
 from .alternatives import installed, start_redis
 from .client_loop import KEY, LOOPS, VALUE
 from .observing import median
 from .processes import Node, RunFailed, Sandbox
 from .report import Row, row, without
-from .throughput import Turns, start_hello
 
 PACKAGES = {"httpx": "httpx", "httpx, asyncio": "httpx", "redis-py": "redis"}
 """What other clients need, beside the packages of a node."""
@@ -44,10 +44,13 @@ class Plan:
     seconds: float = 2.0
 
 
+QUICK = Plan(turns=1, seconds=0.5)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure; the rows are known at the end."""
     node = Node(sandbox, sandbox.address(), None).start()
-    hello = start_hello(sandbox, Turns()).address
+    hello = throughput.start_hello(sandbox, throughput.Plan()).address
     node.ready()
     with Client(node.address.name) as kvs:
         kvs.put(KEY, VALUE)

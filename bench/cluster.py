@@ -35,6 +35,9 @@ class Plan:
     idle_s: float = 10.0
 
 
+QUICK = Plan(turns=2, seconds=0.5, paced_s=2, idle_s=5)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Case:
     """One line of the table."""

@@ -34,6 +34,9 @@ class Plan:
     sizes: tuple[int, ...] = (TARGET_KEYS, 100_000)
 
 
+QUICK = Plan(commits=400, sizes=(TARGET_KEYS,))
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Overwrite random keys in stores of each size."""
     for keys in plan.sizes:

@@ -60,6 +60,19 @@ class Plan:
     )
 
 
+QUICK = Plan(
+    keys=10_000,
+    before_s=0,
+    load_keys=50_000,
+    turns=1,
+    seconds=0.5,
+    slice_keys=5_000,
+    churn=churn.Plan(keys=200, times=3, live=100),
+    join=catch_up.Plan(turns=1, sizes=(5_000,), forgotten=True),
+)
+LARGE = Plan(keys=1_000_000, churn=churn.Plan(keys=10_000))
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure all of it."""
     yield from slices.measure(sandbox, plan.slice_keys)

@@ -33,6 +33,9 @@ class Plan:
     seconds: float = 5.0
 
 
+QUICK = Plan(sizes=(10, 5_000), seconds=2)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure with each number of keys, then compare."""
     writes = max(plan.sizes)

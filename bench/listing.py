@@ -34,6 +34,9 @@ class Plan:
     seconds: float = 3.0
 
 
+QUICK = Plan(keys=10_000, turns=2, seconds=0.5)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one node; its values have 100 bytes."""
     address = sandbox.address()

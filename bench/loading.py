@@ -35,6 +35,9 @@ class Plan:
     """In each load."""
 
 
+QUICK = Plan(turns=2, seconds=0.5, keys=20_000)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure; the rows are known at the end."""
     node = Node(sandbox, sandbox.address(), sandbox.directory / "loading").start()

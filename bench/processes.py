@@ -42,17 +42,14 @@ class RunFailed(Exception):
 class Sandbox:
     """A directory, addresses and processes that do not outlive the run."""
 
-    def __init__(self, *, parent: Path, profile: Path | None) -> None:
+    def __init__(self, *, parent: Path) -> None:
         """
         Prepare; nothing is made before it is entered.
 
         :param parent: where the directory of the run is made: the disk that counts.
-        :param profile: where nodes leave profiles; None: they are not profiled.
         """
         self._parent = parent
-        self.profile = profile
         self._running: list[subprocess.Popen[bytes]] = []
-        self._starts = 0
         # Nobody else listens there, and no outgoing connection takes the ports.
         rng = random.SystemRandom()
         self.host = f"127.{rng.randrange(64, 250)}.{rng.randrange(250)}.1"
@@ -144,15 +141,10 @@ class Sandbox:
         return time.monotonic() - began
 
     def twistd(
-        self, settings: Mapping[str, str], *, name: str, log: Path
+        self, settings: Mapping[str, str], *, log: Path
     ) -> subprocess.Popen[bytes]:
-        """Start ``twistd kvs``, under the profiler if that was asked for."""
-        arguments = ["-c", TWISTD]
-        if self.profile is not None:
-            self._starts += 1
-            path = self.profile / f"{name}-{self._starts}.txt"
-            arguments = ["-m", "bench.sampled", str(path)]
-        arguments += ["--nodaemon", "--pidfile=", "kvs"]
+        """Start ``twistd kvs``."""
+        arguments = ["-c", TWISTD, "--nodaemon", "--pidfile=", "kvs"]
         return self.spawn(arguments, settings=settings, log=log)
 
     def load(self, order: Order) -> Callable[[], Outcome]:
@@ -217,9 +209,7 @@ class Node:
             host, port = self.listens
             settings["KVS_LISTEN"] = f"tcp:{port}:interface={host}"
         self.started_at = time.monotonic()
-        self.process = self.sandbox.twistd(
-            settings, name=str(self.address.port), log=self.log
-        )
+        self.process = self.sandbox.twistd(settings, log=self.log)
         return self
 
     @property
@@ -290,12 +280,8 @@ class Node:
         return self.sandbox.end(self.process)
 
     def kill(self) -> None:
-        """End it with SIGKILL; in order if it is profiled, to get the profile."""
         assert self.process is not None
-        profiled = self.sandbox.profile is not None
-        self.sandbox.end(
-            self.process, by=signal.SIGTERM if profiled else signal.SIGKILL
-        )
+        self.sandbox.end(self.process, by=signal.SIGKILL)
 
     def cpu_s(self) -> float:
         return cpu_s(self.pid)

@@ -28,6 +28,9 @@ class Plan:
     seconds: float = 2.0
 
 
+QUICK = Plan(turns=2, seconds=0.5)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure; the rows are known at the end."""
     replica, proxy = start_proxied(sandbox)

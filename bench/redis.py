@@ -35,6 +35,9 @@ class Plan:
     seconds: float = 1.5
 
 
+QUICK = Plan(turns=2, seconds=0.5)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure; the rows are known at the end."""
     listens = sandbox.address()

@@ -27,6 +27,9 @@ class Plan:
     keys: int = 100_000
 
 
+QUICK = Plan(turns=2, keys=10_000)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Start both in turns."""
     address = sandbox.address()

@@ -30,12 +30,15 @@ PUT_ALONE_TARGET_MS = 0.8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Turns:
+class Plan:
     """How long to measure."""
 
     turns: int = 5
     seconds: float = 2.0
     keys: int = 10_000
+
+
+QUICK = Plan(turns=2, seconds=0.5, keys=1000)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,19 +53,19 @@ class _Case:
     """If set, the line shows this time instead of the ratio."""
 
 
-def measure(sandbox: Sandbox, turns: Turns) -> Iterator[Row]:
+def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure; the rows are known at the end."""
     durable = Node(sandbox, sandbox.address(), sandbox.directory / "durable").start()
     memory = Node(sandbox, sandbox.address(), None).start()
-    hello = start_hello(sandbox, turns)
+    hello = start_hello(sandbox, plan)
     durable.ready()
     memory.ready()
     cases = [_Case(name="hello", what="Klein's hello world", order=hello)]
-    cases += _durable_cases(durable, turns)
-    cases += _cases(_filled(memory, turns, "GET")[0], "memory", "memory store")
+    cases += _durable_cases(durable, plan)
+    cases += _cases(_filled(memory, plan, "GET")[0], "memory", "memory store")
     for name in filter(installed, ALTERNATIVES):
         other = ALTERNATIVES[name].start(sandbox)[0]
-        order, _ = _filled(other, turns, f"{name} GET")
+        order, _ = _filled(other, plan, f"{name} GET")
         cases += _cases(order, name.lower(), name)
         cases.append(
             _Case(
@@ -72,7 +75,7 @@ def measure(sandbox: Sandbox, turns: Turns) -> Iterator[Row]:
             )
         )
     outcomes: dict[str, list[Outcome]] = {case.name: [] for case in cases}
-    for turn in range(turns.turns):
+    for turn in range(plan.turns):
         for case in cases:
             outcome = sandbox.load(replace(case.order, seed=turn))()
             _check(case.name, outcome)
@@ -100,8 +103,8 @@ def _cases(order: Order, name: str, what: str) -> list[_Case]:
     ]
 
 
-def _durable_cases(node: Node, turns: Turns) -> list[_Case]:
-    order, last = _filled(node, turns, "GET")
+def _durable_cases(node: Node, plan: Plan) -> list[_Case]:
+    order, last = _filled(node, plan, "GET")
     get, put = _cases(order, "durable", "durable store")
     payload = json.loads(last.body)["causal_payload"]
     return [
@@ -130,7 +133,7 @@ def _durable_cases(node: Node, turns: Turns) -> list[_Case]:
     ]
 
 
-def start_hello(sandbox: Sandbox, turns: Turns) -> Order:
+def start_hello(sandbox: Sandbox, plan: Plan) -> Order:
     """Start Klein's hello world; return an order to load it."""
     address = sandbox.address()
     process = sandbox.spawn(["-m", "bench.hello", address.host, str(address.port)])
@@ -144,19 +147,19 @@ def start_hello(sandbox: Sandbox, turns: Turns) -> Order:
         path="/",
         keys=1,
         connections=CONNECTIONS,
-        seconds=turns.seconds,
+        seconds=plan.seconds,
     )
 
 
-def _filled(node: Node, turns: Turns, kind: str) -> tuple[Order, Answer]:
+def _filled(node: Node, plan: Plan, kind: str) -> tuple[Order, Answer]:
     """Write every key once; return an order to read them, and the last answer."""
     order = Order(
         address=node.address,
         pids=[node.pid],
         kind=kind,
-        keys=turns.keys,
+        keys=plan.keys,
         connections=CONNECTIONS,
-        seconds=turns.seconds,
+        seconds=plan.seconds,
     )
     writes = replace(order, kind=kind.replace("GET", "PUT"))
     with Client(node.address, KINDS[kind].reader) as client:

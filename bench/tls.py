@@ -35,6 +35,9 @@ class Plan:
     """Made one after the other, to tell what one costs."""
 
 
+QUICK = Plan(turns=2, seconds=0.5, connections=50)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure; the rows are known at the end."""
     subprocess.run(

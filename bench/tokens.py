@@ -31,6 +31,9 @@ class Plan:
     seconds: float = 2.0
 
 
+QUICK = Plan(turns=2, seconds=0.5)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure both nodes, which keep everything in memory."""
     auth_file = sandbox.directory / "auth"

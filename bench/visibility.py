@@ -44,6 +44,9 @@ class Plan:
     seconds: float = 15.0
 
 
+QUICK = Plan(seconds=2)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure with each number of writing connections."""
     nodes = start_replicas(sandbox)

@@ -35,6 +35,9 @@ class Plan:
     seconds: float = 3.0
 
 
+QUICK = Plan(writes=50, readers=(100,), turns=2, seconds=0.5)
+
+
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure the delay on three nodes, and the cost on one."""
     nodes = start_replicas(sandbox)
