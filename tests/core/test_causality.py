@@ -16,10 +16,8 @@ from twisted_kvs.core.causality import (
     Actor,
     Dot,
     Name,
-    Ordering,
     VersionVector,
     actor_name,
-    compare,
     covers,
     including,
     join,
@@ -87,27 +85,13 @@ class VectorTests(SynchronousTestCase):
         self.assertIs(join(both, b, a), both)
 
     @given(kvs.vectors(), kvs.vectors())
-    def test_compare_agrees_with_leq(self, a: VersionVector, b: VersionVector) -> None:
-        """Two states of knowledge stand to each other in exactly one of four ways."""
-        wanted = {
-            (True, True): Ordering.EQUAL,
-            (True, False): Ordering.BEFORE,
-            (False, True): Ordering.AFTER,
-            (False, False): Ordering.CONCURRENT,
-        }
-        self.assertEqual(compare(a, b), wanted[leq(a, b), leq(b, a)])
-        self.assertEqual(compare(a, b) is Ordering.EQUAL, a == b)
+    def test_leq_is_antisymmetric(self, a: VersionVector, b: VersionVector) -> None:
+        """Vectors that cover each other are equal."""
+        self.assertEqual(leq(a, b) and leq(b, a), a == b)
 
     def test_counters_fit_into_a_signed_word(self) -> None:
         """Counters go from 1 to 2^63 - 1, in every store and every message."""
         self.assertEqual(COUNTER_MAX, 9_223_372_036_854_775_807)
-
-    def test_vectors_compare_in_four_ways(self) -> None:
-        """Before, after, equal or concurrent."""
-        self.assertIs(compare({A: 1}, {A: 1, B: 1}), Ordering.BEFORE)
-        self.assertIs(compare({A: 2}, {A: 1}), Ordering.AFTER)
-        self.assertIs(compare({A: 1}, {A: 1}), Ordering.EQUAL)
-        self.assertIs(compare({A: 1}, {B: 1}), Ordering.CONCURRENT)
 
     @given(kvs.vectors(), kvs.dots())
     def test_including_a_dot_covers_it_and_adds_nothing_else(

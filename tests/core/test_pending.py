@@ -164,12 +164,8 @@ class Naive:
             assert dots(self.pending.applied(key)) == dots(applied.get(key, ()))
             assert dots(self.pending.durable(key)) == dots(durable.get(key, ()))
         self._check_list()
-        seen: State = {}
-        self.pending.each_applied(seen.__setitem__)
-        assert len(seen) == len(self.pending)
-        assert all(dots(c) == dots(self.applied.get(k, ())) for k, c in seen.items())
         if not self.commits:
-            assert not seen
+            assert len(self.pending) == 0
 
     def _check_list(self) -> None:
         """A list shows the durable state, even if the disk is one commit ahead."""

@@ -9,7 +9,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from .nodes import NodeAddress
 
 IDLE_S = 30.0
-"""Connections are kept this long without a request; nodes keep them for a minute."""
+"""Connections are kept this long without a request; nodes keep them longer."""
 CLOSED = "the connection was closed before the end of the answer"
 LATE = "no answer in time"
 

@@ -7,8 +7,8 @@ counts as 0.  Example: ``b`` writes after it has seen two writes of ``a``.  Its 
 comes after both of them, and is concurrent with the third write of ``a``::
 
     >>> write_of_b = including({"a": 2}, ("b", 1))
-    >>> compare({"a": 2}, write_of_b), compare({"a": 3}, write_of_b)
-    (<Ordering.BEFORE: 'before'>, <Ordering.CONCURRENT: 'concurrent'>)
+    >>> leq({"a": 2}, write_of_b), leq({"a": 3}, write_of_b)
+    (True, False)
 
 Invariants:
 
@@ -28,7 +28,6 @@ for vectors, and Preguica et al., "Dotted version vectors" (arXiv 1011.5808) for
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import NewType, TypeAlias
@@ -49,15 +48,6 @@ COUNTER_MAX = 2**63 - 1
 DOT_COUNTER_MAX = 2**43 - 2
 """Limit for the counter of a dot; reached after 278 years at 1000 writes a second.  The
 store packs a dot into 63 bits, 43 of them for the counter."""
-
-
-class Ordering(enum.Enum):
-    """How two vectors relate in the partial order."""
-
-    BEFORE = "before"
-    AFTER = "after"
-    EQUAL = "equal"
-    CONCURRENT = "concurrent"
 
 
 def make_actor(name: Name, incarnation: int) -> Actor:
@@ -137,16 +127,6 @@ def including(vector: VersionVector, dot: Dot) -> VersionVector:
     if vector.get(actor, 0) >= counter:
         return vector
     return {**vector, actor: counter}
-
-
-def compare(left: VersionVector, right: VersionVector) -> Ordering:
-    """Return how ``left`` relates to ``right``."""
-    below, above = leq(left, right), leq(right, left)
-    if below and above:
-        return Ordering.EQUAL
-    if below:
-        return Ordering.BEFORE
-    return Ordering.AFTER if above else Ordering.CONCURRENT
 
 
 def missing_actors(wanted: VersionVector, known: VersionVector) -> list[Actor]:

@@ -291,13 +291,6 @@ class PendingChains:
         self._forgotten = None
         self._recent.clear()
 
-    def each_applied(self, visit: Callable[[str, Antichain], None]) -> None:
-        """
-        Call ``visit`` with every pending key and its applied antichain; for checks.
-        """
-        for key, steps in self._steps.items():
-            visit(key, steps[-1][1])
-
     def _with_staged(
         self, validation: _Validation, key: str, chain: Antichain
     ) -> Antichain:

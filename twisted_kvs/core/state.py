@@ -83,21 +83,6 @@ class Commit:
     """Own writes in the order of their counters, including those that were overwritten
     within the commit.  To be pushed when it is durable; the store ignores them."""
 
-    @property
-    def empty(self) -> bool:
-        """Whether only the state record changes."""
-        return not (
-            self.insert
-            or self.remove
-            or self.forget_pasts
-            or self.stage
-            or self.validate
-            or self.drop_stage
-            or self.fold_versions
-            or self.forget_all
-            or self.burials
-        )
-
 
 class CommitResult(msgspec.Struct, frozen=True, gc=False):
     """What the store reports after a commit, read in the same transaction."""
