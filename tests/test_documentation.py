@@ -34,6 +34,7 @@ ELSEWHERE = {
     "first.py",
     "openapi-generator",
     "proxy_buffer_size",
+    "redis-benchmark",
 }
 """Names of other programs and formats, and of files that readers make."""
 
