@@ -3,29 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from copy import copy
+from collections.abc import AsyncIterator, Callable, Iterable
 from socket import SOCK_STREAM
 from typing import TypeVar, cast
-
-from twisted_kvs import clock
 
 from . import batch as writes
 from . import listing
 from .awaiting import AsyncWatchStream, PendingResponse, all_pages, run
+from .base import _BaseClient
 from .http1 import Response
 from .mirror import Mirror
-from .nodes import NodeAddress, Nodes, parse_nodes
-from .pool import Pool, addresses, reason
+from .nodes import NodeAddress
+from .pool import addresses, reason
 from .results import Changes, Found, Value, Versions, Written
 from .session import (
     CALLS_MAX,
-    TIMEOUT_S,
     NoResponse,
     Outcome,
     Resolve,
     Send,
-    Session,
     Step,
     Steps,
 )
@@ -38,39 +34,15 @@ _T = TypeVar("_T")
 _P = TypeVar("_P", bound=asyncio.BaseProtocol)
 
 
-class AsyncClient:
+class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
     """
     ``Client`` for asyncio: the same methods, to be awaited.
 
     ``batch`` needs ``async with``; ``keys`` and ``items`` need ``async for``.
     """
 
-    _now = staticmethod(clock.seconds)
-
-    def __init__(
-        self,
-        nodes: str | Sequence[str] | None = None,
-        *,
-        token: str | None = None,
-        ca: str | None = None,
-        payload: str = "",
-        timeout_s: float = TIMEOUT_S,
-        raise_unknown: bool = False,
-    ) -> None:
-        """Connect at the first call.  The parameters are those of ``Client``."""
-        given = parse_nodes(nodes, tls=ca is not None)
-        self._ca = ca
-        self._session = Session(
-            Nodes(given),
-            token=token,
-            payload=payload,
-            timeout_s=timeout_s,
-            now=self._now,
-            raise_unknown=raise_unknown,
-        )
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._calls = asyncio.Semaphore(CALLS_MAX)
-        self._pool: Pool[AsyncioConnection] = Pool()
+    _semaphore = asyncio.Semaphore
+    _loop: asyncio.AbstractEventLoop | None = None
 
     async def get(self, key: str, default: Value = None) -> Value:
         """Return the value of a key, or ``default`` if it has none."""
@@ -149,37 +121,11 @@ class AsyncClient:
         mirror = Mirror(self._session, prefix, now=self._now, close=stream.stop)
         return await stream.fill(mirror, loop.create_task)
 
-    @property
-    def node(self) -> str:
-        """URL of the node that the next call asks first; see ``Client.node``."""
-        return self._session.nodes.first.url
-
-    @property
-    def payload(self) -> str:
-        """The causal payload: gives another client the history of this one."""
-        return self._session.payload
-
-    @property
-    def stale(self) -> bool:
-        """Whether any answer was stale; see ``Client.stale``."""
-        return self._session.stale
-
-    def session(self, payload: str = "") -> AsyncClient:
-        """Return a client with a history of its own, and the same connections."""
-        other = copy(self)
-        other._session = self._session.fresh(payload)
-        other._calls = asyncio.Semaphore(CALLS_MAX)
-        return other
-
     async def ask(
         self, method: str, path: str, fields: dict[str, Value] | None = None
     ) -> dict[str, Value]:
         """Ask for something else; see ``Client.ask``."""
         return await self._run(self._session.ask(method, path, fields))
-
-    def close(self) -> None:
-        """Close the idle connections, those of other sessions, too."""
-        self._pool.close()
 
     async def __aenter__(self) -> AsyncClient:
         return self

@@ -6,31 +6,26 @@ import os
 import select
 import socket
 import time
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, suppress
-from copy import copy
 from threading import BoundedSemaphore, Thread
 from typing import TypeVar
 
-from twisted_kvs import clock
-
 from . import batch as writes
 from . import listing
+from .base import _BaseClient
 from .errors import NoNodeReached
 from .http1 import BadResponse, Response
 from .mirror import Mirror
-from .nodes import NodeAddress, Nodes, parse_nodes
-from .pool import CLOSED, Pool, addresses, reason
+from .nodes import NodeAddress
+from .pool import CLOSED, addresses, reason
 from .results import Changes, Found, Value, Versions, Written
 from .session import (
     ANSWER_S,
-    CALLS_MAX,
-    TIMEOUT_S,
     NoResponse,
     Outcome,
     Resolve,
     Send,
-    Session,
     Step,
     Steps,
     listed,
@@ -51,7 +46,7 @@ _Step = TypeVar("_Step")
 _Outcome = TypeVar("_Outcome")
 
 
-class Client:
+class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
     """
     A session with a cluster: reads its own writes, on whichever node.
 
@@ -60,49 +55,8 @@ class Client:
     have been made; after any other error it has not.
     """
 
-    _now = staticmethod(clock.seconds)
+    _semaphore = BoundedSemaphore
     _look_up = staticmethod(socket.getaddrinfo)
-
-    def __init__(
-        self,
-        nodes: str | Sequence[str] | None = None,
-        *,
-        token: str | None = None,
-        ca: str | None = None,
-        payload: str = "",
-        timeout_s: float = TIMEOUT_S,
-        parse_number: Callable[[str], Value] | None = None,
-        raise_unknown: bool = False,
-    ) -> None:
-        """
-        Connect at the first call.
-
-        :param nodes: ``host:port`` or URLs, as a list or separated by commas.  They are
-            tried in this order, and one that answers is kept.  None: the nodes that the
-            ``kvs`` command asks, those in the variable ``KVS_NODE`` or on this machine.
-        :param token: access token, if the cluster needs one.
-        :param ca: file with the certificates to trust, instead of the system's; nodes
-            are then asked over TLS.
-        :param payload: continue after this causal payload.
-        :param timeout_s: time limit for a call with all its retries.
-        :param parse_number: returns the number that a text in an answer stands for;
-            None: an ``int``, or a ``float``, which may have fewer digits.
-        :param raise_unknown: raise ``NoReplicaReached`` where the nodes that answer may
-            lack data, instead of returning that there is no value, or a part of a list.
-        """
-        given = parse_nodes(nodes, tls=ca is not None)
-        self._ca = ca
-        self._session = Session(
-            Nodes(given),
-            token=token,
-            payload=payload,
-            timeout_s=timeout_s,
-            now=self._now,
-            parse_number=parse_number,
-            raise_unknown=raise_unknown,
-        )
-        self._calls = BoundedSemaphore(CALLS_MAX)
-        self._pool: Pool[BlockingConnection] = Pool()
 
     def get(self, key: str, default: Value = None) -> Value:
         """Return the value of a key, or ``default`` if it has none."""
@@ -241,33 +195,6 @@ class Client:
         self._in_background(work)
         return mirror
 
-    @property
-    def node(self) -> str:
-        """URL of the node that the next call asks first: the last that answered."""
-        return self._session.nodes.first.url
-
-    @property
-    def payload(self) -> str:
-        """The causal payload: gives another client the history of this one."""
-        return self._session.payload
-
-    @property
-    def stale(self) -> bool:
-        """
-        Whether any answer was stale: a value, that there is none, a list of keys.
-
-        It stays true.  To learn it about some calls only, make them in a session of
-        their own: ``session(kvs.payload)``.
-        """
-        return self._session.stale
-
-    def session(self, payload: str = "") -> Client:
-        """Return a client with a history of its own, and the same connections."""
-        other = copy(self)
-        other._session = self._session.fresh(payload)
-        other._calls = BoundedSemaphore(CALLS_MAX)
-        return other
-
     def ask(
         self, method: str, path: str, fields: dict[str, Value] | None = None
     ) -> dict[str, Value]:
@@ -277,10 +204,6 @@ class Client:
         :param fields: of the body.  The request must be one that can be repeated.
         """
         return self._run(self._session.ask(method, path, fields))
-
-    def close(self) -> None:
-        """Close the idle connections, those of other sessions, too."""
-        self._pool.close()
 
     def __enter__(self) -> Client:
         return self

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
-from copy import copy
 from typing import Any, TypeVar, cast
 
 from twisted.internet.defer import (
@@ -31,19 +30,18 @@ from zope.interface import implementer
 from . import batch as writes
 from . import listing
 from .awaiting import AsyncWatchStream, PendingResponse, all_pages, run
+from .base import _BaseClient
 from .http1 import Response
 from .mirror import Mirror
-from .nodes import NodeAddress, Nodes, parse_nodes
-from .pool import Pool, reason
+from .nodes import NodeAddress
+from .pool import reason
 from .results import Changes, Found, Value, Versions, Written
 from .session import (
-    CALLS_MAX,
     TIMEOUT_S,
     NoResponse,
     Outcome,
     Resolve,
     Send,
-    Session,
     Step,
     Steps,
 )
@@ -54,13 +52,15 @@ _T = TypeVar("_T")
 _C = TypeVar("_C", bound="TwistedConnection")
 
 
-class TwistedClient:
+class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
     """
     ``Client`` for Twisted: the same methods, which return Deferreds.
 
     ``batch`` needs ``async with``; ``keys`` and ``items`` need ``async for``, in a
     coroutine that ``ensureDeferred`` runs.
     """
+
+    _semaphore = DeferredSemaphore
 
     def __init__(
         self,
@@ -71,6 +71,7 @@ class TwistedClient:
         ca: str | None = None,
         payload: str = "",
         timeout_s: float = TIMEOUT_S,
+        parse_number: Callable[[str], Value] | None = None,
         raise_unknown: bool = False,
     ) -> None:
         """
@@ -78,19 +79,17 @@ class TwistedClient:
 
         :param reactor: connects, resolves names and keeps time.
         """
-        given = parse_nodes(nodes, tls=ca is not None)
         self._reactor = reactor
-        self._ca = ca
-        self._session = Session(
-            Nodes(given),
+        self._now = reactor.seconds
+        super().__init__(
+            nodes,
             token=token,
+            ca=ca,
             payload=payload,
             timeout_s=timeout_s,
-            now=reactor.seconds,
+            parse_number=parse_number,
             raise_unknown=raise_unknown,
         )
-        self._calls = DeferredSemaphore(CALLS_MAX)
-        self._pool: Pool[TwistedConnection] = Pool()
 
     def get(self, key: str, default: Value = None) -> Deferred[Value]:
         """Return the value of a key, or ``default`` if it has none."""
@@ -165,42 +164,14 @@ class TwistedClient:
     def mirror(self, prefix: str = "") -> Deferred[Mirror]:
         """Return a copy that keeps itself up to date; see ``Client.mirror``."""
         stream = AsyncWatchStream(self._carry_out, self._listen)
-        mirror = Mirror(
-            self._session, prefix, now=self._reactor.seconds, close=stream.stop
-        )
+        mirror = Mirror(self._session, prefix, now=self._now, close=stream.stop)
         return ensureDeferred(stream.fill(mirror, _begin))
-
-    @property
-    def node(self) -> str:
-        """URL of the node that the next call asks first; see ``Client.node``."""
-        return self._session.nodes.first.url
-
-    @property
-    def payload(self) -> str:
-        """The causal payload: gives another client the history of this one."""
-        return self._session.payload
-
-    @property
-    def stale(self) -> bool:
-        """Whether any answer was stale; see ``Client.stale``."""
-        return self._session.stale
-
-    def session(self, payload: str = "") -> TwistedClient:
-        """Return a client with a history of its own, and the same connections."""
-        other = copy(self)
-        other._session = self._session.fresh(payload)
-        other._calls = DeferredSemaphore(CALLS_MAX)
-        return other
 
     def ask(
         self, method: str, path: str, fields: dict[str, Value] | None = None
     ) -> Deferred[dict[str, Value]]:
         """Ask for something else; see ``Client.ask``."""
         return self._run(self._session.ask(method, path, fields))
-
-    def close(self) -> None:
-        """Close the idle connections, those of other sessions, too."""
-        self._pool.close()
 
     async def __aenter__(self) -> TwistedClient:
         return self

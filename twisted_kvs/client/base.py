@@ -1,0 +1,96 @@
+"""What the three clients share: their options, session and connections."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from copy import copy
+from typing import Generic, Self, TypeVar
+
+from twisted_kvs import clock
+
+from .nodes import Nodes, parse_nodes
+from .pool import Idle, Pool
+from .results import Value
+from .session import CALLS_MAX, TIMEOUT_S, Session
+
+_Connection = TypeVar("_Connection", bound=Idle)
+_Semaphore = TypeVar("_Semaphore")
+
+
+class _BaseClient(Generic[_Connection, _Semaphore]):
+    """The part of a client that does not depend on how it waits."""
+
+    _now: Callable[[], float] = staticmethod(clock.seconds)
+    _semaphore: Callable[[int], _Semaphore]
+
+    def __init__(
+        self,
+        nodes: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        ca: str | None = None,
+        payload: str = "",
+        timeout_s: float = TIMEOUT_S,
+        parse_number: Callable[[str], Value] | None = None,
+        raise_unknown: bool = False,
+    ) -> None:
+        """
+        Connect at the first call.
+
+        :param nodes: ``host:port`` or URLs, as a list or separated by commas.  They are
+            tried in this order, and one that answers is kept.  None: the nodes that the
+            ``kvs`` command asks, those in the variable ``KVS_NODE`` or on this machine.
+        :param token: access token, if the cluster needs one.
+        :param ca: file with the certificates to trust, instead of the system's; nodes
+            are then asked over TLS.
+        :param payload: continue after this causal payload.
+        :param timeout_s: time limit for a call with all its retries.
+        :param parse_number: returns the number that a text in an answer stands for;
+            None: an ``int``, or a ``float``, which may have fewer digits.
+        :param raise_unknown: raise ``NoReplicaReached`` where the nodes that answer may
+            lack data, instead of returning that there is no value, or a part of a list.
+        """
+        given = parse_nodes(nodes, tls=ca is not None)
+        self._ca = ca
+        self._session = Session(
+            Nodes(given),
+            token=token,
+            payload=payload,
+            timeout_s=timeout_s,
+            now=self._now,
+            parse_number=parse_number,
+            raise_unknown=raise_unknown,
+        )
+        self._calls = self._semaphore(CALLS_MAX)
+        self._pool: Pool[_Connection] = Pool()
+
+    @property
+    def node(self) -> str:
+        """URL of the node that the next call asks first: the last that answered."""
+        return self._session.nodes.first.url
+
+    @property
+    def payload(self) -> str:
+        """The causal payload: gives another client the history of this one."""
+        return self._session.payload
+
+    @property
+    def stale(self) -> bool:
+        """
+        Whether any answer was stale: a value, that there is none, a list of keys.
+
+        It stays true.  To learn it about some calls only, make them in a session of
+        their own: ``session(kvs.payload)``.
+        """
+        return self._session.stale
+
+    def session(self, payload: str = "") -> Self:
+        """Return a client with a history of its own, and the same connections."""
+        other = copy(self)
+        other._session = self._session.fresh(payload)
+        other._calls = self._semaphore(CALLS_MAX)
+        return other
+
+    def close(self) -> None:
+        """Close the idle connections, those of other sessions, too."""
+        self._pool.close()
