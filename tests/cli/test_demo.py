@@ -15,19 +15,16 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.demo import (
-    STOP_S,
-    Demo,
+from twisted_kvs.cli.children import NodePlan
+from twisted_kvs.cli.demo import STOP_S, Demo, run_demo
+from twisted_kvs.cli.demo_plan import (
     DemoPlan,
-    NodePlan,
     find_ports,
     is_asked,
     node_plans,
-    run_demo,
     taken_port,
-    things_to_try,
-    welcome,
 )
+from twisted_kvs.cli.demo_welcome import things_to_try, welcome
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import NoNodeReached
 from twisted_kvs.core.errors import (
@@ -76,7 +73,8 @@ class DemoTests(SynchronousTestCase):
         self.directory = Path(self.mktemp()).absolute()
         self.directory.mkdir()
         self.plan = DemoPlan(nodes=3, replicas=2, port=8081, directory=self.directory)
-        self.plans = node_plans(self.plan, self.directory)
+        found = find_ports(self.plan, is_free=lambda _: True)
+        self.plans = node_plans(found, self.directory)
 
     def begin(self, *, up: bool = True) -> tuple[Demo, Deferred[int]]:
         """Start a demo; its nodes answer at once if they are ``up``."""
@@ -106,8 +104,8 @@ class DemoTests(SynchronousTestCase):
         _, ended = self.begin()
         self.assertNoResult(ended)
         [text] = self.said
-        self.assertIn("node 1  127.0.0.1:8082  replica\n", text)
-        self.assertIn("node 2  127.0.0.1:8083  proxy\n", text)
+        self.assertIn("node 1  127.0.0.1:8082  replica  Redis port 8086\n", text)
+        self.assertIn("node 2  127.0.0.1:8083  proxy    Redis port 8087\n", text)
         self.assertIn("http://127.0.0.1:8084/\n", text)
         self.assertIn("\nto try\n", text)
 
@@ -279,9 +277,20 @@ class DemoTests(SynchronousTestCase):
 
         self.assertEqual(find_ports(plan, is_free=is_free).port, 8083)
         in_use.add(8085)
-        self.assertEqual(find_ports(plan, is_free=is_free).port, 8091)
+        self.assertEqual(find_ports(plan, is_free=is_free).port, 8086)
         with self.assertRaises(BadConfiguration):
             find_ports(plan, is_free=lambda _: False)
+
+    def test_only_redis_ports_move(self) -> None:
+        """The nodes keep their addresses if a port for Redis clients is in use."""
+        for may_move in (False, True):
+            plan = replace(self.plan, may_move=may_move)
+            found = find_ports(plan, is_free=lambda port: port != 8086)
+            self.assertEqual(found, replace(plan, redis_ports=(8085, 8087, 8088)))
+        last = find_ports(replace(self.plan, port=65531), is_free=lambda _: True)
+        self.assertEqual(last.redis_ports, (65535, 65530, 65529))
+        with self.assertRaisesRegex(BadConfiguration, "free for Redis clients"):
+            find_ports(self.plan, is_free=range(8081, 8087).__contains__)
 
     def test_what_kvs_needs(self) -> None:
         """The demo says how kvs finds it, if kvs would ask no node or another one."""
@@ -300,6 +309,6 @@ class DemoTests(SynchronousTestCase):
 
     def test_ports_that_do_not_exist(self) -> None:
         """A demo that would need ports above 65535 is refused."""
-        result = CliRunner().invoke(main, ["demo", "--port=65532"])
+        result = CliRunner().invoke(main, ["demo", "--port=65533"])
         self.assertNotEqual(result.exit_code, 0)
         self.assertIn("no room", result.stderr)

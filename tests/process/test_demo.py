@@ -111,11 +111,15 @@ class DemoTests(CommandCase):
         with self.assertRaises(IncompleteRead):
             feed.read()
 
-    def test_closed_terminal(self) -> None:
-        """A demo whose terminal is closed stops as after Ctrl-C."""
-        self.demo.process.send_signal(signal.SIGHUP)
-        self.assertEqual(self.demo.process.wait(STOP_S), 0)
-        self.assertIn("stopping", self.demo.printed)
+    def test_signals(self) -> None:
+        """A demo stops when its terminal is closed; more signals change nothing."""
+        process = self.demo.process
+        process.send_signal(signal.SIGHUP)
+        wait_until("it stops", lambda: "stopping" in self.demo.printed)
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            process.send_signal(number)
+        self.assertEqual(process.wait(STOP_S), 0)
+        self.assertNotIn("Traceback", self.demo.printed)
 
     def test_killed(self) -> None:
         """No node outlives a demo that was killed."""

@@ -13,15 +13,12 @@ import os
 import shlex
 import shutil
 import signal
-import socket
 import sys
 import tempfile
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from itertools import takewhile
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 from twisted.internet.defer import (
     Deferred,
@@ -30,290 +27,29 @@ from twisted.internet.defer import (
     ensureDeferred,
     succeed,
 )
-from twisted.internet.error import ProcessExitedAlready
-from twisted.internet.interfaces import IProcessTransport, IReactorTime
-from twisted.internet.protocol import ProcessProtocol
+from twisted.internet.error import ReactorNotRunning
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater, react
 from twisted.python.failure import Failure
 
 from twisted_kvs.client import TwistedClient
-from twisted_kvs.client.nodes import NODES_DEFAULT
-from twisted_kvs.core.errors import BadConfiguration, BadRequest, KVSError
+from twisted_kvs.core.errors import BadRequest, KVSError
 from twisted_kvs.service.env_values import find_path
 
+from .children import Child, NodePlan, Spawn, spawn_with
+from .demo_plan import HOST, DemoPlan, can_listen, find_ports, is_asked, node_plans
+from .demo_welcome import things_to_try, welcome
 from .input_lines import follow_lines
-
-HOST = "127.0.0.1"
 
 READY_S = 60.0
 """For a busy machine; a node that ends is noticed at once."""
 POLL_S = 0.1
 STOP_S = 4.8
-MOVE_MAX = 1000
-"""How far from the usual ports free ones are looked for."""
 LOG_LINES_SHOWN = 5
-
-_OURS = (
-    *("K", "VIEW", "IPPORT", "KVS_LISTEN", "KVS_REDIS_LISTEN"),
-    *("KVS_DATA_DIR", "KVS_DRAIN_S"),
-)
 
 Echo = Callable[[str], object]
 Ask = Callable[[str], Deferred[object]]
 """Asks the node at an address whatever; fails with a ``KVSError``."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class DemoPlan:
-    """What the demo is to run."""
-
-    nodes: int
-    replicas: int
-    port: int
-    """Of the first node; the others take the next ones, then the page, and then all
-    nodes for Redis clients."""
-    may_move: bool = False
-    """Whether it takes the next free ports if one of these is in use."""
-    directory: Path | None
-    """Of data and logs; None: one that is removed at the end."""
-
-    @property
-    def page_port(self) -> int:
-        """Serves the page, and takes orders."""
-        return self.port + self.nodes
-
-    @property
-    def last_port(self) -> int:
-        """The last node listens there for Redis clients."""
-        return self.page_port + self.nodes
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class NodePlan:
-    """One node of the demo."""
-
-    number: int
-    """Its ``node_id`` in answers."""
-    name: str
-    port: int
-    redis_port: int
-    settings: Mapping[str, str]
-    """Its part of the environment."""
-    log: Path
-
-
-def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
-    """Say how each node is started; data and logs are in ``directory``."""
-    ports = range(plan.port, plan.port + plan.nodes)
-    view = ",".join(f"{HOST}:{port}" for port in ports)
-    return [
-        NodePlan(
-            number=number,
-            name=f"{HOST}:{port}",
-            port=port,
-            redis_port=port + plan.nodes + 1,
-            settings={
-                "K": str(plan.replicas),
-                "VIEW": view,
-                "IPPORT": f"{HOST}:{port}",
-                "KVS_REDIS_LISTEN": f"tcp:{port + plan.nodes + 1}:interface={HOST}",
-                "KVS_DATA_DIR": str(directory / str(port)),
-                "KVS_DRAIN_S": "0",
-            },
-            log=directory / f"{port}.log",
-        )
-        for number, port in enumerate(ports)
-    ]
-
-
-def things_to_try(nodes: Sequence[NodePlan], kvs: str, ca: str | None = None) -> str:
-    """
-    Return commands to paste: write at one node, read at others.
-
-    :param kvs: how a shell starts the ``kvs`` command.
-    :param ca: file that certifies the nodes, if they use TLS.
-    """
-    first, second, last = nodes[0], nodes[min(1, len(nodes) - 1)], nodes[-1]
-    scheme, option, secured = "http", "", ""
-    if ca:
-        secured = f"--tls --cacert {shlex.quote(ca)} "
-        scheme, option = "https", f"--cacert {shlex.quote(ca)} "
-        kvs = f"KVS_CA={shlex.quote(ca)} {kvs}"
-    return "\n".join(
-        (
-            f"  {kvs} put --node {first.name} greeting hello",
-            f"  {kvs} get --node {last.name} greeting",
-            f"  curl {option}{scheme}://{second.name}/kv-store/greeting",
-            f"  redis-cli {secured}-p {first.redis_port} get greeting",
-        )
-    )
-
-
-def welcome(
-    nodes: Sequence[NodePlan],
-    k: int,
-    *,
-    page_port: int,
-    to_try: str,
-    is_found: bool = True,
-) -> str:
-    """
-    Say where everything is and what can be done with it.
-
-    :param is_found: whether ``kvs`` asks these nodes if none is named.
-    """
-    names = ",".join(node.name for node in nodes)
-    tell = ("Tell kvs to ask these nodes, in each terminal that you use it in:", "")
-    roles = ["replica" if node.number < k else "proxy" for node in nodes]
-    listed = [
-        f"  node {node.number}  {node.name}  {role}"
-        for node, role in zip(nodes, roles, strict=True)
-    ]
-    return "\n".join(
-        [
-            f"{len(nodes)} nodes are up, {min(k, len(nodes))} of them as replicas:",
-            "",
-            *listed,
-            "",
-            f"Watch them in a browser: http://{HOST}:{page_port}/",
-            "",
-            "Type here to cut the network or kill nodes:",
-            "",
-            f"  cut {min(2, len(nodes) - 1)}    heal    kill 1    start 1",
-            "",
-            *(() if is_found else (*tell, f"  export KVS_NODE={names}", "")),
-            "Try, in another terminal:",
-            "",
-            to_try,
-            "",
-            f"Logs: {nodes[0].log.parent}/*.log",
-            "Stop all: Ctrl-C",
-            "",
-        ]
-    )
-
-
-def taken_port(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> int | None:
-    """Return the first port of the demo that is in use; None if all are free."""
-    ports = range(plan.port, plan.last_port + 1)
-    return next((port for port in ports if not is_free(port)), None)
-
-
-def find_ports(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> DemoPlan:
-    """
-    Return the plan, with the next free ports if it may move and needs to.
-
-    :raises BadConfiguration: if a port is in use.
-    """
-    found = plan
-    while taken := taken_port(found, is_free=is_free):
-        found = replace(found, port=taken + 1)
-        if not plan.may_move or found.port > plan.port + MOVE_MAX:
-            raise BadConfiguration(
-                f"another program listens on {HOST}:{taken}; choose another first port "
-                "with --port"
-            )
-    return found
-
-
-def is_asked(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> bool:
-    """Whether ``kvs`` will ask this demo if no node is named."""
-    ports = [int(name.rpartition(":")[2]) for name in NODES_DEFAULT.split(",")]
-    before = takewhile(lambda port: port != plan.port, ports)
-    return plan.port in ports and all(map(is_free, before))
-
-
-def can_listen(port: int) -> bool:
-    """Tell whether a node could listen on a port of ``HOST`` now."""
-    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
-        # As the node will: a port that was just closed counts as free.
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((HOST, port))
-            probe.listen(1)
-        except OSError:
-            return False
-    return True
-
-
-class Spawn(Protocol):
-    """Starts the process of a node; ``spawn_with`` makes one."""
-
-    def __call__(self, protocol: ProcessProtocol, node: NodePlan) -> IProcessTransport:
-        """Start it, its output in the node's log."""
-
-
-def spawn_with(reactor: object, environ: Mapping[str, str]) -> Spawn:
-    """
-    Start processes by a reactor.
-
-    :param environ: what nodes inherit, save what the demo itself sets.
-    """
-    inherited = {key: value for key, value in environ.items() if key not in _OURS}
-    arguments = [sys.executable, "-m", "twisted_kvs.cli.demo_node"]
-
-    def spawn(protocol: ProcessProtocol, node: NodePlan) -> IProcessTransport:
-        with open(node.log, "ab") as log:
-            # Straight into the file: a node must not die of a demo that reads no more.
-            return reactor.spawnProcess(  # type: ignore[attr-defined, no-any-return] # IReactorProcess
-                protocol,
-                arguments[0],
-                arguments,
-                env=inherited | dict(node.settings),
-                childFDs={0: "w", 1: log.fileno(), 2: log.fileno()},
-            )
-
-    return spawn
-
-
-class Child(ProcessProtocol):
-    """The process of one node."""
-
-    def __init__(self, node: NodePlan, ended: Callable[[Child], object]) -> None:
-        """
-        Watch a process.
-
-        :param ended: called once, when it has ended.
-        """
-        self.node = node
-        self.alive = True
-        self.condemned = False
-        """Whether an order has killed it, which reports its end, too."""
-        self.end = ""
-        """Says how it ended."""
-        self.gone: Deferred[None] = Deferred()
-        """Fires when the process has ended."""
-        self._ended = ended
-
-    def processEnded(self, reason: Failure) -> None:
-        """Note how it ended."""
-        self.alive = False
-        signal = getattr(reason.value, "signal", None)
-        if signal is not None:
-            how = f"killed by signal {signal}"
-        else:
-            how = f"ended with status {getattr(reason.value, 'exitCode', 'unknown')}"
-        self.end = f"node {self.node.number} is gone: {how}"
-        self._ended(self)
-        self.gone.callback(None)
-
-    def signal(self, name: str) -> None:
-        """Send a signal, if it is still there."""
-        if self.alive and self.transport is not None:
-            with suppress(ProcessExitedAlready):
-                self.transport.signalProcess(name)
-
-    def kill(self) -> None:
-        """End it at once, by order."""
-        self.condemned = True
-        self.signal("KILL")
-
-    def cut_off(self, peers: Iterable[str]) -> None:
-        """Cut the node off from these peers, and from no others."""
-        if self.transport is not None:
-            # Its input may be closed a moment before its end is known.
-            with suppress(KeyError):
-                self.transport.writeToChild(0, f"{' '.join(peers)}\n".encode())
 
 
 class Demo:
@@ -522,8 +258,8 @@ def run_demo(
     try:
         directory.mkdir(parents=True, exist_ok=True)
         found = find_ports(plan, is_free=is_free)
-        if found != plan:
-            usual, new = (f"{p.port} to {p.last_port}" for p in (plan, found))
+        if found.port != plan.port:
+            usual, new = (f"{p.port} to {p.page_port}" for p in (plan, found))
             echo(f"a port from {usual} is in use: the demo takes {new}")
         return _run(found, directory, echo, is_found=is_asked(found, is_free=is_free))
     finally:
@@ -535,6 +271,19 @@ def _own_command() -> str:
     """Return what was typed to start this program, for a shell."""
     typed = sys.argv[0]
     return shlex.quote(typed) if Path(typed).name == "kvs" else "kvs"
+
+
+def _stop_on_signals(reactor: Any) -> None:
+    """Stop at Ctrl-C, SIGTERM or a closed terminal, however often they come."""
+
+    def stop() -> None:
+        with suppress(ReactorNotRunning):
+            reactor.stop()
+
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        # With nohup, or as a background job of a script, the demo goes on.
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda *_: reactor.callFromThread(stop))
 
 
 def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_found: bool) -> int:
@@ -573,12 +322,9 @@ def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_found: bool) -> int:
         site = make_site([n.name for n in nodes], demo, reactor=reactor, ca=ca)
         reactor.listenTCP(plan.page_port, site, interface=HOST)
         follow_lines(reactor, demo.order_typed)
-        if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
-            # The terminal was closed.  With nohup, the demo goes on.
-            signal.signal(
-                signal.SIGHUP, lambda *_: reactor.callFromThread(reactor.stop)
-            )
-        # Ctrl-C and SIGTERM stop the reactor, which waits for this first.
+        # Not earlier: the reactor installs its own handlers when it starts.
+        reactor.callWhenRunning(_stop_on_signals, reactor)
+        # The reactor waits for this before it stops.
         reactor.addSystemEventTrigger("before", "shutdown", demo.stop)
         raise SystemExit(await demo.run())
 

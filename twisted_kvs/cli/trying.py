@@ -42,8 +42,8 @@ NODES_MAX = 16
 @click.option(
     "--port",
     type=click.IntRange(1, 65535),
-    help="Of the first node; the others take the next ones, then the page, then all "
-    "nodes for Redis clients.  "
+    help="Of the first node; the others take the next ones, then the page.  "
+    "Redis clients get the next free ones.  "
     f"[default: {DEMO_PORT}, or the next free ones]",
 )
 @click.option(
@@ -58,14 +58,14 @@ def demo(count: int, replicas: int, port: int | None, data_dir: Path | None) -> 
     Shows its nodes in a browser.  Type "cut 2" to cut node 2 off from the others,
     "heal" to end that, "kill 1" and "start 1" to kill a node and to start it again.
     """
-    if port is not None and port + 2 * count > 65535:
+    if port is not None and port + count > 65535:
         raise click.UsageError(
-            f"--port {port} leaves no room for {count} nodes with two ports each, and "
-            "the page"
+            f"--port {port} leaves no room for {count} nodes and the page"
         )
     # Before the import, which takes most of the time until the first node starts.
     click.echo(f"starting {count} nodes ..." if count > 1 else "starting a node ...")
-    from .demo import DemoPlan, run_demo
+    from .demo import run_demo
+    from .demo_plan import DemoPlan
 
     plan = DemoPlan(
         nodes=count,
