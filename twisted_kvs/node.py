@@ -142,7 +142,7 @@ class Node:
         base = runtime, members, group
         self.pushes = Pushes(*base, messenger=messenger)
         self.sender = DeltaSender(runtime, group, standing)
-        self.lost_writes = LostWrites(*base, standing=standing, protocol=self.protocol)
+        self.lost_writes = LostWrites(*base, standing=standing)
         self.receiver = DeltaReceiver(
             runtime,
             group,

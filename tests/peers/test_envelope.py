@@ -98,7 +98,7 @@ class RequestTests(SynchronousTestCase):
             refused = self.assertRaises(
                 BadPeerMessage, signer(THERE).verify_request, [header], path
             )
-            self.assertIn(f"got protocol version {version}", str(refused))
+            self.assertIn(f"uses protocol version {version}", str(refused))
 
     def test_an_answer_has_the_version_of_its_request(self) -> None:
         """An older node understands the answer to its request."""

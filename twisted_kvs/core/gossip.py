@@ -41,7 +41,7 @@ def digest(
     Return a 16-byte hash of everything that an exchange compares.
 
     :param retired: ``Retired.log``.
-    :param cuts: where writes were given up (R28).  The last release knows none.
+    :param cuts: where writes were given up (R28).
     """
     compared = [vv, view.entries, replica_count, retired, *([cuts] if cuts else [])]
     packed = _encoder.encode(compared)

@@ -247,8 +247,9 @@ def _parse(route: bytes) -> _Route:
     version, sender, boot, receiver = route.decode().split(" ")
     if not PROTOCOL_MIN <= int(version) <= PROTOCOL_VERSION:
         raise BadPeerMessage(
-            f"got protocol version {int(version)}, expected {PROTOCOL_MIN} to "
-            f"{PROTOCOL_VERSION}; update the older one of the two nodes"
+            f"{sender} uses protocol version {int(version)}, expected {PROTOCOL_MIN} "
+            f"to {PROTOCOL_VERSION}; only successive releases form a cluster: update "
+            "all members to the release after the oldest one first"
         )
     if not (is_name(sender) and is_name(receiver)):
         raise BadPeerMessage("sender or receiver is not a valid node name")

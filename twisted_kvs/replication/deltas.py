@@ -40,8 +40,6 @@ from .standing import OwnStanding
 SESSION_BITS = 48
 EXPIRED = 404
 """Status of a refusal: the sender has closed the snapshot of a delta."""
-RESUMING_PROTOCOL = 4
-"""The first protocol version in which a sender knows ``Pull.staged``."""
 PART_TRIES = 3
 """A lost message costs ``gossip_progress_s``, so the sender still has the snapshot."""
 
@@ -369,8 +367,7 @@ class DeltaReceiver:
             self.received = stage.versions
             if fetched is None:
                 return True
-            closed = isinstance(fetched, Refused) and fetched.status == EXPIRED
-            if closed and self._messenger.version >= RESUMING_PROTOCOL:
+            if isinstance(fetched, Refused) and fetched.status == EXPIRED:
                 return False
             if isinstance(fetched, KVSError):
                 raise fetched

@@ -31,9 +31,6 @@ from twisted_kvs.metrics import WriteAges
 from twisted_kvs.storage.api import Storage
 from twisted_kvs.storage.committer import Committer
 
-CUTTING_PROTOCOL = 4
-"""The first protocol version in which all nodes know cuts (R28)."""
-
 
 @dataclass(slots=True)
 class CaughtUp:
@@ -285,7 +282,6 @@ class Group:
                 actor=self.replica.actor,
             )
             self.replica.take_incarnation(self._runtime.rng)
-            if self.replica.membership.durable.protocol >= CUTTING_PROTOCOL:
-                # All nodes write again what they have above, so both histories stay.
-                self.replica.cuts.hear(clashes)
-                self.clashed = True
+            # All nodes write again what they have above, so both histories stay.
+            self.replica.cuts.hear(clashes)
+            self.clashed = True

@@ -15,7 +15,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
     EMPTY,
@@ -32,7 +31,7 @@ from twisted_kvs.core.messages import Standing
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.returned import Returned
 
-from .group import CUTTING_PROTOCOL, Group
+from .group import Group
 from .standing import OwnStanding
 
 EXAMINED_MAX = 100
@@ -61,14 +60,12 @@ class LostWrites:
         group: Group,
         *,
         standing: OwnStanding,
-        protocol: CommonProtocol,
     ) -> None:
         """Do nothing before the first ``beat``."""
         self._runtime = runtime
         self._members = members
         self._group = group
         self._standing = standing
-        self._protocol = protocol
         self._read: VersionVector = EMPTY
         """Join of the payloads of reads that waited in vain."""
         self._named: tuple[float, VersionVector] | None = None
@@ -190,8 +187,7 @@ class LostWrites:
         self._take_over()
         replica, now = self._group.replica, self._runtime.now()
         if not (
-            self._protocol.version >= CUTTING_PROTOCOL
-            and self._standing.level is Standing.SERVING
+            self._standing.level is Standing.SERVING
             and replica.compactable
             and replica.cuts.settled
         ):

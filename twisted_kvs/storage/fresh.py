@@ -46,7 +46,7 @@ TABLES = (
     "CREATE INDEX IF NOT EXISTS fresh_key ON fresh (key)",
     "CREATE TABLE IF NOT EXISTS replaced (dot INTEGER PRIMARY KEY)",
 )
-"""Also in a store of the last release's format, where they stay empty."""
+"""A store of format 3 may have them already, empty."""
 _MOVE = (
     "DELETE FROM version WHERE dot IN replaced",
     "INSERT INTO version SELECT * FROM fresh WHERE dot NOT IN replaced ORDER BY dot",
