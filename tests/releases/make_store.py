@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import json
 import shutil
+import socket
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -25,6 +26,7 @@ from urllib.parse import quote
 
 from tests.process.asking import ask, status, update_view
 from tests.process.harness import NodeProcess, start_all, wait_serving, wait_until
+from twisted_kvs.simulation.redis_client import encode_command, read_reply
 
 ANSWERS = "answers.json"
 NAMES = [f"127.0.0.1:{port}" for port in range(21_001, 21_005)]
@@ -59,6 +61,20 @@ BATCH = (
     {"key": "batch/expires", "value": "late", "expires": FAR},
     {"key": "plain/0", "deleted": True},
 )
+REDIS_WRITES: tuple[tuple[str | bytes, ...], ...] = (
+    *(("SET", "redis/text", "\u00fc text"), ("SET", "redis/empty", "")),
+    *(("SET", "redis/number", "10"), ("SET", "redis/quoted", '"abc"')),
+    *(("SET", "redis/json", '{"a": 1}'), ("SET", "redis/bytes", b"\x80\x04\0\xff")),
+    *(("SET", "redis/late", "v", "EXAT", FAR), ("SET", "redis/renewed", "v")),
+    *(("EXPIREAT", "redis/renewed", FAR), ("MSET", "redis/a", "1", "redis/b", "2")),
+    ("DEL", "redis/a"),
+)
+REDIS_READS = ("GET", "TYPE", "PEXPIRETIME")
+REDIS_KEYS = sorted(
+    {word for write in REDIS_WRITES for word in map(str, write) if "redis/" in word}
+)
+REDIS_OFFSET = 10
+"""From the port of a node to its port for Redis clients."""
 STATUS = ("version_vector", "clock", "floor", "versions", "view", "numbers")
 
 
@@ -101,7 +117,11 @@ class Recording:
     def __init__(self, directory: Path, program: str) -> None:
         """Prepare the nodes."""
         given = {"K": "3", "VIEW": ",".join([REMOVED, *NAMES]), "PYTHONPATH": program}
-        self.nodes = [NodeProcess(directory, given | {"IPPORT": x}) for x in NAMES]
+        self.nodes = [
+            NodeProcess(directory, given | {"IPPORT": x, "KVS_REDIS_LISTEN": listen})
+            for x in NAMES
+            for listen in [f"tcp:{_redis_port(x)}:interface=127.0.0.1"]
+        ]
         self.keys: dict[str, None] = {}
         self.payload = ""
         """Of the last answer to a write."""
@@ -186,6 +206,9 @@ class Recording:
         self.put(PROXY, "expires/late", 1, **{"KVS-TTL": "1000000000"})
         self.keys |= {str(write["key"]): None for write in BATCH}
         self._change(NAMES[1], "POST", "/v1/batch", {"writes": BATCH})
+        self.keys |= dict.fromkeys(REDIS_KEYS)
+        for number, write in enumerate(REDIS_WRITES):
+            print(*write, ask_redis(NAMES[number % 4], *write))
 
     def split(self, prefix: str, sides: Sequence[Sequence[str]]) -> None:
         """Let each side run alone and change keys; keep what its nodes answer."""
@@ -204,6 +227,10 @@ class Recording:
                     "status": kept,
                     "payloads": [self.early_payload, self.payload],
                     "keys": self.ask_all(name),
+                    "redis": {
+                        f"{read} {key}": repr(ask_redis(name, read, key))
+                        for read, key in product(REDIS_READS, REDIS_KEYS)
+                    },
                 }
 
     def wait_equal(self, names: Sequence[str]) -> None:
@@ -228,6 +255,18 @@ class Recording:
 
 def _path(key: str, root: str = "/kv-store/") -> str:
     return root + quote(key, safe="")
+
+
+def _redis_port(name: str) -> int:
+    return int(name.rpartition(":")[2]) + REDIS_OFFSET
+
+
+def ask_redis(name: str, *command: str | bytes) -> object:
+    """Send a command to a node, and return its reply."""
+    with socket.create_connection(("127.0.0.1", _redis_port(name)), 10) as line:
+        line.sendall(encode_command(*command) + encode_command("QUIT"))
+        with line.makefile("rb") as replies:
+            return read_reply(replies.read())[0]
 
 
 def count_seals() -> int:

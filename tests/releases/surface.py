@@ -32,6 +32,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.client.memory import PORT, MemoryClient, World
 from tests.pages import PROJECT
+from tests.resp.redis_case import OneNodeCase
 from tests.web.fakes import RawClient
 from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.cli import asking
@@ -93,6 +94,7 @@ def describe(promised: set[str]) -> set[str]:
         *_routes(node.ask(b"GET", b"/v1/openapi.json").json),
         *_bodies(node),
         *_metrics(node.ask(b"GET", b"/metrics").body.decode()),
+        *_redis_commands(),
     }
 
 
@@ -272,6 +274,13 @@ def _metrics(text: str) -> Iterator[str]:
                 # Other values are numbers and addresses.
                 shown = f'="{value}"' if value.isidentifier() else ""
                 yield f"metric {name}{{{label}{shown}}}"
+
+
+def _redis_commands() -> Iterator[str]:
+    case = OneNodeCase()
+    case.setUp()
+    for name in cast(list[bytes], case.ask("COMMAND", "LIST")):
+        yield f"redis {name.decode().upper()}"
 
 
 if __name__ == "__main__":

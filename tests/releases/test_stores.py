@@ -15,9 +15,12 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import NO_OPTIONS, Operation
 from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.versions import Version
+from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests.bodies import stamp
+from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.simulation.cluster import EPOCH_US, SimulatedCluster
+from twisted_kvs.simulation.redis_client import RedisLine
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 from twisted_kvs.web.status_api import describe
@@ -101,6 +104,17 @@ class ReleasedStoreTests(SynchronousTestCase):
                 for payload in map(node.tokens.decode, stored["payloads"]):
                     read = node.replica.read("", payload)
                     self.assertEqual(read.fresh, name in REPLICAS)
+
+    def test_redis_clients(self) -> None:
+        """They get the replies that they got from the release."""
+        name = Name(NAMES[0])
+        for opened in self.open(name):
+            node = opened.nodes[name]
+            state = PortState(node.settings, node.runtime.clock)
+            line = RedisLine(opened, RedisPort(node, state=state))
+            replies = opened.answers["stores"][name].get("redis", {})
+            for command, reply in replies.items():
+                self.assertEqual(repr(line.ask(*command.split())), reply, command)
 
     def test_together(self) -> None:
         """Nodes agree on the latest writes, and what was deleted does not return."""
