@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import ssl
 import time
 from collections.abc import Mapping
@@ -10,6 +11,8 @@ from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
 from urllib.parse import quote, urlencode
+
+from twisted_kvs.simulation.redis_client import encode_command, read_reply
 
 HTTPS = "https://"
 token = ""
@@ -139,3 +142,11 @@ def replicas(name: str) -> list[str]:
 def status(name: str) -> Mapping[str, Any]:
     """Ask a node what it says of itself."""
     return ask(name, "GET", "/kvs/status").fields
+
+
+def ask_redis(port: int, *command: str | bytes) -> object:
+    """Send a command to a port for Redis clients on loopback, and return its reply."""
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as line:
+        line.sendall(encode_command(*command) + encode_command("QUIT"))
+        with line.makefile("rb") as replies:
+            return read_reply(replies.read())[0]

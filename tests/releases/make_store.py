@@ -14,7 +14,6 @@ from __future__ import annotations
 import hashlib
 import json
 import shutil
-import socket
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -24,9 +23,8 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import quote
 
-from tests.process.asking import ask, status, update_view
+from tests.process.asking import ask, ask_redis, status, update_view
 from tests.process.harness import NodeProcess, start_all, wait_serving, wait_until
-from twisted_kvs.simulation.redis_client import encode_command, read_reply
 
 ANSWERS = "answers.json"
 NAMES = [f"127.0.0.1:{port}" for port in range(21_001, 21_005)]
@@ -208,7 +206,7 @@ class Recording:
         self._change(NAMES[1], "POST", "/v1/batch", {"writes": BATCH})
         self.keys |= dict.fromkeys(REDIS_KEYS)
         for number, write in enumerate(REDIS_WRITES):
-            print(*write, ask_redis(NAMES[number % 4], *write))
+            print(*write, ask_redis(_redis_port(NAMES[number % 4]), *write))
 
     def split(self, prefix: str, sides: Sequence[Sequence[str]]) -> None:
         """Let each side run alone and change keys; keep what its nodes answer."""
@@ -228,7 +226,7 @@ class Recording:
                     "payloads": [self.early_payload, self.payload],
                     "keys": self.ask_all(name),
                     "redis": {
-                        f"{read} {key}": repr(ask_redis(name, read, key))
+                        f"{read} {key}": repr(ask_redis(_redis_port(name), read, key))
                         for read, key in product(REDIS_READS, REDIS_KEYS)
                     },
                 }
@@ -259,14 +257,6 @@ def _path(key: str, root: str = "/kv-store/") -> str:
 
 def _redis_port(name: str) -> int:
     return int(name.rpartition(":")[2]) + REDIS_OFFSET
-
-
-def ask_redis(name: str, *command: str | bytes) -> object:
-    """Send a command to a node, and return its reply."""
-    with socket.create_connection(("127.0.0.1", _redis_port(name)), 10) as line:
-        line.sendall(encode_command(*command) + encode_command("QUIT"))
-        with line.makefile("rb") as replies:
-            return read_reply(replies.read())[0]
 
 
 def count_seals() -> int:

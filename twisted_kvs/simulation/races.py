@@ -4,7 +4,7 @@ Checks that one replica decides about conditional writes (R23).
 Two conditional writes of a key come after each other, wherever clients send them.  Only
 these excuse two winners: messages that were lost or late, processes that died or stood
 still, replicas that lost or changed their place, two processes under one name, and
-programs of the last release.
+the restarts of an update.
 """
 
 from __future__ import annotations
