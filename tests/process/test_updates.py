@@ -122,7 +122,7 @@ class UpdateTests(ReleasedCase):
         self.start_released(second)
         wait_until(
             "the old program is refused",
-            lambda: "speaks protocol version 4" in first.log_text,
+            lambda: f"{second.name} uses protocol version 3" in first.log_text,
         )
         wait_until(
             "it does not count as alive",

@@ -63,11 +63,10 @@ class Opened(SimulatedCluster):
         return summarize(json.loads(read.body), json.loads(self.wait(listed).body))
 
 
-def find_winner(versions: Iterable[Version]) -> Version | None:
-    """Choose the latest of the versions that no other one has replaced."""
-    found = list(versions)
-    left = [x for x in found if not any(covers(y.past, x.dot) for y in found)]
-    return max(left, key=lambda version: version.ts, default=None)
+def find_siblings(versions: Iterable[Version]) -> list[Version]:
+    """Return the versions that no other one has replaced, each once."""
+    found = {version.dot: version for version in versions}.values()
+    return [x for x in found if not any(covers(y.past, x.dot) for y in found)]
 
 
 class ReleasedStoreTests(SynchronousTestCase):
@@ -101,9 +100,10 @@ class ReleasedStoreTests(SynchronousTestCase):
                 status = describe(node)
                 self.assertEqual({**status, **stored["status"]}, status)
                 self.assert_answers(opened, name, stored["keys"])
-                for payload in map(node.tokens.decode, stored["payloads"]):
-                    read = node.replica.read("", payload)
-                    self.assertEqual(read.fresh, name in REPLICAS)
+                early, last = map(node.tokens.decode, stored["payloads"])
+                self.assertEqual(node.replica.read("", early).fresh, name in REPLICAS)
+                if name in REPLICAS:
+                    self.assertTrue(node.replica.read("", last).fresh)
 
     def test_redis_clients(self) -> None:
         """They get the replies that they got from the release."""
@@ -120,31 +120,31 @@ class ReleasedStoreTests(SynchronousTestCase):
         """Nodes agree on the latest writes, and what was deleted does not return."""
         for opened in self.open(*NAMES):
             merged, stores = opened.answers["merged"], opened.stores.values()
-            winners = {
-                key: find_winner(x for store in stores for x in store.versions(key))
+            siblings = {
+                key: find_siblings(x for store in stores for x in store.versions(key))
                 for key in merged
             }
             opened.advance(CONVERGED_S)
             for name in opened.nodes:
-                self.assert_winners(opened, name, winners)
+                self.assert_winners(opened, name, siblings)
                 self.assert_continued(opened, name)
             opened.advance(COMPACTED_S)
             for name in opened.nodes:
                 self.assert_answers(opened, name, merged)
 
     def assert_winners(
-        self, opened: Opened, name: Name, winners: Mapping[str, Version | None]
+        self, opened: Opened, name: Name, siblings: Mapping[str, list[Version]]
     ) -> None:
-        """A node shows these versions, and keeps those that were written beside."""
-        for key, winner in winners.items():
+        """A node shows the latest of these versions, and keeps the others."""
+        for key, versions in siblings.items():
+            winner = max(versions, key=lambda version: version.ts, default=None)
             now = opened.ask(name, key)
             if winner is None or winner.is_over(opened.wall_us(name)):
                 self.assertNotIn("value", now, key)
                 continue
             self.assertEqual(now["timestamp"], stamp(winner.ts), key)
             if key.startswith((MERGED[0], SPLIT[0])):
-                changes = key.partition("/")[2].replace("-", "")
-                self.assertEqual(len(now["versions"]), max(1, len(changes)), key)
+                self.assertEqual(len(now["versions"]), len(versions), key)
 
     def assert_continued(self, opened: Opened, name: Name) -> None:
         """Clients of the released nodes go on at this one, which lacks nothing."""

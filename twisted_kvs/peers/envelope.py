@@ -248,8 +248,8 @@ def _parse(route: bytes) -> _Route:
     if not PROTOCOL_MIN <= int(version) <= PROTOCOL_VERSION:
         raise BadPeerMessage(
             f"{sender} uses protocol version {int(version)}, expected {PROTOCOL_MIN} "
-            f"to {PROTOCOL_VERSION}; only successive releases form a cluster: update "
-            "all members to the release after the oldest one first"
+            f"to {PROTOCOL_VERSION}; only successive releases form a cluster: if this "
+            "lasts, update the older node, without skipping a release"
         )
     if not (is_name(sender) and is_name(receiver)):
         raise BadPeerMessage("sender or receiver is not a valid node name")
