@@ -22,6 +22,7 @@ from twisted_kvs.core.versions import Version, insert
 from twisted_kvs.core.writers import Writer
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.web.answers import Answers
 
 
 class ProxyTests(ReplicaCase):
@@ -150,7 +151,7 @@ class IdentityTests(ReplicaCase):
         n0, n1, n2, n3 = storm.names
         storm.weather.partition(0b1011)
         writes = [
-            storm.cluster.nodes[name].answers.put(
+            Answers(storm.cluster.nodes[name]).put(
                 "k0", f'"{name}"'.encode(), EMPTY_PAYLOAD
             )
             for name in (n1, n2)

@@ -22,6 +22,7 @@ from twisted_kvs.simulation.cluster import SimulatedCluster
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.storage.memory import MemoryStorage
+from twisted_kvs.web.answers import Answers
 
 NAMES = [Name(f"127.0.0.1:{port}") for port in range(8080, 8084)]
 A, B, C, D = NAMES
@@ -40,7 +41,7 @@ class FoldingTests(SynchronousTestCase):
         cluster.start([A], view=[A, B])
         cluster.advance(1)
         for number in range(400):
-            cluster.nodes[A].answers.put(f"k{number}", b"1", EMPTY_PAYLOAD)
+            Answers(cluster.nodes[A]).put(f"k{number}", b"1", EMPTY_PAYLOAD)
         cluster.advance(1)
         cluster.start([B], view=[A, B])
         cluster.advance(3)
@@ -112,7 +113,7 @@ class DiskTests(SynchronousTestCase):
         cluster.start([A, B, C])
         cluster.advance(3)
         cluster.disks[A].full = True
-        put = cluster.nodes[A].answers.put("k", b"1", EMPTY_PAYLOAD)
+        put = Answers(cluster.nodes[A]).put("k", b"1", EMPTY_PAYLOAD)
         self.assertEqual(cluster.wait(put).status, 201)
         self.assertEqual(cluster.client().get(B, "k"), 1)
 
@@ -122,7 +123,7 @@ class DiskTests(SynchronousTestCase):
         cluster.start(NAMES)
         cluster.advance(10)
         for name in (A, D):
-            put = cluster.nodes[name].answers.put("k", b"1", EMPTY_PAYLOAD)
+            put = Answers(cluster.nodes[name]).put("k", b"1", EMPTY_PAYLOAD)
             with self.assertRaises(SlowDisk):
                 cluster.wait(put, limit_s=0.99)
         with self.assertRaises(Overloaded):
@@ -136,11 +137,11 @@ class DiskTests(SynchronousTestCase):
         cluster.start([A])
         cluster.advance(10)
         node = cluster.nodes[A]
-        node.answers.put("a", b"1", EMPTY_PAYLOAD).addErrback(lambda _: None)
+        Answers(node).put("a", b"1", EMPTY_PAYLOAD).addErrback(lambda _: None)
         cluster.advance(0.2)
-        first = node.answers.put("b", b"1", EMPTY_PAYLOAD)
+        first = Answers(node).put("b", b"1", EMPTY_PAYLOAD)
         cluster.advance(0.85)
-        last = node.answers.put("c", b"1", EMPTY_PAYLOAD)
+        last = Answers(node).put("c", b"1", EMPTY_PAYLOAD)
         with self.assertRaises(SlowDisk):
             cluster.wait(first, limit_s=0.1)
         cluster.advance(0.4)
@@ -154,15 +155,15 @@ class DiskTests(SynchronousTestCase):
         cluster.start([A])
         cluster.advance(10)
         node, clock = cluster.nodes[A], cluster.clock
-        node.answers.put("a", b"1", EMPTY_PAYLOAD).addErrback(lambda _: None)
+        Answers(node).put("a", b"1", EMPTY_PAYLOAD).addErrback(lambda _: None)
         cluster.advance(0.2)
 
         def take_time(_: object) -> None:
             clock.rightNow += 0.001
 
-        node.answers.put("b", b"1", EMPTY_PAYLOAD).addErrback(take_time)
+        Answers(node).put("b", b"1", EMPTY_PAYLOAD).addErrback(take_time)
         clock.rightNow += 0.0001
-        last = node.answers.put("c", b"1", EMPTY_PAYLOAD)
+        last = Answers(node).put("c", b"1", EMPTY_PAYLOAD)
         with self.assertRaises(SlowDisk):
             cluster.wait(last, limit_s=1.0)
 
@@ -196,7 +197,7 @@ class NewcomerTests(SynchronousTestCase):
             cluster.start_alone(name)
             adding.append(cluster.nodes[at].update_view("add", name))
         cluster.advance(1)
-        numbers = [self.successResultOf(added).node_id for added in adding]
+        numbers = [self.successResultOf(added).number for added in adding]
         self.assertEqual(numbers, [3, 2])
 
 
@@ -310,7 +311,7 @@ class LateWriteTests(SynchronousTestCase):
         cluster.kill(A)
         cluster.start([A], view=[A, B, C])
         client = cluster.client()
-        old = cluster.nodes[B].answers.put("k", b'"old"', EMPTY_PAYLOAD)
+        old = Answers(cluster.nodes[B]).put("k", b'"old"', EMPTY_PAYLOAD)
         cluster.advance(0.05)
         process = cluster.process(cluster.nodes[A])
         assert process is not None
@@ -374,7 +375,7 @@ class ReportTests(SynchronousTestCase):
         cluster = SimulatedCluster(1, k=2)
         cluster.start([A, B])
         cluster.advance(3)
-        cluster.wait(cluster.nodes[A].answers.put("k", b"1", EMPTY_PAYLOAD))
+        cluster.wait(Answers(cluster.nodes[A]).put("k", b"1", EMPTY_PAYLOAD))
         cluster.advance(1)
         group, vectors = cluster.nodes[B].group, cluster.nodes[A].messenger.vectors(B)
         self.assertIsNotNone(group.of(A).report)

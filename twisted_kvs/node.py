@@ -14,7 +14,6 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from .answers import Answers
 from .cluster.members import Members
 from .cluster.protocol import CommonProtocol
 from .cluster.runtime import Runtime
@@ -24,6 +23,7 @@ from .core.errors import KVSError
 from .core.forwards import Forward, ForwardGets
 from .core.membership import fresh_state
 from .core.messages import (
+    NOT_SERVING,
     Exchange,
     Hello,
     NextPart,
@@ -52,19 +52,19 @@ from .replication.lost_writes import LostWrites
 from .replication.messenger import Messenger
 from .replication.pushes import Pushes
 from .replication.standing import OwnStanding
-from .requests.api import NOT_SERVING, Stream
-from .requests.bodies import ViewUpdated
 from .requests.causal_fetch import CausalFetch
 from .requests.confirmations import Confirmations
+from .requests.forwarded import ForwardedRequests
 from .requests.forwarding import Forwarder
 from .requests.lookups import Lookups
 from .requests.pace import Pace
+from .requests.readiness import find_obstacle
 from .requests.reads import ReadRequests
 from .requests.recency import Recency
 from .requests.running import Running
 from .requests.tokens import ClientTokens
-from .requests.view import ViewRequests
-from .requests.watching import Watches
+from .requests.view import Regrouped, ViewRequests
+from .requests.watching import Watch, Watches
 from .requests.writes import WriteRequests
 from .storage.api import Storage
 from .storage.committer import Committer
@@ -178,7 +178,7 @@ class Node:
             lookups=lookups,
             pace=pace,
         )
-        self.keys = ReadRequests(
+        self.reads = ReadRequests(
             runtime,
             group,
             standing=standing,
@@ -191,25 +191,26 @@ class Node:
             recency=Recency(*base, pulls=self.pulls),
             running=self.running,
         )
-        self._writes = Confirmations(*base, pushes=self.pushes, running=self.running)
-        self.changes = WriteRequests(
+        self._confirmations = Confirmations(
+            *base, pushes=self.pushes, running=self.running
+        )
+        self.writes = WriteRequests(
             *base,
             forwarder=forwarder,
             fetch=self.fetch,
             deciders=deciders,
-            keys=self.keys,
-            writes=self._writes,
+            reads=self.reads,
+            confirmations=self._confirmations,
             running=self.running,
         )
-        self.answers = Answers(
+        self._forwarded = ForwardedRequests(
             runtime,
             members,
             replica,
             standing=standing,
             deciders=deciders,
-            tokens=self.tokens,
-            keys=self.keys,
-            changes=self.changes,
+            reads=self.reads,
+            writes=self.writes,
         )
         self.view_requests = ViewRequests(
             *base, standing=standing, views=views, messenger=messenger
@@ -219,6 +220,16 @@ class Node:
     def settings(self) -> Settings:
         """Limits and times of this node."""
         return self.runtime.settings
+
+    def obstacle(self, *, draining: bool) -> str | None:
+        """
+        Return why clients should use another node; None if this one is ready.
+
+        :param draining: whether its ports are about to close.
+        """
+        if draining:
+            return "this node is stopping"
+        return find_obstacle(self.members, self.group, self.standing.level)
 
     def start(self) -> None:
         """Start to work, and look for a serving replica to catch up with."""
@@ -261,7 +272,7 @@ class Node:
         self.watches.live.stop()
         self.pushes.stop()
         await self.committer.drained()
-        self._writes.stop()
+        self._confirmations.stop()
         self.committer.stop()
         self.sender.stop()
 
@@ -272,7 +283,7 @@ class Node:
         self.standing.stop()
         self.watches.live.stop()
         self.pushes.stop()
-        self._writes.stop()
+        self._confirmations.stop()
         self.committer.stop()
         self.messenger.close()
 
@@ -290,12 +301,12 @@ class Node:
 
     def watch(
         self, following: Following, payload: Payload, *, ends: bool
-    ) -> Deferred[Stream]:
+    ) -> Deferred[Watch]:
         """Follow a prefix."""
         self.running.check()
         return self.running.run(self.watches.open(following, payload, ends=ends))
 
-    def update_view(self, kind: str, name: Name) -> Deferred[ViewUpdated]:
+    def update_view(self, kind: str, name: Name) -> Deferred[Regrouped]:
         """Add or remove a member."""
         self.running.check()
         return self.running.run(self.view_requests.update(kind, name))
@@ -370,10 +381,10 @@ class Node:
                 return await self.exchanges.answer_push(sender, request)
             case Forward():
                 return await self.running.run(
-                    self.answers.forwarded(request, asker_left)
+                    self._forwarded.answer(request, asker_left)
                 )
             case ForwardGets():
-                return self.answers.forwarded_gets(request)
+                return self._forwarded.answer_gets(request)
             case Tell():
                 self.view_requests.told(sender, request)
                 await self.committer.durable(self.replica.last_commit)

@@ -157,6 +157,7 @@ def node_service(
     from .peers.transport import TreqTransport
     from .resp.port import RedisPort
     from .service.turns import TurnProbe
+    from .web.protocol4 import TextReadingTransport
     from .web.root import make_port
 
     me, settings = configuration.me, fit_connections(configuration.settings)
@@ -190,12 +191,14 @@ def node_service(
     )
 
     def assemble(stored: ReplicaState | None) -> Parts:
+        wrapped = wrap_transport(transport) if wrap_transport else transport
+        payloads = PayloadCodec(configuration.secrets)
         node = Node(
             runtime,
             storage=storage,
             stored=stored,
-            transport=wrap_transport(transport) if wrap_transport else transport,
-            payloads=PayloadCodec(configuration.secrets),
+            transport=TextReadingTransport(wrapped, payloads),
+            payloads=payloads,
             first_view=View.start(configuration.first_view),
             replica_count=configuration.replica_count,
             fatal=end_process,

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.errors import BadCheckpoint, KVSError
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests.api import Answer, Stream
+from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.port.request import HttpRequest, Right, Route
 
 from .memory import World

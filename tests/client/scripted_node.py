@@ -6,7 +6,7 @@ import json
 from typing import Any, NamedTuple
 
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.request import HttpRequest, Right, Route
 
 WRITE = {"status": 201, "etag": "9c1f", "dot": "10.0.0.1:80#00ff:7"}

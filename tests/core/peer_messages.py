@@ -10,6 +10,7 @@ from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.forwards import (
     Forward,
     ForwardAnswer,
+    Forwarded,
     ForwardGets,
     Get,
     GetAnswers,
@@ -37,7 +38,9 @@ from twisted_kvs.core.messages import (
     TellAnswer,
     Vectors,
 )
+from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import Executed, Operation, RequestOptions, Write
+from twisted_kvs.core.results import Changed, Entry, Listed, Read, Rejected, Result
 
 NATURALS = st.integers(0, 3) | st.integers(0, COUNTER_MAX)
 VECTORS = kvs.vectors().map(dict)
@@ -168,6 +171,26 @@ def requests() -> SearchStrategy[PeerRequest]:
     )
 
 
+def _results() -> SearchStrategy[Result]:
+    payloads = st.builds(Payload, VECTORS, NATURALS)
+    entries = st.lists(st.builds(Entry, KEYS, st.none() | st.binary()), max_size=3)
+    return st.one_of(
+        st.builds(
+            Read,
+            version=VERSIONS.map(lambda some: some[0] if some else None),
+            siblings=NATURALS,
+            payload=payloads,
+        ),
+        st.builds(Listed, entries=entries, payload=payloads),
+        st.builds(
+            Changed,
+            executed=_executed().map(lambda some: some[0] if some else None),
+            payload=payloads,
+        ),
+        st.builds(Rejected, payload=payloads),
+    )
+
+
 def answers() -> SearchStrategy[PeerAnswer]:
     """Draw answers of every kind."""
     return st.one_of(
@@ -178,6 +201,7 @@ def answers() -> SearchStrategy[PeerAnswer]:
         st.builds(PullAnswer, headers(), _deltas()),
         st.builds(PartAnswer, versions=VERSIONS, more=st.booleans(), live=LIVE),
         st.builds(PushAnswer, VECTORS),
+        st.builds(Forwarded, NATURALS, st.lists(st.none() | _results(), max_size=3)),
         st.builds(
             ForwardAnswer,
             status=st.integers(200, 599),

@@ -15,9 +15,10 @@ from twisted_kvs.core.fence import LiveDots
 from twisted_kvs.core.membership import fresh_state
 from twisted_kvs.core.messages import Delta, Standing
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.outcomes import Minted, Read, Stage, Taken
+from twisted_kvs.core.outcomes import Minted, Stage, Taken
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.results import Read
 from twisted_kvs.core.state import Commit, CommitResult
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.view import ReplicaCount, View

@@ -34,7 +34,7 @@ from twisted_kvs.peers.envelope import PEER_HEADER, PEER_PREFIX, Signer, peer_pa
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.peers.tls import connect_secured
 from twisted_kvs.peers.transport import TreqTransport
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.api import Answer
 from twisted_kvs.web.peer_api import PeerApi
 from twisted_kvs.web.port.connection import LINGER_IDLE_S
 from twisted_kvs.web.port.request import HttpRequest, Reply, Right, Route

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
-from twisted_kvs.requests.api import Answer, Stream
+from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.port.request import HttpRequest, Reply
 
 from .test_peers_real import RealCase, SecuredCase

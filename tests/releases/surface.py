@@ -40,8 +40,8 @@ from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client
 from twisted_kvs.core.causality import Name
 from twisted_kvs.peers.certificates import Certificates
-from twisted_kvs.requests import bodies
 from twisted_kvs.service import options
+from twisted_kvs.web import bodies
 from twisted_kvs.web.batches import KeyWrite
 
 FILE = Path(__file__).with_name("surface.txt")

@@ -16,13 +16,14 @@ from twisted_kvs.core.requests import NO_OPTIONS, Operation
 from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.versions import Version
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.requests.bodies import stamp
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.simulation.cluster import EPOCH_US, SimulatedCluster
 from twisted_kvs.simulation.redis_client import RedisLine
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.bodies import stamp
 from twisted_kvs.web.status_api import describe
 
 from .make_store import ANSWERS, MERGED, NAMES, REPLICAS, SPLIT, summarize
@@ -58,8 +59,8 @@ class Opened(SimulatedCluster):
     def ask(self, name: Name, key: str) -> dict[str, Any]:
         """Ask a node about a key, as the released one was asked."""
         node = self.nodes[name]
-        read = self.wait(node.answers.get(key, EMPTY_PAYLOAD))
-        listed = node.answers.look(Operation.VERSIONS, key, EMPTY_PAYLOAD, NO_OPTIONS)
+        read = self.wait(Answers(node).get(key, EMPTY_PAYLOAD))
+        listed = Answers(node).look(Operation.VERSIONS, key, EMPTY_PAYLOAD, NO_OPTIONS)
         return summarize(json.loads(read.body), json.loads(self.wait(listed).body))
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from twisted_kvs.core.requests import Write
 
-from .test_changes import NO_VALUE, PUT, ChangeCase, header
+from .test_writes import NO_VALUE, PUT, ChangeCase, header
 
 
 class RaceTests(ChangeCase):
@@ -97,7 +97,7 @@ class RaceTests(ChangeCase):
         """The deciding replica may stop right after its answer."""
         for number in range(40):
             one, two = (Write(f"k{number}", value, NO_VALUE) for value in (b"1", b"2"))
-            first = self.names.index(self.node(3).answers._deciders.queue()[0])
+            first = self.names.index(self.node(3).writes._deciders.queue()[0])
             self.assertEqual(self.ask(first, PUT, one).status, 201)
             self.node(first).stop()
             other = (first + 1 + number % 2) % 3

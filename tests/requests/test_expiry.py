@@ -6,12 +6,12 @@ from typing import Any
 
 import msgspec
 
-from twisted_kvs.answers import EXPIRES
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.requests import Operation, RequestOptions, Selection, Write
+from twisted_kvs.web.answers import EXPIRES, Answers
 
-from .test_changes import BATCH, DELETE, NO_VALUE, PUT, ChangeCase, header
+from .test_writes import BATCH, DELETE, NO_VALUE, PUT, ChangeCase, header
 
 HOUR_US = 3600 * 1_000_000
 
@@ -37,7 +37,7 @@ class ExpiryTests(ChangeCase):
         told = header(answer, EXPIRES)
         self.cluster.advance(4)
         self.assertEqual(self.shown("k"), ["lent"] * 4)
-        read = self.node(0).answers.get("k", EMPTY_PAYLOAD)
+        read = Answers(self.node(0)).get("k", EMPTY_PAYLOAD)
         self.assertEqual(header(self.cluster.wait(read), EXPIRES), told)
         self.cluster.advance(1)
         self.assertEqual(self.shown("k"), [None] * 4)
@@ -48,12 +48,12 @@ class ExpiryTests(ChangeCase):
         self.cluster.advance(1.1)
         for selection in (Selection(), Selection(keys=("k",))):
             options = RequestOptions(selection=selection)
-            listing = self.node(1).answers.look(
+            listing = Answers(self.node(1)).look(
                 Operation.KEYS, "", EMPTY_PAYLOAD, options
             )
             keys = msgspec.json.decode(self.cluster.wait(listing).body)["keys"]
             self.assertEqual([one for one in keys if "deleted" not in one], [])
-        listing = self.node(1).answers.look(
+        listing = Answers(self.node(1)).look(
             Operation.VERSIONS, "k", EMPTY_PAYLOAD, RequestOptions()
         )
         [version] = msgspec.json.decode(self.cluster.wait(listing).body)["versions"]

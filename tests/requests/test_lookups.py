@@ -23,10 +23,11 @@ from twisted_kvs.core.requests import (
 )
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import Binary, pack
-from twisted_kvs.requests.api import Answer
 from twisted_kvs.requests.live import PAUSE_MAX_S, Live
 from twisted_kvs.requests.pace import SHARE, Pace
 from twisted_kvs.requests.running import Running
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.api import Answer
 
 PROXY = 3
 MIB = 2**20
@@ -40,7 +41,7 @@ class LookupCase(ClusterCase):
     ) -> Any:
         """Return the fields of an answer."""
         asked = RequestOptions(**options)
-        answering = self.node(node).answers.look(operation, key, EMPTY_PAYLOAD, asked)
+        answering = Answers(self.node(node)).look(operation, key, EMPTY_PAYLOAD, asked)
         answer = self.cluster.wait(answering)
         self.answer = answer
         self.assertEqual(answer.body[-2:], b"}\n", "a line for those who use curl")
@@ -53,12 +54,12 @@ class LookupCase(ClusterCase):
 
     def read(self, node: int, key: str, options: RequestOptions = NO_OPTIONS) -> Answer:
         """Read a key."""
-        answer = self.node(node).answers.get(key, EMPTY_PAYLOAD, options)
+        answer = Answers(self.node(node)).get(key, EMPTY_PAYLOAD, options)
         return self.cluster.wait(answer) if isinstance(answer, Deferred) else answer
 
     def put(self, node: int, key: str, value: bytes) -> Dot:
         """Write a key; return the dot."""
-        put = self.node(node).answers.put(key, value, EMPTY_PAYLOAD)
+        put = Answers(self.node(node)).put(key, value, EMPTY_PAYLOAD)
         headers = dict(self.cluster.wait(put).headers)
         actor, _, counter = headers["KVS-Dot"].rpartition(":")
         return Actor(actor), int(counter)
@@ -72,7 +73,7 @@ class ListTests(LookupCase):
         self.start()
         for key in ("b", "a", "c/1"):
             self.put(0, key, b"1")
-        self.cluster.wait(self.node(1).answers.delete("b", EMPTY_PAYLOAD))
+        self.cluster.wait(Answers(self.node(1)).delete("b", EMPTY_PAYLOAD))
         self.cluster.advance(1)
         for node in range(4):
             self.assertEqual(self.keys(node), ["a", "c/1"])
@@ -150,7 +151,7 @@ class VersionsTests(LookupCase):
         """A deletion is a version; a key that was never written has none."""
         self.start(1, k=1)
         self.put(0, "k", b"1")
-        self.cluster.wait(self.node(0).answers.delete("k", EMPTY_PAYLOAD))
+        self.cluster.wait(Answers(self.node(0)).delete("k", EMPTY_PAYLOAD))
         fields = self.look(0, Operation.VERSIONS, "k")
         self.assertIsNone(fields["etag"])
         self.assertTrue(fields["versions"][0]["deleted"])
@@ -165,7 +166,7 @@ class BytesTests(LookupCase):
         self.start(value_bytes_max=16 * MIB)
         content = random.Random(1).randbytes(12 * MIB)
         write = Write("k", pack(Binary("image/jpeg", content)))
-        put = self.node(PROXY).answers.change(Operation.PUT, (write,), EMPTY_PAYLOAD)
+        put = Answers(self.node(PROXY)).change(Operation.PUT, (write,), EMPTY_PAYLOAD)
         self.assertEqual(self.cluster.wait(put).status, 201)
         bare = self.read(PROXY, "k", RequestOptions(bare=True))
         self.assertEqual((bare.content_type, bare.body), ("image/jpeg", content))

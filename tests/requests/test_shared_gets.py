@@ -8,7 +8,6 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.answers import Answers
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.forwards import (
@@ -23,8 +22,10 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.requests import NO_OPTIONS, RequestOptions
 from twisted_kvs.core.versions import etag
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.requests.forwarded import ForwardedRequests
 from twisted_kvs.requests.reads import ReadRequests
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.api import Answer
 
 PROXY = 3
 
@@ -57,7 +58,7 @@ class ProxyCase(ClusterCase):
         options: RequestOptions = NO_OPTIONS,
     ) -> Deferred[Answer]:
         """Send a GET to the proxy."""
-        answered = self.node(PROXY).answers.get(key, payload, options)
+        answered = Answers(self.node(PROXY)).get(key, payload, options)
         assert isinstance(answered, Deferred)
         return answered
 
@@ -202,10 +203,10 @@ class SeveralReplicasTests(ProxyCase):
     def test_all_replicas_are_overloaded(self) -> None:
         """Each client is told so, and the replicas get no further messages."""
 
-        def overloaded(answers: Answers, message: ForwardGets) -> None:
+        def overloaded(_: ForwardedRequests, message: ForwardGets) -> None:
             raise Overloaded("a test")
 
-        self.patch(Answers, "forwarded_gets", overloaded)
+        self.patch(ForwardedRequests, "answer_gets", overloaded)
         reading = [self.get("a"), self.get("b")]
         self.cluster.advance(0.1)
         for each in reading:

@@ -29,9 +29,8 @@ class TransactionTests(ClusterCase):
         return Transactions(
             node.runtime,
             node.group,
-            keys=node.keys,
-            changes=node.changes,
-            tokens=node.tokens,
+            keys=node.reads,
+            changes=node.writes,
         )
 
     def begin(self, at: int, step: Callable[[Transaction], _T]) -> Deferred[_T]:

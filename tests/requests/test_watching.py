@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -12,10 +13,14 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadCheckpoint, NotServing
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.requests import NOW, Following
-from twisted_kvs.requests.api import Stream
 from twisted_kvs.requests.watching import PAGES_BYTES_MAX, SharedPage
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.api import Stream
 
 PROXY = 3
+
+answers_of = lru_cache(maxsize=4)(Answers)
+"""A port has one for all of its readers."""
 
 
 class Reader:
@@ -29,7 +34,9 @@ class Reader:
         self.texts: list[bytes] = []
         ends = following.pop("ends", False)
         payload = following.pop("payload", EMPTY_PAYLOAD)
-        opening = case.node(node).watch(Following(**following), payload, ends=ends)
+        opening = answers_of(case.node(node)).watch(
+            Following(**following), payload, ends=ends
+        )
         stream = case.cluster.wait(opening)
         assert isinstance(stream, Stream)
         self.pieces = stream.pieces
@@ -80,14 +87,14 @@ class WatchTests(ClusterCase):
     def put(self, node: int, key: str, value: bytes) -> Payload:
         """Write a key; return the payload of the answer."""
         answer = self.cluster.wait(
-            self.node(node).answers.put(key, value, EMPTY_PAYLOAD)
+            Answers(self.node(node)).put(key, value, EMPTY_PAYLOAD)
         )
         token = msgspec.json.decode(answer.body)["causal_payload"]
         return self.node(node).payloads.decode(token)
 
     def delete(self, node: int, key: str) -> None:
         """Delete a key."""
-        self.cluster.wait(self.node(node).answers.delete(key, EMPTY_PAYLOAD))
+        self.cluster.wait(Answers(self.node(node)).delete(key, EMPTY_PAYLOAD))
 
     def test_reader_gets_all_keys_then_every_change(self) -> None:
         """Any node sends the keys of a prefix first, and then each change at once."""
@@ -146,7 +153,7 @@ class WatchTests(ClusterCase):
         for length in range(50):
             Reader(self, 0, prefix="k" * length, ends=True)
         kept = [one for one in gc.get_objects() if type(one) is SharedPage]
-        kept_bytes = sum(len(page.written.text) for page in kept)
+        kept_bytes = sum(len(e.value or b"") for one in kept for e in one.page.entries)
         self.assertGreater(kept_bytes, 0)
         self.assertLessEqual(kept_bytes, PAGES_BYTES_MAX)
 

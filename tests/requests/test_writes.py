@@ -14,8 +14,9 @@ from twisted_kvs.core.messages import Refused
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import ANY_VALUE, Operation, RequestOptions, Write
 from twisted_kvs.core.versions import etag
-from twisted_kvs.requests.api import Answer
 from twisted_kvs.requests.forwarding import Forwarder
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.api import Answer
 
 PUT, DELETE, BATCH = Operation.PUT, Operation.DELETE, Operation.BATCH
 NO_VALUE: tuple[str, ...] = ()
@@ -39,7 +40,7 @@ class ChangeCase(ClusterCase):
         """Send a request to a node, without waiting for the answer."""
         node = self.node(at)
         payload = node.payloads.decode(token)
-        return node.answers.change(
+        return Answers(node).change(
             operation, writes, payload, RequestOptions(**options)
         )
 
@@ -55,7 +56,7 @@ class ChangeCase(ClusterCase):
 
     def first_asked(self) -> int:
         """Return the replica that the proxy will ask next."""
-        targets = self.node(3).keys._forwarder.targets()
+        targets = self.node(3).reads._forwarder.targets()
         return self.names.index(targets[1])
 
 
@@ -133,7 +134,7 @@ class ConditionTests(ChangeCase):
         tag = str(header(self.ask(0, PUT, Write("k", b"1")), "ETag"))
         for at in (0, 1, 3):
             options = RequestOptions(unless=(tag.strip('"'),))
-            reading = self.node(at).answers.get("k", EMPTY_PAYLOAD, options)
+            reading = Answers(self.node(at)).get("k", EMPTY_PAYLOAD, options)
             answer = self.cluster.wait(reading)
             self.assertEqual((answer.status, answer.body), (304, b""))
             self.assertEqual(header(answer, "ETag"), tag)
@@ -382,7 +383,7 @@ class BatchTests(ChangeCase):
         """The ETag in a result equals that of a read, and works as a condition."""
         answer = self.ask(0, BATCH, Write("a", b"1"), Write("b", b"1"))
         for key, result in zip("ab", fields(answer)["writes"], strict=True):
-            read = self.cluster.wait(self.node(1).answers.get(key, EMPTY_PAYLOAD))
+            read = self.cluster.wait(Answers(self.node(1)).get(key, EMPTY_PAYLOAD))
             self.assertEqual(header(read, "ETag"), f'"{result["etag"]}"')
             put = self.ask(2, PUT, Write(key, b"2", (result["etag"],)))
             self.assertEqual(put.status, 200)

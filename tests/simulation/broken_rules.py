@@ -352,7 +352,7 @@ RULES = (
     Mutation(
         "R14",
         "an answer that lacks writes from its payload is not flagged",
-        (("            fresh=fresh,\n", "            fresh=True,\n"),),
+        (("_lamport),\n            fresh=fresh,\n", "_lamport),\n"),),
     ),
     Mutation(
         "R15",

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.requests.view import Regrouped
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.web.api import Answer
 
 
 class ClusterCase(SynchronousTestCase):
@@ -55,11 +55,10 @@ class ClusterCase(SynchronousTestCase):
         """Read what a client carries."""
         return self.node(0).payloads.decode(client.token)
 
-    def change_view(self, at: int, kind: str, name: Name) -> dict[str, object]:
+    def change_view(self, at: int, kind: str, name: Name) -> Regrouped:
         """Add or remove a member."""
         self.storm.events["view change asked"] += 1
-        updated = self.cluster.wait(self.node(at).update_view(kind, name))
-        return dict(msgspec.to_builtins(updated))
+        return self.cluster.wait(self.node(at).update_view(kind, name))
 
     def replicas(self, at: Name) -> list[Name]:
         """Ask a node for the replicas."""

@@ -17,6 +17,7 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.web.answers import Answers
 
 FRESH = parse_name("10.0.0.99:8080")
 
@@ -144,7 +145,7 @@ class DurabilityTests(ClusterCase):
         one, two = self.names
         self.client().put(one, "k", "old")
         self.cluster.disks[one].delay_s = (0.2, 0.2)
-        writing = self.node(0).answers.put("k", b'"new"', EMPTY_PAYLOAD)
+        writing = Answers(self.node(0)).put("k", b'"new"', EMPTY_PAYLOAD)
         self.cluster.advance(0.1)
         self.assertNoResult(writing)
         self.assertEqual(self.client().get(one, "k"), "old")
@@ -214,7 +215,7 @@ class DurabilityTests(ClusterCase):
             handed_on.append(targets)
             raise Overloaded("busy")
 
-        self.patch(self.node(0).keys._forwarder, "forward", busy)
+        self.patch(self.node(0).reads._forwarder, "forward", busy)
         self.storm.weather.partition(0b001)
         writer.put(two, "k", "v")
         self.storm.weather.heal()
@@ -314,7 +315,7 @@ class RoleTests(ClusterCase):
 
         self.patch(transport, "ask", noted)
         began = self.cluster.clock.seconds()
-        reading = self.node(3).answers.get("k", self.payload(client))
+        reading = Answers(self.node(3)).get("k", self.payload(client))
         # A GET is sent at the end of the turn.
         self.cluster.advance(0.01, until=lambda: bool(asked))
         [(slow, first)] = asked
@@ -475,7 +476,7 @@ class GossipTests(ClusterCase):
     def test_a_node_that_stops_finishes_what_it_took(self) -> None:
         """A write that was accepted is answered and durable; new ones are refused."""
         self.start(3)
-        writing = self.node(0).answers.put("k0", b'"v"', EMPTY_PAYLOAD)
+        writing = Answers(self.node(0)).put("k0", b'"v"', EMPTY_PAYLOAD)
         stopping = self.node(0).stop()
         self.assertEqual(self.cluster.wait(writing).status, 201)
         self.cluster.wait(stopping)
@@ -489,7 +490,7 @@ class GossipTests(ClusterCase):
         self.storm.weather.kill(2)
         self.storm.weather.partition(0b100)
         self.storm.weather.start(2)
-        reading = self.node(2).answers.get("k0", EMPTY_PAYLOAD)
+        reading = Answers(self.node(2)).get("k0", EMPTY_PAYLOAD)
         assert isinstance(reading, Deferred)
         self.cluster.advance(0.05)
         self.assertNoResult(reading)

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from twisted.internet.task import Clock
-
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.messages import Standing
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.settings import Settings
-from twisted_kvs.limits.admission import PortState
 from twisted_kvs.simulation.cluster import SimulatedCluster
-from twisted_kvs.web.health_api import obstacle
 
 
 class ReadyTests(ClusterCase):
@@ -18,9 +13,8 @@ class ReadyTests(ClusterCase):
 
     def ready(self) -> list[bool]:
         """Ask all nodes, in the order of their names."""
-        port = PortState(Settings(), Clock())
         return [
-            obstacle(self.cluster.nodes[name], port) is None
+            self.cluster.nodes[name].obstacle(draining=False) is None
             for name in self.names
             if name in self.cluster.nodes
         ]

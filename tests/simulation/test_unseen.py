@@ -6,6 +6,7 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import Operation, Write
 from twisted_kvs.simulation.cluster import Client
+from twisted_kvs.web.answers import Answers
 
 HEARD_S = 2.0
 """After this a write is known to all connected nodes, and they have told each other."""
@@ -123,7 +124,7 @@ class ProxyTests(UnseenCase):
         self.cut()
         self.write(3, "news", "blue")
         writes = tuple(Write(key, b'"green"') for key in ("basket", "news"))
-        change = self.node(3).answers.change(Operation.BATCH, writes, EMPTY_PAYLOAD)
+        change = Answers(self.node(3)).change(Operation.BATCH, writes, EMPTY_PAYLOAD)
         self.cluster.wait(change)
         self.assertEqual(self.kept("news"), {"red", "green"})
         self.assertEqual(self.versions("basket"), {"red", "green"})

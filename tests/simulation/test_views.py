@@ -21,8 +21,8 @@ class ViewTests(ClusterCase):
         self.storm.weather.kill(3)
         self.cluster.start_alone(FRESH)
         said = self.change_view(0, "add", FRESH)
-        self.assertEqual(said["number_of_nodes"], 3)
-        self.assertEqual(said["node_id"], 4)
+        self.assertEqual(said.alive, 3)
+        self.assertEqual(said.number, 4)
         wanted = [self.names[0], self.names[2], FRESH]
         for name in wanted:
             self.assertEqual(self.replicas(name), wanted)
@@ -33,7 +33,7 @@ class ViewTests(ClusterCase):
         """Its clients get 410, and other nodes no longer ask it."""
         self.start(4)
         self.client().put(self.names[0], "k0", "v")
-        self.assertEqual(self.change_view(2, "remove", self.names[0])["msg"], "success")
+        self.change_view(2, "remove", self.names[0])
         self.assertRaises(Removed, self.client().get, self.names[0], "k0")
         self.assertEqual(self.replicas(self.names[1]), self.names[1:])
         self.assertEqual(self.client().get(self.names[3], "k0"), "v")
@@ -66,7 +66,7 @@ class ViewTests(ClusterCase):
         self.cluster.advance(0.01)
         self.storm.weather.heal()
         self.change_view(3, "remove", four)
-        self.assertEqual(self.cluster.wait(changing).msg, "success")
+        self.cluster.wait(changing)
         self.cluster.advance(5)
         for name in (one, three):
             members = self.cluster.nodes[name].members.view.members
@@ -76,9 +76,9 @@ class ViewTests(ClusterCase):
         """To add a member or remove a former one is well; other nonsense is not."""
         self.start(3)
         one, two, three = self.names
-        self.assertEqual(self.change_view(0, "add", two)["number_of_nodes"], 3)
+        self.assertEqual(self.change_view(0, "add", two).alive, 3)
         self.change_view(0, "remove", three)
-        self.assertEqual(self.change_view(1, "remove", three)["number_of_nodes"], 2)
+        self.assertEqual(self.change_view(1, "remove", three).alive, 2)
         for kind, name in (("remove", FRESH), ("add", FRESH)):
             self.assertRaises(BadRequest, self.change_view, 0, kind, name)
         self.change_view(0, "remove", two)
@@ -93,7 +93,7 @@ class ViewTests(ClusterCase):
         began = self.cluster.clock.seconds()
         added = self.change_view(0, "add", FRESH)
         self.assertLess(self.cluster.clock.seconds() - began, 1.0)
-        self.assertEqual(added["number_of_nodes"], 3)
+        self.assertEqual(added.alive, 3)
         for name in (*self.names, FRESH):
             self.assertEqual(self.cluster.nodes[name].members.view.order[2], FRESH)
 

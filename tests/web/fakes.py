@@ -29,10 +29,12 @@ from twisted_kvs.core.requests import (
 from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
+from twisted_kvs.node import Node
 from twisted_kvs.peers.envelope import Signer
 from twisted_kvs.peers.gate import PeerGate
-from twisted_kvs.requests.api import Answer, Stream
-from twisted_kvs.requests.bodies import ViewUpdated
+from twisted_kvs.requests.view import Regrouped
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.client_api import ClientApi
 from twisted_kvs.web.peer_api import PeerApi
 from twisted_kvs.web.port.request import HttpRequest, Match
@@ -62,13 +64,13 @@ class FakeOperations:
         self.members = SimpleNamespace(
             is_replica=True, replicas=lambda: ["10.0.0.21:8080"]
         )
-        self.answers = self.keys = self.changes = self
+        self.reads = self.writes = self
         self.calls: list[tuple[Any, ...]] = []
         self.values: dict[str, bytes] = {}
         self.failure: Exception | None = None
         self.raises: Exception | None = None
         self.holds = False
-        self.writes: tuple[Write, ...] = ()
+        self.written: tuple[Write, ...] = ()
         self.options = NO_OPTIONS
         """The options of the last request."""
         self.held: list[Deferred[Any]] = []
@@ -119,7 +121,7 @@ class FakeOperations:
         payload: Payload,
         options: RequestOptions = NO_OPTIONS,
     ) -> Deferred[Any]:
-        self.writes, self.options = writes, options
+        self.written, self.options = writes, options
         if operation is Operation.BATCH:
             self.calls.append(("batch", writes, payload))
             return self._answered(Answer(200, b'{"result":"success"}'))
@@ -144,7 +146,7 @@ class FakeOperations:
 
     def update_view(self, kind: str, name: Name) -> Deferred[Any]:
         self.calls.append(("update_view", kind, name))
-        return self._answered(ViewUpdated(number_of_nodes=2))
+        return self._answered(Regrouped(1, 2))
 
     def answer_peer(
         self,
@@ -207,7 +209,8 @@ def match_of(
 
     for_operators = {**dict.fromkeys(Operators._fields, unused), **operators}
     peers = PeerApi(node, gate=gate or gate_of())
-    clients = ClientApi(node, clock or Clock(), wall_us=lambda: WALL_US)
+    answers = Answers(node) if isinstance(node, Node) else node
+    clients = ClientApi(node, answers, clock or Clock(), wall_us=lambda: WALL_US)
     return Routes(clients, peers, Operators(**for_operators)).match
 
 

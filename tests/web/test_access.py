@@ -15,7 +15,7 @@ from twisted_kvs.core.access_tokens import AccessToken, decode_header, encode_to
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.request import HttpRequest, Match, Right, Route
 from twisted_kvs.web.port.site import Site

@@ -96,7 +96,7 @@ class AcceptedTests(BatchCase):
         self.assertEqual(received.status, 200)
         unnamed = pack(Binary("application/octet-stream", b"\xff\0"))
         writes = (Write("a", unnamed), Write("b", pack(Binary("image/png", b""))))
-        self.assertEqual(self.node.writes, writes)
+        self.assertEqual(self.node.written, writes)
 
     def test_expiry(self) -> None:
         """A value can expire after some seconds, or at some time."""
@@ -107,7 +107,7 @@ class AcceptedTests(BatchCase):
             ("expires", "1795371216", Write("a", b"1", expires=us)),
         ]:
             self.assertEqual(self.send({**GOOD, name: value}).status, 200)
-            self.assertEqual(self.node.writes, (wanted,))
+            self.assertEqual(self.node.written, (wanted,))
 
     def test_payload(self) -> None:
         """The payload comes in the body, the header or the query, as for a key."""
@@ -134,7 +134,7 @@ class AcceptedTests(BatchCase):
         """A batch has up to 500 writes."""
         writes = [{"key": f"k{number}", "value": number} for number in range(500)]
         self.assertEqual(self.send(*writes).status, 200)
-        self.assertEqual(len(self.node.writes), 500)
+        self.assertEqual(len(self.node.written), 500)
 
     def test_many_large_values(self) -> None:
         """A batch may have 16 MiB, although a single write may not."""

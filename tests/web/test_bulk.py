@@ -15,10 +15,10 @@ from tests.web.fakes import FakeOperations, RawClient, Received, gate_of, match_
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import Overloaded, StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.results import Changed
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.requests.results import Changed
 from twisted_kvs.web import loads
 from twisted_kvs.web.bulk_lines import LINE_BYTES_MAX, LineSplitter, parse_line
 from twisted_kvs.web.loads import BATCH_WAIT_S, LONG_BYTES, RETRY_S
@@ -353,7 +353,7 @@ class LongLineTests(SynchronousTestCase):
         for client in clients:
             client.go_on(line[-1:])
         self.assertEqual(len(node.held), 1)
-        stored = Changed(executed=None, payload=EMPTY_PAYLOAD, stale=False)
+        stored = Changed(executed=None, payload=EMPTY_PAYLOAD, fresh=True)
         node.held[0].callback(stored)
         self.assertEqual(len(node.held), 2)
         clock.advance(RETRY_S)

@@ -17,7 +17,8 @@ from tests.web.test_parsing import json_texts, keys, texts
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.requests.view import Regrouped
+from twisted_kvs.web.api import Answer
 from twisted_kvs.web.client_api import ClientApi
 
 FORM = "application/x-www-form-urlencoded"
@@ -152,7 +153,7 @@ class SuccessTests(ClientApiTestCase):
     def test_treq_clients(self) -> None:
         """The Klein resource works with an ordinary client, with forms and JSON."""
         node: Any = self.node
-        api = ClientApi(node, Clock(), wall_us=lambda: 1)
+        api = ClientApi(node, node, Clock(), wall_us=lambda: 1)
         client: Any = StubTreq(api.app.resource())
         url = "http://10.0.0.21:8080/kv-store/a%2Fb c"
         requests: list[tuple[dict[str, Any], Any]] = [
@@ -405,7 +406,8 @@ class HangUpTests(ClientApiTestCase):
             with capturedLogs() as events:
                 self.leave(method, path)
                 self.assertEqual(self.node.cancelled, 0)
-                self.node.held.pop().callback(Answer(201, b"{}"))
+                done = Regrouped(1, 2) if "view" in path else Answer(201, b"{}")
+                self.node.held.pop().callback(done)
             self.assertEqual(events, [])
             self.client = RawClient(match_of(self.node))
 

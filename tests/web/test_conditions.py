@@ -17,7 +17,7 @@ class ConditionTests(ClientApiTestCase):
     def expects(self, method: str, **headers: Any) -> Any:
         """Write with a condition; return the condition that the node got."""
         self.ask(method, PATH, "val=1", **headers)
-        [write] = self.node.writes
+        [write] = self.node.written
         self.assertEqual(self.node.options, NO_OPTIONS)
         return write.expects
 
@@ -119,7 +119,7 @@ class OptionTests(ClientApiTestCase):
             self.assert_refused(400, "PUT", PATH, "val=1", kvs_ttl=ttl)
         self.assert_refused(400, "DELETE", PATH, kvs_ttl="60")
         self.ask("PUT", PATH, "val=1", kvs_ttl="60")
-        self.assertEqual(self.node.writes[0].ttl_s, 60)
+        self.assertEqual(self.node.written[0].ttl_s, 60)
 
     def test_bad_ids(self) -> None:
         """A request has one id of 1 to 64 visible ASCII characters."""

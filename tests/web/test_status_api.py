@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import FakeOperations, RawClient, match_of
 from twisted_kvs.cli import status_table
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.api import Answer
 from twisted_kvs.web.health_api import HealthApi
 from twisted_kvs.web.metrics_api import MetricsApi
 from twisted_kvs.web.port.request import HttpRequest

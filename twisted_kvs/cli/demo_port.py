@@ -25,7 +25,7 @@ from twisted.web.server import NOT_DONE_YET, Request, Site
 from zope.interface import implementer
 
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.requests.bodies import to_json
+from twisted_kvs.web.bodies import to_json
 from twisted_kvs.web.page import CONTENT_TYPE, make_page
 
 HOSTS = (b"127.0.0.1", b"localhost")

@@ -14,10 +14,11 @@ import msgspec
 import zstandard
 
 from .errors import BadPeerMessage
-from .forwards import Forward, ForwardAnswer, ForwardGets, GetAnswers
+from .forwards import Forward, ForwardAnswer, Forwarded, ForwardGets, GetAnswers
 from .messages import MESSAGE_BYTES_MAX, Delta, Header, PeerAnswer, PeerRequest, Vectors
 from .names import is_actor
 from .requests import Executed
+from .results import Changed, Read
 from .retiring import is_marker
 from .versions import Version
 
@@ -27,7 +28,7 @@ SAMPLE_SHARE_MAX = 2 / 3
 """A client waits for a forwarded message.  It is compressed only if it is longer than a
 sample, and the sample shrinks to this share.  Else compression takes more time than it
 saves on a fast link: 70 ms to save a quarter of 16 MiB of base64."""
-_FORWARDED = Forward, ForwardAnswer, ForwardGets, GetAnswers
+_FORWARDED = Forward, Forwarded, ForwardAnswer, ForwardGets, GetAnswers
 _PLAIN, _ZSTD = b"\0", b"\1"
 # ValueError: a text is not valid UTF-8.
 _NOT_UNDERSTOOD = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
@@ -144,6 +145,14 @@ def _actors(message: object) -> set[str]:
         found.update(getattr(message, field, ()))
     if isinstance(message, ForwardGets):
         return found.union(*(get.vector for get in message.gets))
+    if isinstance(message, Forwarded):
+        for result in filter(None, message.results):
+            found.update(result.payload.vector)
+            if isinstance(result, Read) and result.version:
+                found.add(result.version.actor)
+            elif isinstance(result, Changed) and result.executed:
+                found.add(result.executed.first[0])
+        return found
     header = getattr(message, "header", None)
     if isinstance(header, Header):
         found.add(header.actor)

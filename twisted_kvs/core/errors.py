@@ -248,3 +248,13 @@ class StoreLocked(DiskFull):
     code = "store_locked"
     means = "another program has locked this node's database"
     ends = "that program releases it"
+
+
+def error_of(code: str) -> type[KVSError]:
+    """Return the class of the error that another node has named."""
+    known = [KVSError]
+    for kind in known:
+        if kind.code == code:
+            return kind
+        known += kind.__subclasses__()
+    return KVSError

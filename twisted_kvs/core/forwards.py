@@ -7,10 +7,13 @@ from typing import Annotated
 import msgspec
 
 from .requests import NO_OPTIONS, Executed, Operation, RequestOptions, Write
+from .results import Result
 from .values import JSON, MEDIA_TYPE_MAX
-from .versions import KEY_CODE_POINTS_MAX, WireVector
-from .wire import Natural, PeerMessage
+from .versions import KEY_CODE_POINTS_MAX
+from .wire import Natural, PeerMessage, WireVector
 
+TYPED_PROTOCOL = 5
+"""The first protocol version in which requests are answered by ``Forwarded``."""
 GETS_MAX = 100
 """GETs in one message."""
 GETS_BYTES_MAX = 256 * 1024
@@ -44,6 +47,35 @@ class Forward(PeerMessage, frozen=True, kw_only=True):
             raise ValueError("the request names no key")
 
 
+class Get(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A client's GET."""
+
+    key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_CODE_POINTS_MAX)]
+    vector: WireVector
+    """P: the vector of the client's payload, which the forwarder has verified."""
+    lamport: Natural
+    unless: tuple[str, ...] = ()
+    """As in ``RequestOptions``, like the next one."""
+    bare: bool = False
+
+
+class ForwardGets(PeerMessage, frozen=True):
+    """Forwards GETs.  The receiver answers those for which it need not wait."""
+
+    gets: Annotated[list[Get], msgspec.Meta(min_length=1, max_length=GETS_MAX)]
+
+
+class Forwarded(PeerMessage, frozen=True):
+    """Answers Forward with one result, and ForwardGets with one for each GET."""
+
+    lamport: Natural
+    results: list[Result | None]
+    """None: forward this GET alone."""
+
+
+# Answers of protocol version 4, in HTTP; see ``web/protocol4.py``.
+
+
 class ForwardAnswer(PeerMessage, frozen=True, kw_only=True):
     """The answer for the client, which the forwarder passes on unchanged."""
 
@@ -58,18 +90,6 @@ class ForwardAnswer(PeerMessage, frozen=True, kw_only=True):
     content_type: Annotated[str, msgspec.Meta(max_length=MEDIA_TYPE_MAX)] = JSON
 
 
-class Get(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A client's GET."""
-
-    key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_CODE_POINTS_MAX)]
-    vector: WireVector
-    """P: the vector of the client's payload, which the forwarder has verified."""
-    lamport: Natural
-    unless: tuple[str, ...] = ()
-    """As in ``RequestOptions``, like the next one."""
-    bare: bool = False
-
-
 class Got(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The answer for a client, which the forwarder passes on unchanged."""
 
@@ -77,12 +97,6 @@ class Got(msgspec.Struct, frozen=True, array_like=True, gc=False):
     body: bytes
     headers: tuple[tuple[str, str], ...]
     content_type: Annotated[str, msgspec.Meta(max_length=MEDIA_TYPE_MAX)] = JSON
-
-
-class ForwardGets(PeerMessage, frozen=True):
-    """Forwards GETs.  The receiver answers those for which it need not wait."""
-
-    gets: Annotated[list[Get], msgspec.Meta(min_length=1, max_length=GETS_MAX)]
 
 
 class GetAnswers(PeerMessage, frozen=True):

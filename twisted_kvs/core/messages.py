@@ -9,9 +9,9 @@ cluster's protocol version (R29) allows it.
 Requests and their answers; any request can also be answered by ``Refused``::
 
     Hello     -> HelloAnswer       Push    -> PushAnswer
-    Exchange  -> ExchangeAnswer    Forward -> ForwardAnswer
+    Exchange  -> ExchangeAnswer    Forward -> Forwarded
     Pull      -> PullAnswer        Tell    -> TellAnswer
-    NextPart  -> PartAnswer        ForwardGets -> GetAnswers
+    NextPart  -> PartAnswer        ForwardGets -> Forwarded
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ import msgspec
 
 from .causality import Actor, Name
 from .fence import LiveDots
-from .forwards import Forward, ForwardAnswer, ForwardGets, GetAnswers
+from .forwards import Forward, ForwardAnswer, Forwarded, ForwardGets, GetAnswers
 from .protocol import PROTOCOL_MIN, Protocol
 from .requests import Executed
 from .values import VALUE_BYTES_MAX
-from .versions import Version, WireVector
+from .versions import Version
 from .view import Member, ReplicaCount
-from .wire import Cuts, Natural, PeerMessage
+from .wire import Cuts, Natural, PeerMessage, WireVector
 
 MESSAGE_BYTES_MAX = VALUE_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
@@ -238,6 +238,13 @@ class TellAnswer(PeerMessage, frozen=True):
     header: Header
 
 
+NOT_SERVING = 421
+"""The asking peer should try another node.  Not 503: the peer would take it for
+overload, and for the whole cluster if no other replica is left."""
+NOT_DECIDING = 409
+"""The same, but this node could decide if the other one cannot (R23)."""
+
+
 class Refused(PeerMessage, frozen=True):
     """The peer refuses a request."""
 
@@ -256,6 +263,7 @@ PeerAnswer: TypeAlias = (
     | PullAnswer
     | PartAnswer
     | PushAnswer
+    | Forwarded
     | ForwardAnswer
     | GetAnswers
     | TellAnswer

@@ -77,20 +77,6 @@ class Minted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """The write may be answered when this commit is durable."""
 
 
-class Read(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Result of a read."""
-
-    version: Version | None
-    etag: str
-    """Identifies the siblings; empty if the key has no value."""
-    siblings: int
-    """The number of concurrent versions; seals do not count."""
-    payload: Payload
-    fresh: bool
-    """Whether the client's payload is covered; else the answer is flagged stale
-    (R14)."""
-
-
 class Compacted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """Result of compacting some keys."""
 

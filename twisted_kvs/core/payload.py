@@ -22,7 +22,7 @@ import hmac
 import sys
 from base64 import urlsafe_b64decode
 from binascii import b2a_base64
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -32,6 +32,7 @@ from .names import is_actor
 from .recent import Recent
 from .retiring import is_marker
 from .secrets import MessageMac, Secrets
+from .wire import Counter
 
 TOKEN_BYTES_MAX = 64 * 1024
 """Limit for a token from a client; headers and queries have a lower one."""
@@ -67,7 +68,7 @@ _CHECKPOINT_GIVEN = (
 class Payload(NamedTuple):
     """What a client has read and written."""
 
-    vector: VersionVector
+    vector: Mapping[Actor, Counter]
     """Every write that the client depends on; closed."""
     lamport: int
     """L: goes up with every answer, so that a read's payload is later than the payload

@@ -68,7 +68,20 @@ class Write(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 ANY_VALUE = ("*",)
-NOTHING_TO_DELETE = 404
+CREATED, DONE, NOTHING_TO_DELETE = 201, 200, 404
+"""What a write has done."""
+
+
+def meets(etag: str, expects: tuple[str, ...]) -> bool:
+    """
+    Return whether a key meets a condition.
+
+    :param etag: of the key; empty if it has no value.
+    :param expects: as in ``Write``.
+    """
+    if expects == ANY_VALUE:
+        return bool(etag)
+    return etag in expects if etag else not expects
 
 
 LISTED_MAX = 1000
@@ -146,7 +159,7 @@ class RequestOptions(
     copies: Annotated[int, msgspec.Meta(ge=1)] = 1
     """How many replicas should have the write on disk before it is answered."""
     unless: tuple[str, ...] = ()
-    """Of a GET: answer 304 if the key has one of these ETags."""
+    """Of a GET: the client needs no value if the key has one of these ETags."""
     tried: tuple[Name, ...] = ()
     """Replicas that got this write before and did not answer; or that should have
     decided a conditional one, and could not (R23)."""
@@ -160,8 +173,7 @@ class RequestOptions(
     """Of a read: ask the other members first if this node may lack writes that they
     have acknowledged longer ago (R25)."""
     bare: bool = False
-    """Of a request to ``/v1/raw/``: answer a GET with the value alone, in its own media
-    type, and errors with their code.  Of a batch: answer only with the statuses."""
+    """Only ``web/`` reads it: the client wants a value in its own media type."""
 
 
 NO_OPTIONS = RequestOptions()

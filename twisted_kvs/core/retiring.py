@@ -34,7 +34,7 @@ import msgspec
 from .causality import EMPTY, Actor, VersionVector, join, leq
 from .errors import BadPeerMessage
 from .names import is_actor
-from .versions import WireVector
+from .wire import WireVector
 
 GENERATION_BYTES = 8
 NOTHING = ""

@@ -15,8 +15,9 @@ import msgspec
 
 from .causality import VersionVector
 from .errors import BadPeerMessage
-from .forwards import ForwardGets
+from .forwards import Forwarded, ForwardGets
 from .messages import Delta, PeerAnswer, PeerRequest, Vectors
+from .results import Result
 from .retiring import Retired, has_marker
 
 _Conversion = Callable[[VersionVector], VersionVector]
@@ -60,6 +61,8 @@ def _converted(message: _Message, convert: _Conversion) -> _Message:
                 msgspec.structs.replace(get, **change)
                 for get, change in zip(message.gets, changes, strict=True)
             ]
+    if isinstance(message, Forwarded):
+        changed["results"] = [one and _result(one, convert) for one in message.results]
     vectors = getattr(message, "vectors", None)
     if isinstance(vectors, Vectors):
         _replace_part(
@@ -72,6 +75,14 @@ def _converted(message: _Message, convert: _Conversion) -> _Message:
         return message
     converted: _Message = msgspec.structs.replace(message, **changed)
     return converted
+
+
+def _result(result: Result, convert: _Conversion) -> Result:
+    payload = result.payload
+    vector = convert(payload.vector)
+    if vector is payload.vector:
+        return result
+    return msgspec.structs.replace(result, payload=payload._replace(vector=vector))
 
 
 def _changes(

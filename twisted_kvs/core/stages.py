@@ -7,7 +7,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from .fence import Fence, LiveDots
-from .versions import Version, WireVector
+from .versions import Version
+from .wire import WireVector
 
 
 @dataclass(frozen=True, slots=True)

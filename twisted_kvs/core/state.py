@@ -8,9 +8,9 @@ import msgspec
 
 from .causality import Dot
 from .stages import StagePart, ValidateStage
-from .versions import Version, WireVector
+from .versions import Version
 from .view import NO_MEMBERSHIP, ViewRecord
-from .wire import Cuts, Natural
+from .wire import Cuts, Natural, WireVector
 
 
 class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -24,6 +24,8 @@ UNREAD = b"null"
 """Stands for a value where only keys are listed."""
 
 JSON = "application/json"
+TEXT = "text/plain; charset=utf-8"
+OCTETS = "application/octet-stream"
 MEDIA_TYPE_MAX = 100
 """Characters of the media type of a binary value."""
 _BINARY = b"\0"
@@ -32,7 +34,6 @@ _BINARY = b"\0"
 DAMAGED = _BINARY
 """Stands for a stored value that does not match its hash; no value is like this."""
 
-OCTETS = "application/octet-stream"
 _UNREADABLE = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 """Text with these is stored as bytes: JSON would need six characters for each."""
 _to_json, _text_of = msgspec.json.encode, msgspec.json.Decoder(str).decode
@@ -99,3 +100,10 @@ def from_stored(value: bytes) -> bytes:
         return _text_of(value).encode() if b"\\" in value else value[1:-1]
     binary = unpack(value)
     return value if binary is None else binary.content
+
+
+def media_type_of(value: bytes) -> str:
+    """Return the media type of what ``from_stored`` returns."""
+    if value.startswith(_BINARY):
+        return value[1 : value.index(_BINARY, 1)].decode()
+    return TEXT if value.startswith(b'"') else JSON

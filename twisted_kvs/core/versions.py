@@ -26,7 +26,6 @@ import msgspec
 
 from .causality import (
     COUNTER_MAX,
-    DOT_COUNTER_MAX,
     Actor,
     Dot,
     Name,
@@ -36,6 +35,7 @@ from .causality import (
 )
 from .names import name_order
 from .values import Value
+from .wire import Counter, WireVector
 
 KEY_CODE_POINTS_MAX = 200
 SEAL_TS = -1
@@ -43,9 +43,6 @@ SEAL_TS = -1
 
 _new_hash = hashlib.blake2b(digest_size=8).copy
 """A copy takes less time than to parse the parameters again."""
-
-Counter: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=DOT_COUNTER_MAX)]
-WireVector: TypeAlias = dict[Actor, Counter]
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):

@@ -6,9 +6,11 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 
-from .causality import COUNTER_MAX, Actor
+from .causality import COUNTER_MAX, DOT_COUNTER_MAX, Actor
 
 Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
+Counter: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=DOT_COUNTER_MAX)]
+WireVector: TypeAlias = dict[Actor, Counter]
 Cuts: TypeAlias = dict[Actor, Natural]
 
 

@@ -20,7 +20,7 @@ from twisted_kvs.core.outcomes import Minted
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.pushes import Pushes
 
-from .forwarding import KeyRequest
+from .request import KeyRequest
 from .running import Running
 
 SLOW_DISK = (

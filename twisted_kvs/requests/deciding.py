@@ -24,14 +24,17 @@ from twisted_kvs.core.errors import (
     SlowDisk,
     Unanswered,
 )
-from twisted_kvs.core.forwards import ForwardAnswer
-from twisted_kvs.core.messages import Refused
+from twisted_kvs.core.messages import NOT_DECIDING, Refused
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.results import (
+    Changed,
+    Result,
+)
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.group import Group
 
-from .api import NOT_DECIDING
-from .forwarding import Forwarder, KeyRequest
+from .forwarding import Forwarder
+from .request import KeyRequest
 
 LOOK_S = 0.002
 """How often to look whether a granted write has arrived here."""
@@ -56,7 +59,7 @@ class ConditionalWrites:
         self._deciders = deciders
         self._forwarder = forwarder
 
-    async def ask(self, request: KeyRequest) -> ForwardAnswer | KeyRequest:
+    async def ask(self, request: KeyRequest) -> Result | KeyRequest:
         """
         Return the answer of the replica that decides.
 
@@ -74,7 +77,7 @@ class ConditionalWrites:
             answer, request = await self._ask_all(request)
             if answer is None:
                 return request
-            if isinstance(answer, ForwardAnswer):
+            if not isinstance(answer, Refused):
                 await self._receive(request, answer)
                 return answer
             if self._forwarder.left(request) <= 0:
@@ -83,7 +86,7 @@ class ConditionalWrites:
 
     async def _ask_all(
         self, request: KeyRequest
-    ) -> tuple[ForwardAnswer | Refused | None, KeyRequest]:
+    ) -> tuple[Result | Refused | None, KeyRequest]:
         """
         Ask one replica after the other, until one decides.
 
@@ -98,7 +101,7 @@ class ConditionalWrites:
                     return None, request
                 continue
             answer = await self._try(name, request)
-            if isinstance(answer, ForwardAnswer):
+            if isinstance(answer, Result):
                 return answer, request
             if answer is not None and answer.status == NOT_DECIDING:
                 elsewhere = answer
@@ -117,9 +120,7 @@ class ConditionalWrites:
             if name not in queue and name not in tried and name != self._members.me:
                 yield name
 
-    async def _try(
-        self, name: Name, request: KeyRequest
-    ) -> ForwardAnswer | Refused | None:
+    async def _try(self, name: Name, request: KeyRequest) -> Result | Refused | None:
         """
         Ask one replica, with all the time that is left.
 
@@ -143,13 +144,14 @@ class ConditionalWrites:
                 raise SlowDisk(answer.message)
         return answer
 
-    async def _receive(self, request: KeyRequest, answer: ForwardAnswer) -> None:
+    async def _receive(self, request: KeyRequest, answer: Result) -> None:
         """Wait until this node has the write, so that its next reader finds it."""
         runtime, replica = self._runtime, self._group.replica
         until = runtime.now() + runtime.settings.push_ack_s
         while (
-            replica.holds_all
-            and replica.lacks(request.key, answer.vector)
+            isinstance(answer, Changed)
+            and replica.holds_all
+            and replica.lacks(request.key, answer.payload.vector)
             and runtime.now() < until
         ):
             await deferLater(runtime.clock, LOOK_S)

@@ -13,63 +13,25 @@ only exception is a read that needs writes which that replica cannot get (R14).
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable
-
 import msgspec
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import EMPTY, Name, VersionVector
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerError, PeerUnreachable, Removed, SlowDisk
 from twisted_kvs.core.executed import forwarding_id
-from twisted_kvs.core.forwards import Forward, ForwardAnswer
+from twisted_kvs.core.forwards import Forward, Forwarded
 from twisted_kvs.core.messages import PeerAnswer, PeerRequest, Refused, Standing
-from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
+from twisted_kvs.core.results import (
+    Changed,
+    Result,
+)
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.standing import OwnStanding
 
 from .hedging import HedgedRead, raise_if_overloaded
-
-STALENESS = "KVS-Staleness"
-_SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
-
-
-class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """A client's request about keys, parsed and verified."""
-
-    operation: Operation
-    writes: tuple[Write, ...]
-    """Of a GET or VERSIONS: the key, without a value.  KEYS has none."""
-    options: RequestOptions = NO_OPTIONS
-    payload: Payload
-    deadline: float
-    """Monotonic seconds; includes the time that this node needs for its answer."""
-    upto: VersionVector = EMPTY
-    """Covers what the node that forwarded it has of these keys (R13)."""
-    asker_left: Callable[[], bool] | None = None
-    """Of a forwarded request: returns whether the node that forwarded it has closed the
-    connection.  That node has given up by then, so a late write must be refused."""
-
-    @property
-    def key(self) -> str:
-        """The key; empty if the request is about several."""
-        return "" if self.operation in _SEVERAL_KEYS else self.writes[0].key
-
-    @property
-    def conditional(self) -> bool:
-        """Whether it writes only if a condition holds."""
-        for write in self.writes:  # noqa: SIM110  # a generator takes longer
-            if write.expects is not None:
-                return True
-        return False
-
-    @property
-    def judges(self) -> bool:
-        """Whether the values that are there decide what is written."""
-        return any(w.value is None or w.expects is not None for w in self.writes)
+from .request import KeyRequest
 
 
 class Forwarder:
@@ -120,7 +82,7 @@ class Forwarder:
             raise Removed(f"{me} was removed from the view; ask a member: {members}")
         await self._standing.search_ended()
 
-    async def answer_elsewhere(self, request: KeyRequest) -> ForwardAnswer | None:
+    async def answer_elsewhere(self, request: KeyRequest) -> Result | None:
         """
         Forward a request that this node should not answer itself (R13, R15).
 
@@ -171,27 +133,23 @@ class Forwarder:
         self._turn += 1
         return serving + others
 
-    async def forward(
-        self, request: KeyRequest, targets: list[Name]
-    ) -> ForwardAnswer | None:
+    async def forward(self, request: KeyRequest, targets: list[Name]) -> Result | None:
         """
         Let a replica answer a request.
 
-        :returns: its answer, unchanged; None if no replica has answered in time.
+        :returns: its result; None if no replica has answered in time.
         :raises Overloaded: if all replicas refused because of overload.
         """
         if not request.operation.reads:
             return await self._write(request, targets)
-        return await HedgedRead[ForwardAnswer](
+        return await HedgedRead[Result](
             self.runtime,
             lambda name, limit_s: self.try_one(name, request, limit_s),
             targets=targets,
             within_s=self.left(request),
         ).answer()
 
-    async def _write(
-        self, request: KeyRequest, targets: list[Name]
-    ) -> ForwardAnswer | None:
+    async def _write(self, request: KeyRequest, targets: list[Name]) -> Result | None:
         limits = iter(self.runtime.settings.write_try_s)
         limit, refusals, asked = next(limits, None), [], 0
         request = self.with_id(request)
@@ -208,7 +166,7 @@ class Forwarder:
                 asked += 1
                 request = _with(request, tried=(*request.options.tried, name))
                 continue
-            if isinstance(answer, ForwardAnswer):
+            if not isinstance(answer, Refused):
                 return answer
             if answer.status == SlowDisk.status:
                 # The write may or may not be kept, as if there was no answer.
@@ -250,7 +208,7 @@ class Forwarder:
 
     async def try_one(
         self, name: Name, request: KeyRequest, limit_s: float
-    ) -> ForwardAnswer | Refused:
+    ) -> Result | Refused:
         """
         Send a request to one replica, once.
 
@@ -270,32 +228,22 @@ class Forwarder:
         answer = await self.send(name, message, limit_s)
         if isinstance(answer, Refused):
             return answer
-        if not isinstance(answer, ForwardAnswer):
+        result = None
+        if isinstance(answer, Forwarded) and len(answer.results) == 1:
+            replica.hear_lamport(answer.lamport)
+            [result] = answer.results
+        if result is None:
             self._members.skip(name)
             raise PeerError(f"{name} sent a wrong answer to a forwarded request")
-        replica.hear_lamport(answer.lamport)
-        if answer.executed is not None:
-            replica.executed.add_forwarded(answer.executed, answer.vector)
-        if request.options.max_staleness_s is None:
-            return answer
-        headers = _aged(answer.headers, self.runtime.passed_s(asked_at))
-        return msgspec.structs.replace(answer, headers=headers)
+        if isinstance(result, Changed) and result.executed and result.executed.digest:
+            replica.executed.add_forwarded(result.executed, result.payload.vector)
+        if result.staleness_s is None:
+            return result
+        staleness_s = result.staleness_s + self.runtime.passed_s(asked_at)
+        return msgspec.structs.replace(result, staleness_s=staleness_s)
 
 
 def _with(request: KeyRequest, **options: object) -> KeyRequest:
     """Return a request with other options."""
     changed = msgspec.structs.replace(request.options, **options)
     return msgspec.structs.replace(request, options=changed)
-
-
-def staleness(late_s: float) -> str:
-    """Return a staleness as clients see it: never too small; ``inf`` if unknown."""
-    return f"{math.ceil(late_s * 1000) / 1000}" if late_s < math.inf else "inf"
-
-
-def _aged(headers: list[tuple[str, str]], by_s: float) -> list[tuple[str, str]]:
-    """Add the time that an answer has taken to its staleness, if it states one."""
-    return [
-        (name, staleness(float(value) + by_s) if name == STALENESS else value)
-        for name, value in headers
-    ]

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.listing import find_page, read_keys
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.values import VALUE_BYTES_MAX, shown_bytes
+from twisted_kvs.core.results import (
+    Entry,
+    Examined,
+    FateName,
+    Listed,
+    Sibling,
+)
+from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, shown_bytes
 from twisted_kvs.core.versions import (
     Antichain,
     Version,
@@ -21,20 +26,7 @@ from twisted_kvs.core.versions import (
 )
 from twisted_kvs.replication.group import Group
 
-from .bodies import (
-    Fate,
-    FateName,
-    KeyState,
-    Listing,
-    Reason,
-    ValueFields,
-    Versions,
-    VersionState,
-    of_value,
-    stamp,
-)
-from .forwarding import KeyRequest
-from .results import Looked
+from .request import KeyRequest
 
 
 class Lookups:
@@ -46,7 +38,7 @@ class Lookups:
         self._members = members
         self._group = group
 
-    def list_keys(self, request: KeyRequest) -> Looked:
+    def list_keys(self, request: KeyRequest) -> Listed:
         """
         Return one page of keys, or the keys that the client has named.
 
@@ -61,52 +53,41 @@ class Lookups:
         vector = join(request.payload.vector, page.upto)
         fresh = not replica.lacks("", vector)
         seen = replica.seen((), Payload(vector, request.payload.lamport))
-        listing = Listing(
-            keys=[
-                self.state(
-                    KeyState, key, chain, values=selection.values, wall_us=wall_us
-                )
-                for key, chain in page.keys
-            ],
-            prefixes=page.folders,
+        entries = [
+            self.entry(key, chain, values=selection.values, wall_us=wall_us)
+            for key, chain in page.keys
+        ]
+        return Listed(
+            entries=entries,
+            folders=page.folders,
             next=page.next,
-            causal_payload="",
+            payload=seen,
+            fresh=fresh,
         )
-        return Looked(listing, seen, fresh)
 
-    def state(
-        self,
-        body: type[KeyState],
-        key: str,
-        chain: Antichain,
-        *,
-        values: bool,
-        wall_us: int = 0,
-    ) -> KeyState:
+    def entry(
+        self, key: str, chain: Antichain, *, values: bool, wall_us: int = 0
+    ) -> Entry:
         """
-        Return the state of a key, with these siblings, for an answer.
+        Return what a key with these siblings shows.
 
-        :param body: the type to return.
         :param wall_us: hides a value that has expired by then.
+        :raises ValueDamaged: if another replica should be asked for the value.
         """
         version = visible(chain, wall_us=wall_us)
         if version is None:
-            return body(key=key, deleted=True)
-        try:
-            value = of_value(version, read=values)
-        except ValueDamaged as error:
-            raise ValueDamaged(f"{error}: that of key {key!r}") from None
-        count = count_siblings(chain)
-        return body(
-            key=key,
-            etag=siblings_etag(chain),
-            timestamp=stamp(version.ts),
-            node_id=self._number(version.origin),
-            siblings=count if count > 1 else msgspec.UNSET,
-            **value,
+            return Entry(key)
+        return Entry(
+            key,
+            _intact(version) if values else b"",
+            version.expires,
+            siblings_etag(chain),
+            version.ts,
+            self._number(version.origin),
+            count_siblings(chain),
         )
 
-    def list_versions(self, request: KeyRequest) -> Looked:
+    def list_versions(self, request: KeyRequest) -> Examined:
         """
         Return all versions of a key, and what became of a write.
 
@@ -122,54 +103,41 @@ class Lookups:
                 f"the {len(chain)} versions of this key have {size} bytes together; "
                 f"the limit is {VALUE_BYTES_MAX}"
             )
-        decided_by: Reason | None = None
-        if len(chain) > 1:
-            same = chain[0].ts == chain[1].ts
-            decided_by = "address" if same else "timestamp"
-        versions = Versions(
-            decided_by=decided_by,
-            etag=read.etag or None,
-            causal_payload="",
-            versions=[
-                VersionState(
-                    dot=name_of(version.dot),
-                    timestamp=stamp(version.ts),
-                    node_id=self._number(version.origin),
-                    shown=version is chain[0] and read.version is not None,
-                    **_unless_over(version, wall_us),
-                )
-                for version in chain
-            ],
-            write=self._fate(request.options.dot, chain),
+        siblings = [
+            Sibling(
+                version.dot,
+                None if version.is_over(wall_us) else _intact(version),
+                0 if version.value is None else version.expires,
+                version.ts,
+                self._number(version.origin),
+            )
+            for version in chain
+        ]
+        dot = request.options.dot
+        return Examined(
+            siblings=siblings,
+            etag=read.etag,
+            fate=self._fate(dot, chain) if dot else None,
+            held_by=sorted(map(self._number, self._group.holders(dot))) if dot else [],
+            payload=read.payload,
+            fresh=read.fresh,
         )
-        return Looked(versions, read.payload, read.fresh)
 
-    def _fate(self, dot: Dot | None, chain: list[Version]) -> Fate | msgspec.UnsetType:
-        if dot is None:
-            return msgspec.UNSET
-        held_by = sorted(map(self._number, self._group.holders(dot)))
-        fate: FateName
+    def _fate(self, dot: Dot, chain: list[Version]) -> FateName:
         if chain and chain[0].dot == dot:
-            fate = "shown"
-        elif any(version.dot == dot for version in chain):
-            fate = "hidden"
-        else:
-            known = covers(self._group.replica.durable.vv, dot)
-            fate = "replaced" if known else "unknown"
-        return Fate(dot=name_of(dot), fate=fate, held_by=held_by)
+            return "shown"
+        if any(version.dot == dot for version in chain):
+            return "hidden"
+        return "replaced" if covers(self._group.replica.durable.vv, dot) else "unknown"
 
     def _number(self, name: Name) -> int:
         # A node that was started without a view has the number 0.
         return self._members.view.numbers.get(name, 0)
 
 
-def _unless_over(version: Version, wall_us: int) -> ValueFields:
-    """Return the fields for a value, without the value if it has expired."""
-    if not version.is_over(wall_us):
-        return of_value(version)
-    return {**of_value(version, read=False), "deleted": True}
-
-
-def name_of(dot: Dot) -> str:
-    """Return a dot as clients see it."""
-    return f"{dot[0]}:{dot[1]}"
+def _intact(version: Version) -> bytes | None:
+    if version.value == DAMAGED:
+        raise ValueDamaged(
+            f"a value is damaged on the disk of this node: that of key {version.key!r}"
+        )
+    return version.value

@@ -15,10 +15,21 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
-from twisted_kvs.core.forwards import ForwardAnswer
-from twisted_kvs.core.outcomes import Read
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
+from twisted_kvs.core.requests import (
+    NO_OPTIONS,
+    Operation,
+    RequestOptions,
+    Write,
+    meets,
+)
+from twisted_kvs.core.results import (
+    Examined,
+    Listed,
+    Read,
+    Rejected,
+    Result,
+)
 from twisted_kvs.core.retiring import has_marker
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.replication.group import Group
@@ -26,16 +37,16 @@ from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.standing import OwnStanding
 
 from .causal_fetch import CausalFetch
-from .forwarding import Forwarder, KeyRequest
+from .forwarding import Forwarder
 from .lookups import Lookups
 from .pace import Pace
 from .recency import Recency
-from .results import Looked, ReadResult, Rejected, meets
+from .request import KeyRequest
 from .running import Running
 from .shared_gets import SharedGets
 from .watching import Watches
 
-_Shown = TypeVar("_Shown", Read, Looked)
+_Shown = TypeVar("_Shown", Read, Listed, Examined)
 
 
 class ReadRequests:
@@ -104,7 +115,7 @@ class ReadRequests:
 
     def get(
         self, key: str, payload: Payload, options: RequestOptions = NO_OPTIONS
-    ) -> Read | Deferred[ReadResult]:
+    ) -> Read | Deferred[Result]:
         """Read a key for a client (R14)."""
         alone = self.answers_alone
         if alone and options.max_staleness_s is None:
@@ -127,7 +138,7 @@ class ReadRequests:
 
     def look(
         self, operation: Operation, key: str, payload: Payload, options: RequestOptions
-    ) -> Deferred[ReadResult]:
+    ) -> Deferred[Result]:
         """
         Answer a client's request to read.
 
@@ -172,15 +183,13 @@ class ReadRequests:
             return found
         return msgspec.structs.replace(found, fresh=False)
 
-    async def _answer(self, request: KeyRequest) -> ReadResult:
+    async def _answer(self, request: KeyRequest) -> Result:
         """Answer a read through a serving replica, or here if none can be reached."""
         await self._forwarder.ready()
         targets = self._forwarder.others(writing=False)
         return await self._answer_through(request, targets)
 
-    async def _answer_through(
-        self, request: KeyRequest, targets: list[Name]
-    ) -> ReadResult:
+    async def _answer_through(self, request: KeyRequest, targets: list[Name]) -> Result:
         """Answer a read through one of these replicas, or here if none answers."""
         answer = await self._forwarder.forward(request, targets) if targets else None
         if answer is not None:
@@ -194,19 +203,17 @@ class ReadRequests:
                 raise
             return answer
 
-    async def read(self, request: KeyRequest) -> ReadResult:
+    async def read(self, request: KeyRequest) -> Result:
         """Read here, after asking other members if the client wants that."""
         if request.options.max_staleness_s is None:
             return await self._read_here(request)
         since = await self._recency.catch_up(request)
         found = await self._read_here(request)
-        if isinstance(found, ForwardAnswer):
-            return found
+        if found.staleness_s is not None:
+            return found  # Another replica has answered.
         return self._recency.date(found, since)
 
-    async def _read_here(
-        self, request: KeyRequest
-    ) -> Read | Looked | Rejected | ForwardAnswer:
+    async def _read_here(self, request: KeyRequest) -> Result:
         """Answer a read (R14), after waiting for what its payload names."""
         replica, key, payload = self._group.replica, request.key, request.payload
         if request.operation is Operation.KEYS:
@@ -223,20 +230,20 @@ class ReadRequests:
             return await self._watches.page(request)
         if request.operation is Operation.GET:
             return self.show(key, payload, request.options)
-        began, lookups = self._runtime.now(), self._lookups
-        lists = request.operation is Operation.KEYS
+        began = self._runtime.now()
         try:
-            looked = (lookups.list_keys if lists else lookups.list_versions)(request)
-            return self._flagged(looked)
+            if request.operation is Operation.KEYS:
+                return self._flagged(self._lookups.list_keys(request))
+            return self._flagged(self._lookups.list_versions(request))
         except TooLarge as error:
             # Another replica would say the same.
-            return Rejected(error)
+            return Rejected.of(error)
         finally:
             self._pace.took(self._runtime.now() - began)
 
     async def _read_where_it_is(
         self, request: KeyRequest, missing: VersionVector
-    ) -> ForwardAnswer | None:
+    ) -> Result | None:
         """
         Let a replica answer whose last known VV covers the missing writes.
 

@@ -8,18 +8,20 @@ pull advances one of them at once.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
 from twisted.internet.defer import DeferredList
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.outcomes import Read
+from twisted_kvs.core.results import (
+    Result,
+)
 from twisted_kvs.replication.deltas import Pulls
 from twisted_kvs.replication.group import Group
 
-from .forwarding import KeyRequest
-from .results import Dated, Looked, Rejected
+from .request import KeyRequest
 
 
 class Recency:
@@ -69,8 +71,9 @@ class Recency:
             and self._group.has_all_until(name).before(since)
         ]
 
-    def date(self, found: Read | Looked | Rejected, since: Moment) -> Dated:
+    def date(self, found: Result, since: Moment) -> Result:
         """Return what this node has found in this turn, and how stale it may be."""
         until = [self._group.has_all_until(name) for name in self._members.peers]
         late_s = max(map(self._runtime.passed_s, until), default=0.0)
-        return Dated(found, late_s, any(one.before(since) for one in until))
+        fresh = found.fresh and not any(one.before(since) for one in until)
+        return replace(found, fresh=fresh, staleness_s=late_s)

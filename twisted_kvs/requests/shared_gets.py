@@ -21,25 +21,24 @@ from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.forwards import (
     GET_ACTORS_MAX,
     GETS_MAX,
-    ForwardAnswer,
+    TYPED_PROTOCOL,
+    Forwarded,
     ForwardGets,
     Get,
-    GetAnswers,
-    Got,
 )
 from twisted_kvs.core.messages import Refused
 from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.results import (
+    Result,
+)
 
-from .forwarding import Forwarder, KeyRequest
+from .forwarding import Forwarder
 from .hedging import HedgedRead
-from .results import ReadResult
+from .request import KeyRequest
 from .running import Running
 
-GETS_PROTOCOL = 4
-"""The first protocol version in which all nodes know ``ForwardGets``."""
-
-_Waiting: TypeAlias = list[tuple[KeyRequest, Deferred[ReadResult]]]
-_Found: TypeAlias = tuple[Name, list[Got | None]]
+_Waiting: TypeAlias = list[tuple[KeyRequest, Deferred[Result]]]
+_Found: TypeAlias = tuple[Name, list[Result | None]]
 """The replica that has answered a message, and its answer to each GET."""
 
 
@@ -53,7 +52,7 @@ class SharedGets:
         *,
         forwarder: Forwarder,
         running: Running,
-        alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, ReadResult]],
+        alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, Result]],
     ) -> None:
         """
         Send through ``forwarder``.
@@ -73,15 +72,15 @@ class SharedGets:
         return (
             request.options.max_staleness_s is None
             and len(request.payload.vector) <= GET_ACTORS_MAX
-            and self._forwarder.version >= GETS_PROTOCOL
+            and self._forwarder.version >= TYPED_PROTOCOL
         )
 
-    def get(self, request: KeyRequest) -> Deferred[ReadResult]:
+    def get(self, request: KeyRequest) -> Deferred[Result]:
         """Answer a GET; it is forwarded at the end of this turn."""
         if not 0 < len(self._waiting) < GETS_MAX:
             self._waiting = []
             self._running.run(self._answer_all(self._waiting))
-        answered: Deferred[ReadResult] = Deferred()
+        answered: Deferred[Result] = Deferred()
         self._waiting.append((request, answered))
         return answered
 
@@ -102,11 +101,11 @@ class SharedGets:
             if got is None:
                 self._running.run(self._alone(request, targets)).chainDeferred(answered)
             else:
-                answered.callback(_as_answer(got))
+                answered.callback(got)
 
     async def _forward(
         self, requests: list[KeyRequest]
-    ) -> tuple[list[Got | None], list[Name]]:
+    ) -> tuple[list[Result | None], list[Name]]:
         """Return the answers, and the replicas to ask for those that are None."""
         await self._forwarder.ready()
         targets = self._forwarder.others(writing=False)
@@ -127,9 +126,9 @@ class SharedGets:
         self, message: ForwardGets, name: Name, limit_s: float
     ) -> _Found | Refused:
         answer = await self._forwarder.send(name, message, limit_s)
-        if isinstance(answer, GetAnswers) and len(answer.answers) == len(message.gets):
+        if isinstance(answer, Forwarded) and len(answer.results) == len(message.gets):
             self._replica.hear_lamport(answer.lamport)
-            return name, answer.answers
+            return name, answer.results
         if isinstance(answer, Refused) and answer.status == Overloaded.status:
             return answer
         # Any other refusal may be about one GET only.
@@ -139,16 +138,4 @@ class SharedGets:
 def _as_get(request: KeyRequest) -> Get:
     (vector, lamport), options = request.payload, request.options
     key = request.writes[0].key
-    return Get(key, dict(vector), lamport, options.unless, options.bare)
-
-
-def _as_answer(got: Got) -> ForwardAnswer:
-    """Return an answer like that to a GET which was forwarded alone."""
-    return ForwardAnswer(
-        status=got.status,
-        body=got.body,
-        headers=list(got.headers),
-        vector={},
-        lamport=0,
-        content_type=got.content_type,
-    )
+    return Get(key, dict(vector), lamport, options.unless)

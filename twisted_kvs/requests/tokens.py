@@ -35,7 +35,7 @@ class ClientTokens:
         return self._payloads.encode_checkpoint(checkpoint)
 
     def decode(self, token: str) -> Payload:
-        """Return the payload in an answer of another node."""
+        """Return the payload that a client has sent."""
         return self._replica.durable.expand(self._payloads.decode(token))
 
     def read_checkpoint(self, token: str, *, prefix: str) -> Checkpoint:

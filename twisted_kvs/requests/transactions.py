@@ -14,7 +14,7 @@ need that.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -22,15 +22,14 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.keyspace import Held
 from twisted_kvs.core.access_tokens import AccessToken
-from twisted_kvs.core.causality import join, leq
+from twisted_kvs.core.causality import leq
 from twisted_kvs.core.errors import (
     BadRequest,
     ConditionFailed,
     Overloaded,
     TooLarge,
 )
-from twisted_kvs.core.forwards import ForwardAnswer
-from twisted_kvs.core.outcomes import Frontier, Read
+from twisted_kvs.core.outcomes import Frontier
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, join_payloads
 from twisted_kvs.core.pending import PendingChains
 from twisted_kvs.core.requests import (
@@ -44,32 +43,30 @@ from twisted_kvs.core.requests import (
     Selection,
     Write,
 )
+from twisted_kvs.core.results import Changed, Listed, Read, Rejected, Result
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX
 from twisted_kvs.core.versions import Version, siblings_etag, visible
 from twisted_kvs.replication.group import Group
 
-from .bodies import Listing
-from .forward_answers import (
-    NOTHING,
-    Seen,
-    check,
-    header,
-    listing_in,
-    states_in,
-    statuses_in,
-    value_in,
-)
 from .reads import ReadRequests
-from .results import Changed, Dated, Looked, ReadResult, Rejected
-from .tokens import ClientTokens
 from .writes import WriteRequests
 
 READ_BYTES_MAX = 2 * VALUE_BYTES_MAX
 """Limit for the values that a step reads."""
 _RECENT = RequestOptions(max_staleness_s=0)
-_BARE = RequestOptions(bare=True)
 
 _T = TypeVar("_T")
+
+
+class Seen(NamedTuple):
+    """What a read has found at a key."""
+
+    etag: str
+    """Empty if the key has no value."""
+    held: Held | None
+
+
+NOTHING = Seen("", None)
 
 
 class Unread(Exception):
@@ -229,14 +226,12 @@ class Transactions:
         *,
         keys: ReadRequests,
         changes: WriteRequests,
-        tokens: ClientTokens,
     ) -> None:
         """Read with ``keys``, and write with ``changes``."""
         self._runtime = runtime
         self._replica = group.replica
         self._keys = keys
         self._changes = changes
-        self._tokens = tokens
         self.past: Payload = EMPTY_PAYLOAD
         """Covers all that the clients have seen."""
         self._covering: Frontier | None = None
@@ -335,25 +330,15 @@ class Transactions:
             raise BadRequest(
                 f"this takes {len(writes)} keys at once; the limit is {WRITES_MAX}"
             )
-        operation, options = _operation(writes), NO_OPTIONS
-        if operation is Operation.BATCH:
-            options = _BARE
-        result = await self._changes.change(operation, writes, self.past, options)
-        match result:
-            case Changed(executed=executed, payload=payload):
-                # A node that answers alone has what it has just written.
-                if not self.answers_alone():
-                    self.learn(payload)
-                nothing = [NOTHING_TO_DELETE] * len(writes)
-                return executed.statuses if executed else nothing
-            case Rejected(error=error, payload=payload):
-                self.learn(payload)
-                raise error
-            case ForwardAnswer():
-                self._learn_forwarded(result)
-                check(result)
-                return statuses_in(result, operation)
-        return [NOTHING_TO_DELETE]
+        result = await self._changes.change(_operation(writes), writes, self.past)
+        # Mostly this node has what was just written.
+        if not (self.answers_alone() and leq(result.payload.vector, self.past.vector)):
+            self.learn(result.payload)
+        if isinstance(result, Rejected):
+            raise result.error
+        if isinstance(result, Changed) and result.executed:
+            return result.executed.statuses
+        return [NOTHING_TO_DELETE] * len(writes)
 
     async def read(
         self, keys: Sequence[str], *, recent: bool = False
@@ -361,7 +346,6 @@ class Transactions:
         """Read keys, at one moment if there are at most ``KEYS_MAX`` of them."""
         if self._keys.answers_alone or len(keys) == 1:
             options = _RECENT if recent else NO_OPTIONS
-            options = msgspec.structs.replace(options, bare=True)
             # All in this turn, unless one of them must be asked for.
             asked = [self._keys.get(key, self.past, options) for key in keys]
             found = [await one if isinstance(one, Deferred) else one for one in asked]
@@ -376,48 +360,39 @@ class Transactions:
         self, keys: Sequence[str], recent: bool
     ) -> Iterable[tuple[str, Seen]]:
         try:
-            return states_in(
-                await self.list(Selection(keys=tuple(keys)), recent=recent)
-            )
+            page = await self.list(Selection(keys=tuple(keys)), recent=recent)
         except TooLarge:
             if len(keys) == 1:
                 raise
             half = len(keys) // 2
             first = await self._read_together(keys[:half], recent)
             return [*first, *await self._read_together(keys[half:], recent)]
+        return [
+            (
+                one.key,
+                Seen(one.etag, Held(one.value, one.expires) if one.value else None),
+            )
+            for one in page.entries
+        ]
 
-    async def list(self, selection: Selection, *, recent: bool = False) -> Listing:
+    async def list(self, selection: Selection, *, recent: bool = False) -> Listed:
         """Return a page of keys (R24)."""
         options = _RECENT if recent else NO_OPTIONS
         options = msgspec.structs.replace(options, selection=selection)
-        looked = await self._keys.look(Operation.KEYS, "", self.past, options)
-        found = looked.found if isinstance(looked, Dated) else looked
-        if isinstance(found, ForwardAnswer):
-            check(found)
-            listing = listing_in(found)
-            self.learn(self._tokens.decode(listing.causal_payload))
-            return listing
+        found = await self._keys.look(Operation.KEYS, "", self.past, options)
         if isinstance(found, Rejected):
             raise found.error
-        assert isinstance(found, Looked) and isinstance(found.found, Listing)
+        assert isinstance(found, Listed)
         self.learn(found.payload)
-        return found.found
+        return found
 
-    def _seen(self, result: ReadResult) -> Seen:
+    def _seen(self, found: Result) -> Seen:
         """Return what the read of one key has found."""
-        found = result.found if isinstance(result, Dated) else result
-        if isinstance(found, ForwardAnswer):
-            self._learn_forwarded(found)
-            check(found)
-            return value_in(found)
+        if isinstance(found, Rejected):
+            raise found.error
         assert isinstance(found, Read)
         self.learn(found.payload)
         return NOTHING if found.version is None else _seen(found.version, found.etag)
-
-    def _learn_forwarded(self, answer: ForwardAnswer) -> None:
-        token = header(answer, "KVS-Causal-Payload")
-        payload = Payload(join(answer.vector), answer.lamport)
-        self.learn(self._tokens.decode(token) if token else payload)
 
 
 def _check_size(size: int) -> None:

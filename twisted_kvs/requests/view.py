@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import msgspec
+from typing import NamedTuple
+
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
@@ -24,7 +25,14 @@ from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.standing import OwnStanding
 
-from .bodies import ViewUpdated
+
+class Regrouped(NamedTuple):
+    """The result of a change of the view."""
+
+    number: int
+    """Of the node that was added or removed."""
+    alive: int
+    """How many members have answered."""
 
 
 class ViewRequests:
@@ -48,7 +56,7 @@ class ViewRequests:
         self._views = views
         self._messenger = messenger
 
-    async def update(self, kind: str, name: Name) -> ViewUpdated:
+    async def update(self, kind: str, name: Name) -> Regrouped:
         """
         Add or remove a member: probe all members, change the view, send it to them.
 
@@ -61,7 +69,7 @@ class ViewRequests:
         deadline = self._runtime.now() + self._runtime.settings.request_s
         adding = kind == "add" and name not in members.view.members
         if adding and name == members.me and not members.view.entries:
-            return _updated(kind, number=0, alive=1)
+            return Regrouped(0, 1)
         if kind == "remove":
             self._views.check_removable(name)
         probed = set(members.peers)
@@ -83,7 +91,7 @@ class ViewRequests:
         # Read again: another node may have changed the view meanwhile.
         view = members.view
         alive = (told | {members.me}) & (view.members or {members.me})
-        return _updated(kind, number=view.numbers.get(name, 0), alive=len(alive))
+        return Regrouped(view.numbers.get(name, 0), len(alive))
 
     def told(self, peer: Name, tell: Tell) -> None:
         """Apply a view change that another node has made; roles change at once."""
@@ -170,8 +178,3 @@ class ViewRequests:
         ]
         answers = await gatherResults(asked)
         return dict(zip(peers, answers, strict=True))
-
-
-def _updated(kind: str, *, number: int, alive: int) -> ViewUpdated:
-    node_id = number if kind == "add" else msgspec.UNSET
-    return ViewUpdated(node_id=node_id, number_of_nodes=alive)

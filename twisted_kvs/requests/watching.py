@@ -1,5 +1,5 @@
 """
-Answers readers of the feed (R26): a stream of lines, each a JSON object.
+Answers readers of the feed (R26): a stream of pages.
 
 A node that serves reads the pages itself.  Any other node fetches each page from one
 that serves, and asks such a node which keys have changed, once for all of its readers.
@@ -22,25 +22,29 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, join, leq
 from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.feed import Feed, FeedPage, Place, from_reader
-from twisted_kvs.core.forwards import ForwardAnswer
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
 from twisted_kvs.core.recent import Recent
-from twisted_kvs.core.requests import NOW, Following, Operation, RequestOptions
+from twisted_kvs.core.requests import (
+    NOW,
+    Following,
+    Operation,
+    RequestOptions,
+)
+from twisted_kvs.core.results import (
+    Followed,
+    Rejected,
+)
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.standing import OwnStanding
 
-from .api import Stream
-from .bodies import CheckpointLine, KeyLine, ResetLine
 from .causal_fetch import CausalFetch
-from .forwarding import Forwarder, KeyRequest
+from .forwarding import Forwarder
 from .live import Live
 from .lookups import Lookups
 from .pace import Pace
-from .results import Rejected
+from .request import KeyRequest
 from .tokens import ClientTokens
 
-LINES = "application/x-ndjson"
-OK = 200
 PIECE_BYTES = 64 * 1024
 CHECKPOINT_S = 10.0
 """A reader gets a checkpoint at least this often."""
@@ -57,23 +61,8 @@ SHARED_BYTES_MAX = 4 * PIECE_BYTES
 """Larger pages are not kept for others."""
 PAGES_BYTES_MAX = 8 * 1024 * 1024
 """Limit for all pages that are kept."""
-PAGE_BYTES = 4096
-"""About what a kept page takes beside its text."""
-
-_encode = msgspec.json.Encoder().encode
-_last = msgspec.json.Decoder(CheckpointLine).decode
-RESET = _encode(ResetLine())
-
-
-class PageText(NamedTuple):
-    """A page as it is sent."""
-
-    text: bytes
-    lines: int
-    """Without the last one."""
-    end: CheckpointLine
-    payload: Payload
-    """What ``causal_payload`` says."""
+PAGE_BYTES, ENTRY_BYTES = 4096, 250
+"""About what a kept page takes beside its entries, and an entry beside its value."""
 
 
 class SharedPage(NamedTuple):
@@ -82,7 +71,7 @@ class SharedPage(NamedTuple):
     begin: Place
     """Keeps the vectors whose identity names the place."""
     end: Place
-    written: PageText
+    page: Followed
     until: float
 
 
@@ -119,13 +108,13 @@ class Watches:
         self.lines = self.resets = 0
         """How many lines were sent, and how many resets among them."""
         self._pages: Recent[object, SharedPage] = Recent(
-            PAGES_BYTES_MAX, size=lambda _, page: len(page.written.text) + PAGE_BYTES
+            PAGES_BYTES_MAX, size=lambda _, shared: PAGE_BYTES + 2 * _size(shared.page)
         )
         """By where they begin."""
 
     async def open(
         self, following: Following, payload: Payload, *, ends: bool
-    ) -> Stream:
+    ) -> Watch:
         """
         Answer a client.
 
@@ -141,11 +130,10 @@ class Watches:
         if self.serves and self.group.replica.lacks("", payload.vector):
             deadline = self.runtime.now() + self.runtime.settings.request_s
             await self._fetch.for_read("", payload.vector, deadline)
-        first = await watch.next()
-        if first is None:
+        if not await watch.begin():
             raise NotServing("no replica has what this reader has received; try again")
         self.readers.add(watch)
-        return Stream(_Begun(first, watch), LINES)
+        return watch
 
     @property
     def serves(self) -> bool:
@@ -180,7 +168,7 @@ class Watches:
                 await deferLater(self.runtime.clock, RETRY_S)
         return True
 
-    def read(self, feed: Feed, payload: Payload, *, values: bool) -> PageText:
+    def read(self, feed: Feed, payload: Payload, *, values: bool) -> Followed:
         """Return the next page, which readers at the same place share."""
         now, begin = self.runtime.now(), feed.place
         key = feed.prefix, values, _identity(begin)
@@ -188,78 +176,61 @@ class Watches:
         if (
             shared is not None
             and now <= shared.until
-            and _covers(shared.written.payload, payload)
+            and _covers(shared.page.payload, payload)
         ):
             vv, since = replica.durable.vv, shared.end.since
             # A page that says "live" must show what the node shows now.
-            if not shared.written.end.live or (since and leq(vv, since.done)):
+            if not shared.page.live or (since and leq(vv, since.done)):
                 feed.go_on(shared.end)
-                return shared.written
-        page = feed.read(replica.chains, replica.durable)
-        written = self._write(page, payload, values=values)
+                return shared.page
+        found = feed.read(replica.chains, replica.durable)
+        page = self._finish(found, payload, values=values)
         end = feed.place
         if (
             # Without progress, a reader would get the same page again.
             _identity(end) != key[-1]
-            and len(written.text) <= SHARED_BYTES_MAX
+            and _size(page) <= SHARED_BYTES_MAX
             # Others must not depend on writes that only this reader knows.
             and leq(payload.vector, replica.durable.clock)
         ):
-            self._pages.put(key, SharedPage(begin, end, written, now + SHARED_S))
-        return written
+            self._pages.put(key, SharedPage(begin, end, page, now + SHARED_S))
+        return page
 
     def lag_s(self) -> float:
         """Return how long ago the slowest reader had received everything."""
         now, vv = self.runtime.now(), self.group.replica.durable.vv
         return max((reader.lag_s(vv, now) for reader in self.readers), default=0.0)
 
-    def _write(self, page: FeedPage, payload: Payload, *, values: bool) -> PageText:
-        """
-        Write a page.
-
-        :param payload: of the request.
-        """
-        replica = self.group.replica
-        lines: list[bytes] = [RESET] if page.reset else []
-        for key, chain in page.keys:
-            line = _encode(self._lookups.state(KeyLine, key, chain, values=values))
-            # Only between the parts of a stored value: in texts they are escaped.
-            lines.append(line.replace(b"\n", b" ").replace(b"\r", b" "))
+    def _finish(self, page: FeedPage, payload: Payload, *, values: bool) -> Followed:
+        """Return a page for a reader that has sent ``payload``."""
+        replica, entry = self.group.replica, self._lookups.entry
         # The clock is closed, and covers everything that was ever reported here.
         vector = join(replica.durable.clock, payload.vector)
-        seen = replica.seen((), Payload(vector, payload.lamport))
-        stale = bool(replica.lacks("", vector))
-        end = CheckpointLine(
+        return Followed(
+            reset=page.reset,
+            entries=[entry(key, chain, values=values) for key, chain in page.keys],
             checkpoint=self._tokens.checkpoint(page.checkpoint),
             live=page.live,
-            causal_payload=self._tokens.encode(seen),
-            stale=True if stale else msgspec.UNSET,
+            payload=replica.seen((), Payload(vector, payload.lamport)),
+            fresh=not replica.lacks("", vector),
         )
-        lines.append(_encode(end))
-        return PageText(b"%b\n" % b"\n".join(lines), len(lines) - 1, end, seen)
 
-    async def page(self, request: KeyRequest) -> ForwardAnswer | Rejected:
+    async def page(self, request: KeyRequest) -> Followed | Rejected:
         """Answer another node with one page; this node serves."""
         following = request.options.following
         feed, vv = self.begin(following), self.group.replica.durable.vv
         until = request.deadline - self.runtime.settings.answer_reserve_s
         if not await self.catch_up(feed, until) and not following.may_reset:
-            return Rejected(NotServing("this node lacks what the reader has received"))
+            return Rejected.of(
+                NotServing("this node lacks what the reader has received")
+            )
         if following.wait_s and feed.is_live(vv):
             await self.live.wait(following.prefix, feed, following.wait_s)
-        written = self.read(feed, request.payload, values=following.values)
-        return ForwardAnswer(
-            status=OK,
-            body=written.text,
-            headers=[],
-            vector={},
-            lamport=self.group.replica.applied.lamport,
-            content_type=LINES,
-        )
+        return self.read(feed, request.payload, values=following.values)
 
     # Pages of other nodes.
 
-    async def ask(self, following: Following, payload: Payload) -> PageText | None:
+    async def ask(self, following: Following, payload: Payload) -> Followed | None:
         """
         Return a page that another node has read; None if it lacks writes for that.
 
@@ -278,11 +249,7 @@ class Watches:
             answer = None
         if answer is None:
             raise NotServing("this node reaches no replica that serves: ask another")
-        if answer.status != OK:
-            return None
-        end = _last(answer.body[answer.body.rfind(b"\n", 0, -1) + 1 :])
-        payload = self._tokens.decode(end.causal_payload)
-        return PageText(answer.body, answer.body.count(b"\n") - 1, end, payload)
+        return answer if isinstance(answer, Followed) else None
 
     def wait_for_others(self, prefix: str, limit_s: float) -> Deferred[None]:
         """Wait until another node reports a change, or time is up."""
@@ -309,17 +276,18 @@ class Watches:
                     await deferLater(self.runtime.clock, RETRY_S)
                     continue
                 self.heard = join_payloads([self.heard, found.payload])
-                if found.lines or since == NOW:
+                if found.reset or found.entries or since == NOW:
                     # Readers may have missed what has changed before the first page.
-                    self.live.changed(None if since == NOW else _keys(found.text))
-                since = found.end.checkpoint
+                    keys = [entry.key for entry in found.entries]
+                    self.live.changed(None if since == NOW or found.reset else keys)
+                since = found.checkpoint
         finally:
             self._relaying = False
             self.live.changed(None)
 
 
 class Watch:
-    """One reader; implements ``Pieces``."""
+    """One reader."""
 
     def __init__(
         self, owner: Watches, following: Following, payload: Payload, *, ends: bool
@@ -335,15 +303,21 @@ class Watch:
         self._payload = payload
         self._feed: Feed | None = None
         """Its place, while this node serves."""
+        self._first: Followed | None = None
         self._is_live = self._ended = False
         self._told_at = -math.inf
         self._live_at = owner.runtime.now()
         self._behind_until: float | None = None
         """While no node has what the reader has received: how long to look."""
 
-    async def next(self) -> bytes | None:
-        """Return the next lines, which end with a checkpoint; None at the end."""
-        piece: bytes | None = None
+    async def begin(self) -> bool:
+        """Read the first page ahead; return whether there is one."""
+        self._first = await self.next()
+        return self._first is not None
+
+    async def next(self) -> Followed | None:
+        """Return the next page; None at the end.  Ask for one at a time."""
+        piece, self._first = self._first, None
         while piece is None and not self._ended:
             if self._owner.serves:
                 piece = await self._read_here()
@@ -362,7 +336,7 @@ class Watch:
             return 0.0
         return max(now - self._live_at, 0.0)
 
-    async def _read_here(self) -> bytes | None:
+    async def _read_here(self) -> Followed | None:
         owner = self._owner
         if self._feed is None:
             self._feed = owner.begin(self._following)
@@ -376,15 +350,15 @@ class Watch:
         if not owner.serves:
             return None
         try:
-            written = owner.read(feed, self._payload, values=self._following.values)
+            page = owner.read(feed, self._payload, values=self._following.values)
         except ValueDamaged as damaged:
             try:
                 return await self._read_elsewhere()
             except NotServing:
                 raise damaged from None
-        return self._told(written)
+        return self._told(page)
 
-    async def _read_elsewhere(self) -> bytes | None:
+    async def _read_elsewhere(self) -> Followed | None:
         owner, following, now = self._owner, self._following, self._owner.runtime.now
         self._feed = None
         if self._is_live and (left_s := self._told_at + CHECKPOINT_S - now()) > 0:
@@ -402,39 +376,22 @@ class Watch:
         self._behind_until = None
         return self._told(found)
 
-    def _told(self, page: PageText) -> bytes | None:
+    def _told(self, page: Followed) -> Followed | None:
         """Return a page for the reader, unless it says nothing new."""
-        now, end = self._owner.runtime.now(), page.end
+        now, lines = self._owner.runtime.now(), page.reset + len(page.entries)
         self._following = msgspec.structs.replace(
-            self._following, since=end.checkpoint, may_reset=False
+            self._following, since=page.checkpoint, may_reset=False
         )
         due = now >= self._told_at + CHECKPOINT_S
-        if self._is_live and end.live and not page.lines and not due:
+        if self._is_live and page.live and not lines and not due:
             return None
-        self._is_live, self._told_at = end.live, now
-        if end.live:
+        self._is_live, self._told_at = page.live, now
+        if page.live:
             self._live_at = now
-        self._ended = self._ends and end.live
-        self._owner.lines += page.lines + 1
-        self._owner.resets += page.text.startswith(RESET)
-        return page.text
-
-
-class _Begun:
-    """A stream whose first piece is already there."""
-
-    def __init__(self, first: bytes, watch: Watch) -> None:
-        self._first: bytes | None = first
-        self._watch = watch
-
-    async def next(self) -> bytes | None:
-        """Return the next piece."""
-        first, self._first = self._first, None
-        return first if first is not None else await self._watch.next()
-
-    def close(self) -> None:
-        """End the stream."""
-        self._watch.close()
+        self._ended = self._ends and page.live
+        self._owner.lines += lines + 1
+        self._owner.resets += page.reset
+        return page
 
 
 def _identity(place: Place) -> object:
@@ -450,12 +407,6 @@ def _covers(given: Payload, wanted: Payload) -> bool:
     return leq(wanted.vector, given.vector) and wanted.lamport < given.lamport
 
 
-def _keys(page: bytes) -> list[str] | None:
-    """Return the keys on a page; None if it begins with a reset."""
-    found = []
-    for line in page.splitlines()[:-1]:
-        fields = msgspec.json.decode(line)
-        if fields["type"] == "reset":
-            return None
-        found.append(fields["key"])
-    return found
+def _size(page: Followed) -> int:
+    """Return about how many bytes the entries take; the same again as a port's text."""
+    return sum([ENTRY_BYTES + len(entry.value or b"") for entry in page.entries])

@@ -29,15 +29,22 @@ from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
-from twisted_kvs.core.forwards import ForwardAnswer
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import (
+    CREATED,
+    DONE,
     NO_OPTIONS,
     NOTHING_TO_DELETE,
     Executed,
     Operation,
     RequestOptions,
     Write,
+    meets,
+)
+from twisted_kvs.core.results import (
+    Changed,
+    Rejected,
+    Result,
 )
 from twisted_kvs.core.retiring import has_marker
 from twisted_kvs.replication.deciders import Deciders
@@ -46,9 +53,9 @@ from twisted_kvs.replication.group import Group
 from .causal_fetch import CausalFetch
 from .confirmations import SLOW_DISK, Confirmations
 from .deciding import ConditionalWrites
-from .forwarding import Forwarder, KeyRequest
+from .forwarding import Forwarder
 from .reads import ReadRequests
-from .results import Changed, Rejected, Result, meets
+from .request import KeyRequest
 from .running import Running
 
 
@@ -64,8 +71,8 @@ class WriteRequests:
         forwarder: Forwarder,
         fetch: CausalFetch,
         deciders: Deciders,
-        keys: ReadRequests,
-        writes: Confirmations,
+        reads: ReadRequests,
+        confirmations: Confirmations,
         running: Running,
     ) -> None:
         """Write to the replica of ``group``, or through ``forwarder``."""
@@ -78,8 +85,8 @@ class WriteRequests:
         self._conditional = ConditionalWrites(
             runtime, members, group, deciders=deciders, forwarder=forwarder
         )
-        self._keys = keys
-        self._writes = writes
+        self._reads = reads
+        self._confirmations = confirmations
         self._running = running
         self._under_way: dict[str, list[Deferred[None]]] = {}
         """Requests that have an id of their client and are not answered yet, each with
@@ -166,12 +173,12 @@ class WriteRequests:
         # If no replica answers in time, its push may still tell what it has executed.
         request = self._forwarder.with_id(request)
         if self._find_executed(request) is None:
-            answer: ForwardAnswer | KeyRequest | None
+            answer: Result | KeyRequest | None
             if request.conditional:
                 answer = await self._conditional.ask(request)
             else:
                 answer = await self._forwarder.answer_elsewhere(request)
-            if isinstance(answer, ForwardAnswer):
+            if isinstance(answer, Result):
                 return answer
             request = answer or request
         was_full = self._group.committer.full
@@ -331,7 +338,7 @@ class WriteRequests:
         executed = Executed(request.options.id, digest, first.dot, first.ts, statuses)
         if executed.id:
             replica.executed.add(executed)
-        confirmed = self._writes.confirmed(request, written[-1])
+        confirmed = self._confirmations.confirmed(request, written[-1])
         return confirmed.addCallback(
             self._changed, executed, written[0].payload, unread
         )
@@ -352,7 +359,7 @@ class WriteRequests:
         return Changed(
             executed=executed,
             payload=_with_rest(payload, unread),
-            stale=bool(unread) or not serves,
+            fresh=serves and not unread,
             copies=copies,
             repeated=repeated,
         )
@@ -381,7 +388,7 @@ class WriteRequests:
         :param found: an earlier execution, or why there is none.
         """
         if request.operation is Operation.DELETE and found is None:
-            return succeed(self._keys.show(request.key, request.payload))
+            return succeed(self._reads.show(request.key, request.payload))
         replica, keys = self._group.replica, _keys(request)
 
         async def settle() -> Result:
@@ -389,12 +396,14 @@ class WriteRequests:
                 seen = _with_rest(replica.seen(keys, payload), unread)
                 if not isinstance(found, ConditionFailed):
                     # Its client may not even have the right to read.
-                    return Rejected(found, seen)
+                    return Rejected.of(found, seen)
                 wall_us = self._runtime.wall_us()
                 read = replica.read(keys[found.at or 0], payload, wall_us=wall_us)
-                return Rejected(found, seen, read.etag)
+                return Rejected.of(found, seen, read.etag)
             repeated = found is not None
-            copies = await self._writes.copies(request, found.first) if found else 0
+            copies = (
+                await self._confirmations.copies(request, found.first) if found else 0
+            )
             seen = replica.seen(keys, payload, repeated=repeated)
             return self._changed(copies, found, seen, unread, repeated=repeated)
 
@@ -415,10 +424,10 @@ def _with_rest(payload: Payload, unread: VersionVector) -> Payload:
 def _status(write: Write, created: Mapping[str, bool]) -> int:
     """Return the result of one write; ``created`` has the keys of those made."""
     if write.checks_only:
-        return 200
+        return DONE
     if write.key not in created:
         return NOTHING_TO_DELETE
-    return 201 if created[write.key] and write.value is not None else 200
+    return CREATED if created[write.key] and write.value is not None else DONE
 
 
 def _keys(request: KeyRequest) -> list[str]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import msgspec
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -21,8 +20,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import NOW, Following
 from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Pieces
-from twisted_kvs.requests.bodies import CheckpointLine, KeyLine, ResetLine
+from twisted_kvs.requests.watching import Watch
 
 from .globs import fixed_beginning, matcher
 
@@ -33,7 +31,6 @@ NAME_BYTES_MAX = 1024
 RETRY_S = 0.1
 _OF_SENTINELS = (b"+", b"-", b"__sentinel__:")
 """Clients subscribe to these at a Sentinel.  There is never a message."""
-_read_line = msgspec.json.Decoder(KeyLine | ResetLine | CheckpointLine).decode
 
 Deliver = Callable[[Reply], None]
 
@@ -49,7 +46,7 @@ class Channels:
         self._names: dict[bytes, dict[Deliver, None]] = {}
         self._patterns: dict[bytes, dict[Deliver, None]] = {}
         self._since = NOW
-        self._pieces: Pieces | None = None
+        self._watch: Watch | None = None
         self._reading: Deferred[None] | None = None
 
     def __len__(self) -> int:
@@ -63,12 +60,12 @@ class Channels:
         :raises KVSError: if nothing can ever be said there, or the feed cannot be read.
         """
         _check(name, pattern=pattern)
-        if self._pieces is None and not name.startswith(_OF_SENTINELS):
+        if self._watch is None and not name.startswith(_OF_SENTINELS):
             await self._open()
         (self._patterns if pattern else self._names).setdefault(name, {})[deliver] = (
             None
         )
-        if self._reading is None and self._pieces is not None:
+        if self._reading is None and self._watch is not None:
             self._reading = ensureDeferred(self._read()).addErrback(self._failed)
 
     def leave(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
@@ -89,49 +86,46 @@ class Channels:
         self._since = NOW
 
     def _close(self) -> None:
-        pieces, self._pieces = self._pieces, None
-        if pieces is not None:
-            pieces.close()
+        watch, self._watch = self._watch, None
+        if watch is not None:
+            watch.close()
 
     async def _open(self) -> None:
         following = Following(since=self._since, values=False)
-        stream = await self._node.watch(following, EMPTY_PAYLOAD, ends=False)
-        if self._pieces is None:
-            self._pieces = stream.pieces
+        watch = await self._node.watch(following, EMPTY_PAYLOAD, ends=False)
+        if self._watch is None:
+            self._watch = watch
         else:
-            stream.pieces.close()
+            watch.close()
 
     async def _read(self) -> None:
         """Read the feed; continue at its last checkpoint if it ends."""
         while self:
             try:
-                if self._pieces is None:
+                if self._watch is None:
                     await self._open()
-                assert self._pieces is not None
-                piece = await self._pieces.next()
+                assert self._watch is not None
+                page = await self._watch.next()
             except KVSError:
-                piece = None
-            if piece is None:
+                page = None
+            if page is None:
                 self._close()
                 await deferLater(self._node.runtime.clock, RETRY_S)
                 continue
-            for line in piece.splitlines():
-                self._tell(_read_line(line))
+            self._since = page.checkpoint
+            for entry in page.entries:
+                key, event = (
+                    entry.key.encode(),
+                    b"del" if entry.value is None else b"set",
+                )
+                self._say(OF_KEY + key, event)
+                self._say(OF_EVENT + event, key)
 
     def _failed(self, failure: Failure) -> None:
         self._reading = None
         self._close()
         if not failure.check(CancelledError):
             self._log.failure("internal error in notifications", failure)
-
-    def _tell(self, line: KeyLine | ResetLine | CheckpointLine) -> None:
-        if isinstance(line, CheckpointLine):
-            self._since = line.checkpoint
-        elif isinstance(line, KeyLine):
-            key = line.key.encode()
-            event = b"set" if line.deleted is msgspec.UNSET else b"del"
-            self._say(OF_KEY + key, event)
-            self._say(OF_EVENT + event, key)
 
     def _say(self, name: bytes, message: bytes) -> None:
         for deliver in list(self._names.get(name, ())):

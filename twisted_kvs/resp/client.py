@@ -161,9 +161,9 @@ class RedisClient:
         if not self.used:
             self.used = True
             if node.members.peers:
-                await node.keys.catch_up()
+                await node.reads.catch_up()
         is_new = node.runtime.now() < self.began + RECENT_S
-        return is_new and not node.keys.answers_alone
+        return is_new and not node.reads.answers_alone
 
     async def run(
         self, step: Callable[[Keyspace], _Result], *, writes: bool = False

@@ -51,9 +51,8 @@ class RedisPort(Port, Factory):
         transactions = Transactions(
             runtime,
             node.group,
-            keys=node.keys,
-            changes=node.changes,
-            tokens=node.tokens,
+            keys=node.reads,
+            changes=node.writes,
         )
         self._certificates = certificates
         self._log = RequestLog() if logs_requests else None

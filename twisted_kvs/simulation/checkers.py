@@ -42,7 +42,7 @@ from twisted_kvs.core.retiring import NOBODY, Retired, has_marker
 from twisted_kvs.core.state import Commit
 from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.api import Answer
 
 from .cluster import SimulatedCluster
 from .disk import SimulatedDisk

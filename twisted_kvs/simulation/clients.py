@@ -30,7 +30,8 @@ from twisted_kvs.core.requests import (
 )
 from twisted_kvs.core.retiring import has_marker
 from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.api import Answer
 
 from .cluster import STEP_S, Process
 from .looking import tell
@@ -323,12 +324,12 @@ class Clients:
         node, payload = asking.node, asking.node.payloads.decode(asking.token)
         operation, options = asking.operation, asking.options
         if not operation.reads:
-            return node.answers.change(operation, asking.writes, payload, options)
+            return Answers(node).change(operation, asking.writes, payload, options)
         if self._reads_itself(node):
             asking.forwards = self.cluster.network.forwards[node.me]
         if operation is Operation.KEYS:
-            return node.answers.look(operation, "", payload, options)
-        answer = node.answers.get(asking.key, payload, options)
+            return Answers(node).look(operation, "", payload, options)
+        answer = Answers(node).get(asking.key, payload, options)
         return answer if isinstance(answer, Deferred) else succeed(answer)
 
     def _answered(self, result: Answer | Failure, asking: Asking) -> None:

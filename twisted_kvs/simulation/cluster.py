@@ -25,8 +25,10 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.state import Commit
 from twisted_kvs.core.view import View
 from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Answer
 from twisted_kvs.storage.api import START
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.api import Answer
+from twisted_kvs.web.protocol4 import TextReadingTransport, answer_peer
 
 from .disk import SimulatedDisk
 from .network import Network
@@ -71,19 +73,19 @@ class Client:
         node = self._cluster.nodes[at]
         payload = node.payloads.decode(self.token)
         json = msgspec.json.encode(value)
-        return self._take(node.answers.put(key, json, payload))
+        return self._take(Answers(node).put(key, json, payload))
 
     def delete(self, at: Name, key: str) -> Answer:
         """Delete a key; keep the payload of the answer, also of a 404."""
         node = self._cluster.nodes[at]
         payload = node.payloads.decode(self.token)
-        return self._take(node.answers.delete(key, payload))
+        return self._take(Answers(node).delete(key, payload))
 
     def get(self, at: Name, key: str) -> str | None:
         """Read a key; None if there is no such key."""
         node = self._cluster.nodes[at]
         payload = node.payloads.decode(self.token)
-        answer = self._take(node.answers.get(key, payload))
+        answer = self._take(Answers(node).get(key, payload))
         if answer.status == 404:
             return None
         value: str = msgspec.json.decode(answer.body)["value"]
@@ -214,19 +216,20 @@ class SimulatedCluster:
             rng=random.Random(self.rng.getrandbits(64)),
             speaks=self.speaks.get(name, PROTOCOL_VERSION),
         )
+        transport = self.network.transport(name, boot_id, clock)
+        payloads = PayloadCodec(Secrets((DEFAULT_SECRET,)))
         node = Node(
             runtime,
             storage=disk,
             stored=disk.open(),
-            transport=self.network.transport(name, boot_id, clock),
-            payloads=PayloadCodec(Secrets((DEFAULT_SECRET,))),
+            transport=TextReadingTransport(transport, payloads),
+            payloads=payloads,
             first_view=view,
             replica_count=k,
             fatal=fatal,
         )
-        self.network.listen(
-            name, boot_id, node.answer_peer, speaks=runtime.speaks, beside=beside
-        )
+        answer = functools.partial(answer_peer, node)
+        self.network.listen(name, boot_id, answer, speaks=runtime.speaks, beside=beside)
         node.start()
         beat = self.clock.seconds() + self.rng.random() * 0.5
         process = Process(name, boot_id, node, clock, disk, beat)

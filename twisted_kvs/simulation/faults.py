@@ -31,9 +31,8 @@ MESSAGES = (
     "Push",
     "PushAnswer",
     "Forward",
-    "ForwardAnswer",
     "ForwardGets",
-    "GetAnswers",
+    *["Forwarded"] * 2,  # It answers both.
 )
 """Kinds of messages during which a process can be killed."""
 _WELL: tuple[Op, ...] = (("revive",), ("heal",), ("quiet",))

@@ -8,7 +8,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.versions import winner
 from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.api import Answer
 
 from .cluster import SimulatedCluster
 

@@ -13,7 +13,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 from twisted_kvs.core.requests import Operation, RequestOptions
 from twisted_kvs.core.requests import Write as RequestedWrite
 from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.api import Answer
 
 from .cluster import SimulatedCluster
 from .oracle import Oracle, covered, joined

@@ -25,6 +25,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
+from twisted_kvs.web.answers import Answers
 
 from .clients import PATIENCE_S, Clients
 from .cluster import Died
@@ -237,7 +238,7 @@ class Storm:
         for node in list(self.cluster.nodes.values()):
             try:
                 answer = self.cluster.wait(
-                    node.answers.get(self.clients.keys[0], EMPTY_PAYLOAD)
+                    Answers(node).get(self.clients.keys[0], EMPTY_PAYLOAD)
                 )
             except (Died, Overloaded, Removed):
                 return False
@@ -321,7 +322,7 @@ class Storm:
         for name in self.names:
             for key, right in shown.items():
                 node = self.cluster.nodes[name]
-                answer = self.cluster.wait(node.answers.get(key, EMPTY_PAYLOAD))
+                answer = self.cluster.wait(Answers(node).get(key, EMPTY_PAYLOAD))
                 with checking("staleness"):
                     stale = "KVS-Stale" in dict(answer.headers)
                     assert not stale, f"{name} flags its answer as stale"

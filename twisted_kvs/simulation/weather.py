@@ -13,7 +13,7 @@ from twisted_kvs.core.errors import BadRequest, DiskFull, Overloaded, Removed
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.view import View
 from twisted_kvs.node import Node
-from twisted_kvs.requests.bodies import ViewUpdated
+from twisted_kvs.requests.view import Regrouped
 
 from .checkers import ANSWER_S, SLACK_S
 from .clients import Clients
@@ -446,9 +446,9 @@ class Weather:
         if took > ANSWER_S + SLACK_S and not stood:
             raise Violation("answers", f"{node.me} took {took:.3f} s for a view change")
 
-    def _changed(self, updated: ViewUpdated) -> None:
+    def _changed(self, updated: Regrouped) -> None:
         self.events["view changed"] += 1
-        alive = updated.number_of_nodes
+        alive = updated.alive
         if not 0 <= alive <= len(self.names):
             raise Violation("answers", f"{alive} of {len(self.names)} nodes are alive")
 

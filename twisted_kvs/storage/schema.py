@@ -30,8 +30,9 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.fence import Fence
 from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.state import ReplicaState
-from twisted_kvs.core.versions import WireVector, key_hash
+from twisted_kvs.core.versions import key_hash
 from twisted_kvs.core.view import NO_MEMBERSHIP, Member, ReplicaCount, ViewRecord
+from twisted_kvs.core.wire import WireVector
 
 from .api import STORE_FORMAT
 from .faults import explain

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from msgspec import structs
+from msgspec import UNSET, structs
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
 from twisted.internet.interfaces import IReactorTime
 
@@ -15,10 +15,12 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, join_payloads
 from twisted_kvs.core.requests import Operation, RequestOptions, Write
 from twisted_kvs.metrics import Kind
 from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Answer, Stream
-from twisted_kvs.requests.bodies import NodeDetails, Replicas, to_json
+from twisted_kvs.requests.view import Regrouped
 
 from . import batches, parsing
+from .answers import Answers
+from .api import Answer, Stream
+from .bodies import NodeDetails, Replicas, ViewUpdated, to_json
 from .bulk_lines import check_type
 from .conditions import (
     READ_HEADERS,
@@ -44,7 +46,12 @@ class ClientApi:
     app = make_app()
 
     def __init__(
-        self, node: Node, clock: IReactorTime, *, wall_us: Callable[[], int]
+        self,
+        node: Node,
+        replies: Answers,
+        clock: IReactorTime,
+        *,
+        wall_us: Callable[[], int],
     ) -> None:
         """
         Answer for ``node``.
@@ -53,7 +60,7 @@ class ClientApi:
         :param wall_us: wall clock in microseconds since the epoch.
         """
         self._node, self._clock = node, clock
-        self._answers = node.answers
+        self._answers = replies
         self._wall_us = wall_us
         self._settings = node.settings
         self._long_line = DeferredLock()
@@ -114,7 +121,7 @@ class ClientApi:
         parse_condition(Operation.WATCH, request.headers)
         following, ends, token = parse_following(request.query)
         payload = self._payload(request, _fields(request), token)
-        return self._node.watch(following, payload, ends=ends)
+        return self._answers.watch(following, payload, ends=ends)
 
     @app.route("/v1/versions/<path:key>", methods=["GET"])
     @answers(Kind.LIST, Right.READ)
@@ -248,8 +255,13 @@ class ClientApi:
             name = parse_name(parsing.text_field(_fields(request), "ip_port"))
         except BadName as error:
             raise BadName(f"ip_port: {error}") from None
-        updating = self._node.update_view(kind, name)
-        return updating.addCallback(lambda done: Answer(200, to_json(done)))
+
+        def answer(done: Regrouped) -> Answer:
+            number = done.number if kind == "add" else UNSET
+            body = ViewUpdated(node_id=number, number_of_nodes=done.alive)
+            return Answer(200, to_json(body))
+
+        return self._node.update_view(kind, name).addCallback(answer)
 
     def _payload(
         self, request: HttpRequest, fields: parsing.Fields, in_query: str | None = None

@@ -1,13 +1,7 @@
 """
 Health checks: ``/health/live`` and ``/health/ready``.
 
-A process is live if it answers.  A node is ready if no other known node would give
-clients better answers: it serves, or reaches a replica that does.  If no live replica
-is known to serve, a provisional one is enough.  Otherwise a partition without a serving
-replica would have no ready node.
-
-A node with a full disk or too much load stays ready: it still answers reads, and a 503
-tells clients when to retry.
+A process is live if it answers; ``requests/readiness.py`` says when a node is ready.
 
 Invariant: both are answered at once, even by an overloaded node (see ``Right.NONE``).
 """
@@ -17,12 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.messages import Standing
-from twisted_kvs.limits.admission import PortState
-from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Answer
-from twisted_kvs.requests.bodies import to_json
 
+from .api import Answer
+from .bodies import to_json
 from .port.request import HttpRequest
 
 _ALIVE = Answer(200, to_json({"result": "success", "live": True}))
@@ -53,27 +44,3 @@ class HealthApi:
         if obstacle is not None:
             raise NotReady(f"not ready: {obstacle}")
         return _READY
-
-
-def obstacle(node: Node, port: PortState) -> str | None:
-    """Return why clients should use another node; None if this one is ready."""
-    members = node.members
-    if port.draining:
-        return "this node is stopping"
-    if members.removed:
-        return f"{members.me} was removed from the view"
-    standings = {
-        name: node.standing.level
-        if name == members.me
-        else node.group.of(name).standing
-        for name in members.replicas()
-    }
-    wanted = Standing.PROVISIONAL
-    if Standing.SERVING in standings.values():
-        wanted = Standing.SERVING
-    for name, standing in standings.items():
-        if standing is wanted and (name == members.me or not members.skipped(name)):
-            return None
-    if wanted is Standing.SERVING:
-        return "no serving replica can be reached"
-    return "still looking for a serving replica"

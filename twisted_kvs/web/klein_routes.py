@@ -18,12 +18,12 @@ from twisted.internet.defer import Deferred
 from twisted.web.iweb import IRequest
 from werkzeug.routing import PathConverter
 
-from twisted_kvs.answers import error_answer
 from twisted_kvs.core.errors import InternalError
 from twisted_kvs.core.keys import check_key, check_not_reserved
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests.api import Stream
 
+from .answers import error_answer
+from .api import Stream
 from .port.answering import respond
 from .port.request import HttpRequest, Reply, Right, Route
 

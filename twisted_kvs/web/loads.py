@@ -24,7 +24,6 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_kvs.answers import error_answer
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.errors import (
@@ -34,7 +33,6 @@ from twisted_kvs.core.errors import (
     Overloaded,
     TooLarge,
 )
-from twisted_kvs.core.forwards import ForwardAnswer
 from twisted_kvs.core.payload import Payload, join_payloads
 from twisted_kvs.core.requests import (
     KEYS_MAX,
@@ -45,11 +43,12 @@ from twisted_kvs.core.requests import (
     Selection,
     Write,
 )
+from twisted_kvs.core.results import Changed, Listed, Rejected
 from twisted_kvs.node import Node
-from twisted_kvs.requests.api import Answer
-from twisted_kvs.requests.bodies import Listing, Loaded, stamp, to_json
-from twisted_kvs.requests.results import Changed, Looked, Rejected
 
+from .answers import error_answer
+from .api import Answer
+from .bodies import Loaded, to_json
 from .bulk_lines import LINE_BYTES_MAX, LineSplitter, parse_line
 from .parsing import check_nesting
 from .port.incoming import IncomingBody
@@ -70,9 +69,6 @@ _AGAIN = frozenset({503, 504})
 """Nothing was done, or a replica knows by the id of the batch that it was."""
 
 _log = Logger()
-
-
-_read_listing = msgspec.json.Decoder(Listing).decode
 
 
 class _Batch:
@@ -135,7 +131,7 @@ class Load:
         self._in_flight: deque[_Batch] = deque()
         self._failed: KVSError | None = None
         """Names the first line of the first batch that was not written."""
-        self._own: set[tuple[object, object]] = set()
+        self._own: set[tuple[int, int]] = set()
         """Node and time of each batch, if that is needed to know its writes again: some
         bytes for each."""
         self._stale = False
@@ -315,36 +311,24 @@ class Load:
             wait_s = min(2 * wait_s, RETRY_WAIT_MAX_S)
 
     async def _change(self, writes: tuple[Write, ...], name: str) -> None:
-        result = await self._node.changes.change(
-            Operation.BATCH, writes, self._payload, RequestOptions(id=name, bare=True)
+        result = await self._node.writes.change(
+            Operation.BATCH, writes, self._payload, RequestOptions(id=name)
         )
-        if isinstance(result, ForwardAnswer):
-            self._check(result)
-            payload, done = Payload(result.vector, result.lamport), result.executed
-        elif isinstance(result, Changed):
-            self._stale |= result.stale
-            payload, done = result.payload, result.executed
-        else:
-            assert isinstance(result, Rejected), result
+        if isinstance(result, Rejected):
             raise result.error
+        assert isinstance(result, Changed), result
+        self._stale |= not result.fresh
+        payload, done = result.payload, result.executed
         written = 0
         if done is not None:
             written = len(writes) - done.statuses.count(NOTHING_TO_DELETE)
             if self._only_new:
                 numbers = self._node.members.view.numbers
                 number = numbers.get(actor_name(done.first[0]), 0)
-                self._own.add((number, stamp(done.ts)))
+                self._own.add((number, done.ts))
         self._written += written
         self._skipped += len(writes) - written
         self._payload = join_payloads([self._payload, payload])
-
-    def _check(self, answer: ForwardAnswer) -> None:
-        """Check the answer of another node."""
-        if answer.status == ConditionFailed.status:
-            raise ConditionFailed
-        if answer.status != 200:
-            raise InternalError(f"a batch was answered with status {answer.status}")
-        self._stale |= any(name == "KVS-Stale" for name, _ in answer.headers)
 
     async def _choose(self, writes: tuple[Write, ...]) -> tuple[Write, ...]:
         """
@@ -357,23 +341,17 @@ class Load:
             some = writes[start : start + KEYS_MAX]
             keys = tuple(write.key for write in some)
             options = RequestOptions(selection=Selection(keys=keys, values=False))
-            result = await self._node.keys.look(
+            result = await self._node.reads.look(
                 Operation.KEYS, "", self._payload, options
             )
-            if isinstance(result, ForwardAnswer):
-                self._check(result)
-                listing = _read_listing(result.body)
-            else:
-                assert isinstance(result, Looked), result
-                assert isinstance(result.found, Listing), result
-                self._stale |= not result.fresh
-                listing = result.found
-            found = {state.key: state for state in listing.keys}
+            assert isinstance(result, Listed), result
+            self._stale |= not result.fresh
+            found = {entry.key: entry for entry in result.entries}
             for write in some:
                 state = found[write.key]
                 if not state.etag:
                     chosen.append(msgspec.structs.replace(write, expects=()))
-                elif (state.node_id, state.timestamp) in self._own:
+                elif (state.node, state.ts) in self._own:
                     expects = (state.etag,)
                     chosen.append(msgspec.structs.replace(write, expects=expects))
         return tuple(chosen)

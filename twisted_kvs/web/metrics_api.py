@@ -27,9 +27,10 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Histogram, Traffic
 from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
-from twisted_kvs.requests.api import Answer
 from twisted_kvs.service.turns import TurnProbe
 
+from .answers import Answers
+from .api import Answer
 from .port.request import HttpRequest
 
 
@@ -40,6 +41,7 @@ class NodeCollector(Collector):
         self,
         node: Node,
         *,
+        answers: Answers,
         port: PortState,
         traffic: tuple[Traffic, ...],
         turns: TurnProbe,
@@ -47,7 +49,7 @@ class NodeCollector(Collector):
         certificates: Certificates | None = None,
     ) -> None:
         """Collect from ``node``; ``traffic`` is of requests to peers and from peers."""
-        self._node, self._port = node, port
+        self._node, self._answers, self._port = node, answers, port
         self._traffic, self._turns, self._ready = traffic, turns, ready
         self._certificates = certificates
 
@@ -188,7 +190,7 @@ class NodeCollector(Collector):
         yield CounterMetricFamily(
             "kvs_stale_answers",
             "Answers about a key that may be stale, marked with KVS-Stale.",
-            node.answers.stale,
+            self._answers.stale,
         )
         yield CounterMetricFamily(
             "kvs_conflicts",

@@ -21,9 +21,8 @@ from twisted_kvs.core.requests import KEYS_MAX, LISTED_MAX, TTL_S_MAX, WRITES_MA
 from twisted_kvs.core.values import MEDIA_TYPE_MAX
 from twisted_kvs.core.versions import KEY_CODE_POINTS_MAX
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests import bodies
 
-from . import parsing
+from . import bodies, parsing
 from .batches import STAMP, BatchWrite
 from .conditions import COPIES_MAX
 from .health_api import NotReady

@@ -15,8 +15,7 @@ from html import escape
 from importlib.resources import files
 from typing import NamedTuple
 
-from twisted_kvs.requests.api import Answer
-
+from .api import Answer
 from .parsing import parse_query
 from .port.request import HttpRequest
 

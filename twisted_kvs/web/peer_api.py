@@ -12,7 +12,6 @@ import hashlib
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from twisted_kvs.answers import error_answer
 from twisted_kvs.core.errors import (
     BadPeerMessage,
     BadRequest,
@@ -25,10 +24,12 @@ from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
 from twisted_kvs.node import Node
 from twisted_kvs.peers.envelope import Envelope, peer_path
 from twisted_kvs.peers.gate import PeerGate
-from twisted_kvs.requests.api import Answer
 
+from .answers import error_answer
+from .api import Answer
 from .port.answering import signed_answer
 from .port.request import HttpRequest
+from .protocol4 import answer_peer
 
 
 class PeerApi:
@@ -71,7 +72,8 @@ class PeerApi:
         except KVSError as error:
             gate.complain(envelope.sender, error)
             raise
-        answered = self._node.answer_peer(
+        answered = answer_peer(
+            self._node,
             envelope.sender,
             envelope.boot_id,
             message,

@@ -9,13 +9,14 @@ from twisted_kvs.metrics import Traffic
 from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.gate import PeerGate
-from twisted_kvs.requests.api import Answer
-from twisted_kvs.requests.bodies import to_json
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.service.turns import TurnProbe
 
+from .answers import Answers
+from .api import Answer
+from .bodies import to_json
 from .client_api import ClientApi
-from .health_api import HealthApi, obstacle
+from .health_api import HealthApi
 from .metrics_api import MetricsApi, NodeCollector
 from .peer_api import PeerApi
 from .port.client_gate import ClientGate
@@ -49,6 +50,11 @@ def make_port(
     """
     state = PortState(node.settings, node.runtime.clock)
 
+    answers = Answers(node)
+
+    def obstacle() -> str | None:
+        return node.obstacle(draining=state.draining)
+
     def status(request: HttpRequest) -> Answer:
         """Return the state of this node, for operators."""
         return Answer(200, to_json(describe(node)))
@@ -58,10 +64,11 @@ def make_port(
         port=state,
         traffic=traffic,
         turns=turns,
-        ready=lambda: obstacle(node, state) is None,
+        answers=answers,
+        ready=lambda: obstacle() is None,
         certificates=certificates,
     )
-    health = HealthApi(lambda: obstacle(node, state))
+    health = HealthApi(obstacle)
     operators = Operators(
         live=health.live,
         ready=health.ready,
@@ -69,7 +76,7 @@ def make_port(
         status=status,
     )
     routes = Routes(
-        ClientApi(node, node.runtime.clock, wall_us=node.runtime.wall_us),
+        ClientApi(node, answers, node.runtime.clock, wall_us=node.runtime.wall_us),
         PeerApi(node, gate=gate),
         operators,
     )

@@ -15,8 +15,8 @@ from twisted_kvs.core.errors import BadRequest, KVSError, MethodNotAllowed, NotF
 from twisted_kvs.core.keys import RESERVED, check_not_reserved
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import PEER_PREFIX
-from twisted_kvs.requests.api import Answer
 
+from .api import Answer
 from .client_api import ClientApi
 from .page import answer_page
 from .parsing import KEYS, parse_path, parse_query

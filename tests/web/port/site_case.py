@@ -19,7 +19,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import PEER_PREFIX, Signer
 from twisted_kvs.peers.gate import PeerGate
-from twisted_kvs.requests.api import Answer as Reply
+from twisted_kvs.web.api import Answer as Reply
 from twisted_kvs.web.port.request import HttpRequest, Right, Route
 from twisted_kvs.web.port.site import Site
 

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.web.fakes import FakeOperations, match_of
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.answering import respond
 from twisted_kvs.web.port.request import HttpRequest
 

@@ -23,7 +23,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.peers.envelope import Signer, peer_path
 from twisted_kvs.peers.gate import PeerGate
-from twisted_kvs.requests.api import Answer
+from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.readers import SimpleReader
 from twisted_kvs.web.port.site import Site
 

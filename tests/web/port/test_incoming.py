@@ -12,7 +12,7 @@ from twisted_kvs.core.errors import BadRequest, KVSError
 from twisted_kvs.limits.admission import LOADS_MAX
 from twisted_kvs.limits.port import SWEEP_S
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests.api import Answer as Reply
+from twisted_kvs.web.api import Answer as Reply
 from twisted_kvs.web.port.connection import REQUEST_S
 from twisted_kvs.web.port.incoming import HELD_BYTES_MAX
 from twisted_kvs.web.port.request import HttpRequest, Right, Route

@@ -19,7 +19,7 @@ from tests.web.port.site_case import (
 )
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.limits.outbox import CLOSE_S
-from twisted_kvs.requests.api import Answer as Reply
+from twisted_kvs.web.api import Answer as Reply
 from twisted_kvs.web.port.connection import (
     IDLE_S,
     LINGER_IDLE_S,

@@ -18,7 +18,7 @@ from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
 from twisted_kvs.limits.outbox import CLOSE_S
 from twisted_kvs.limits.port import SWEEP_S
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests.api import Stream
+from twisted_kvs.web.api import Stream
 from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.connection import IDLE_S, READ_AHEAD_BYTES
 from twisted_kvs.web.port.open_stream import TOKEN_CHECK_S

@@ -12,7 +12,7 @@ from twisted_kvs.commands.replies import (
 )
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.requests import LISTED_MAX, WRITES_MAX, Selection, Write
-from twisted_kvs.requests.bodies import Listing
+from twisted_kvs.core.results import Listed
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.globs import fixed_beginning, matcher
 
@@ -22,7 +22,7 @@ FLUSHED_MAX = 10_000
 """More deletions than this take longer than clients wait."""
 
 
-async def _page(client: RedisClient, selection: Selection) -> Listing:
+async def _page(client: RedisClient, selection: Selection) -> Listed:
     token = client.token()
     if token is not None:
         token.check_right("read")
@@ -61,7 +61,7 @@ async def scan(client: RedisClient, args: Args) -> Reply:
     if page.next is not None:
         following = _cursor(page.next)
         shared.remember(following, page.next)
-    keys = [state.key.encode() for state in page.keys if kind.lower() == b"string"]
+    keys = [state.key.encode() for state in page.entries if kind.lower() == b"string"]
     return [b"%d" % following, [key for key in keys if matches(key)]]
 
 
@@ -84,7 +84,7 @@ async def _find(client: RedisClient, pattern: bytes, most: int) -> list[bytes]:
             client,
             Selection(after=after, prefix=prefix, limit=LISTED_MAX, values=False),
         )
-        found += [key for state in page.keys if matches(key := state.key.encode())]
+        found += [key for state in page.entries if matches(key := state.key.encode())]
         if len(found) > most:
             raise RedisError(f"ERR there are more than {most} keys; use SCAN")
         if page.next is None:
@@ -105,9 +105,9 @@ async def dbsize(client: RedisClient, args: Args) -> Reply:
 async def randomkey(client: RedisClient, args: Args) -> Reply:
     """Return one of the first keys."""
     page = await _page(client, Selection(limit=100, values=False))
-    if not page.keys:
+    if not page.entries:
         return None
-    return client.shared.node.runtime.rng.choice(page.keys).key.encode()
+    return client.shared.node.runtime.rng.choice(page.entries).key.encode()
 
 
 async def flush(client: RedisClient, args: Args) -> Reply:

@@ -20,17 +20,13 @@ MASTER = b"kvs"
 """The name of the service for clients that ask a Sentinel."""
 
 
-def _is_ready(client: RedisClient) -> bool:
-    shared = client.shared
-    standing, members = shared.node.standing, shared.node.members
-    return not shared.state.draining and (
-        standing.serves or not members.is_replica or not members.peers
-    )
+def _obstacle(client: RedisClient) -> str | None:
+    return client.shared.node.obstacle(draining=client.shared.state.draining)
 
 
 def _master(client: RedisClient) -> Reply:
-    if not _is_ready(client):
-        raise NotServing("this node has not caught up, or will stop; ask another node")
+    if obstacle := _obstacle(client):
+        raise NotServing(f"{obstacle}; ask another node")
     host, port = client.own_address
     fields = {
         "name": MASTER.decode(),
@@ -61,7 +57,7 @@ def sentinel(client: RedisClient, args: Args) -> Reply:
     """Answer as a Sentinel that has this node as its master."""
     match args.take().upper(), args.rest():
         case b"GET-MASTER-ADDR-BY-NAME", [name]:
-            if name != MASTER or not _is_ready(client):
+            if name != MASTER or _obstacle(client):
                 return NoArray()
             host, port = client.own_address
             return [host.encode(), b"%d" % port]

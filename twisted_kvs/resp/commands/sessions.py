@@ -44,5 +44,5 @@ async def session(client: RedisClient, args: Args) -> Reply:
         return tokens.encode(transactions.past).encode()
     payload = tokens.decode(args.take().decode("latin-1"))
     transactions.learn(payload)
-    await shared.node.keys.wait_for(payload)
+    await shared.node.reads.wait_for(payload)
     return int(transactions.answers_alone())

@@ -23,7 +23,6 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twisted_kvs.answers import UNAVAILABLE
 from twisted_kvs.core.errors import (
     BadRequest,
     KVSError,
@@ -36,7 +35,8 @@ from twisted_kvs.limits.outbox import BYTES_PER_S_MIN, CLOSE_S, Outbox
 from twisted_kvs.limits.seats import Activity
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.tls import HANDSHAKE
-from twisted_kvs.requests.api import Answer, Stream
+from twisted_kvs.web.answers import UNAVAILABLE
+from twisted_kvs.web.api import Answer, Stream
 
 from .answering import head_of, refusal, respond
 from .connections import Connections

@@ -18,7 +18,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.requests.api import Stream
+from twisted_kvs.web.api import Stream
 
 TOKEN_CHECK_S = 5.0
 """How often the access token of a stream is checked again."""

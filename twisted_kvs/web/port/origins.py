@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests.api import Answer
-from twisted_kvs.requests.bodies import to_json
+from twisted_kvs.web.api import Answer
+from twisted_kvs.web.bodies import to_json
 
 from .request import HttpRequest, Match, Right, Route
 

@@ -20,7 +20,7 @@ from twisted_kvs.limits.admission import Lane
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import Envelope
 from twisted_kvs.peers.gate import PeerGate
-from twisted_kvs.requests.api import Answer, Stream
+from twisted_kvs.web.api import Answer, Stream
 
 from .incoming import IncomingBody
 

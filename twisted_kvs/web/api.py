@@ -6,12 +6,6 @@ from typing import NamedTuple, Protocol
 
 from twisted_kvs.core.values import JSON
 
-NOT_SERVING = 421
-"""The asking peer should try another node.  Not 503: the peer would take it for
-overload, and for the whole cluster if no other replica is left."""
-NOT_DECIDING = 409
-"""The same, but this node could decide if the other one cannot (R23)."""
-
 
 class Answer(NamedTuple):
     """An answer to a client."""

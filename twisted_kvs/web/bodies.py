@@ -12,8 +12,9 @@ from typing import Annotated, Literal, TypeAlias, TypedDict, TypeVar
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.results import Entry, Examined, FateName
 from twisted_kvs.core.values import unpack
-from twisted_kvs.core.versions import Version
 
 _T = TypeVar("_T")
 Optional: TypeAlias = _T | UnsetType
@@ -22,7 +23,6 @@ OnlyTrue: TypeAlias = Annotated[bool, msgspec.Meta(extra_json_schema={"const": T
 
 
 Reason: TypeAlias = Literal["timestamp", "address"]
-FateName: TypeAlias = Literal["shown", "hidden", "replaced", "unknown"]
 
 
 def to_json(body: object) -> bytes:
@@ -220,25 +220,62 @@ class ValueFields(TypedDict, total=False):
     expires: str
 
 
-def of_value(version: Version, *, read: bool = True) -> ValueFields:
-    """
-    Return the fields for the value of a version.
+def state_of(entry: Entry, body: type[KeyState] = KeyState) -> KeyState:
+    """Return the state of a key, in a list or as a line of the feed."""
+    if entry.value is None:
+        return body(key=entry.key, deleted=True)
+    return body(
+        key=entry.key,
+        etag=entry.etag,
+        timestamp=stamp(entry.ts),
+        node_id=entry.node,
+        siblings=entry.siblings if entry.siblings > 1 else UNSET,
+        **_of_value(entry.value, entry.expires),
+    )
 
-    :param read: whether to show the value itself.
-    """
-    if version.value is None:
-        return {"deleted": True}
-    fields: ValueFields = {}
-    if version.expires:
-        fields["expires"] = stamp(version.expires)
-    if not read:
-        return fields
-    binary = unpack(version.value)
-    if binary is None:
-        fields["value"] = msgspec.Raw(version.value)
-    else:
-        fields["base64"], fields["content_type"] = binary.content, binary.media_type
+
+def versions_of(found: Examined, token: str, dot: Dot | None) -> Versions:
+    """Return the versions of a key, and what has become of the write ``dot``."""
+    siblings = found.siblings
+    decided_by: Reason | None = None
+    if len(siblings) > 1:
+        decided_by = "address" if siblings[0].ts == siblings[1].ts else "timestamp"
+    write: Optional[Fate] = UNSET
+    if dot and found.fate:
+        write = Fate(dot=name_of(dot), fate=found.fate, held_by=found.held_by)
+    versions = [
+        VersionState(
+            dot=name_of(one.dot),
+            timestamp=stamp(one.ts),
+            node_id=one.node,
+            shown=one is siblings[0] and bool(found.etag),
+            **_of_value(one.value, one.expires),
+        )
+        for one in siblings
+    ]
+    return Versions(
+        decided_by=decided_by,
+        etag=found.etag or None,
+        causal_payload=token,
+        versions=versions,
+        write=write,
+    )
+
+
+def _of_value(value: bytes | None, expires: int) -> ValueFields:
+    fields: ValueFields = {"expires": stamp(expires)} if expires else {}
+    if value is None:
+        fields["deleted"] = True
+    elif binary := unpack(value):
+        fields["content_type"], fields["base64"] = binary
+    elif value:
+        fields["value"] = msgspec.Raw(value)
     return fields
+
+
+def name_of(dot: Dot) -> str:
+    """Return a dot as clients see it."""
+    return f"{dot[0]}:{dot[1]}"
 
 
 def stamp(ts: int) -> str:

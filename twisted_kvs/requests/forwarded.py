@@ -1,0 +1,134 @@
+"""Answers the requests that other nodes forward to this one, or refuses them (R13)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.errors import DiskFull, NotServing, Removed, ValueDamaged
+from twisted_kvs.core.forwards import GETS_BYTES_MAX, Forward, Forwarded, ForwardGets
+from twisted_kvs.core.messages import NOT_DECIDING, NOT_SERVING, Refused, Standing
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.requests import Operation, meets
+from twisted_kvs.core.results import Read, Result
+from twisted_kvs.core.values import UNREAD, VALUE_BYTES_MAX
+from twisted_kvs.replication.deciders import Deciders
+from twisted_kvs.replication.standing import OwnStanding
+
+from .reads import ReadRequests
+from .request import KeyRequest
+from .writes import WriteRequests
+
+
+class ForwardedRequests:
+    """The requests that this node gets from other nodes."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica: Replica,
+        *,
+        standing: OwnStanding,
+        deciders: Deciders,
+        reads: ReadRequests,
+        writes: WriteRequests,
+    ) -> None:
+        self._runtime = runtime
+        self._members = members
+        self._replica = replica
+        self._standing = standing
+        self._deciders = deciders
+        self._reads = reads
+        self._writes = writes
+
+    def answer_gets(self, message: ForwardGets) -> Forwarded:
+        """Answer those GETs for which this node need not wait."""
+        results: list[Result | None] = [None] * len(message.gets)
+        # Without a view, this node would answer as if it was the only member.
+        if self._standing.serves and self._members.view.entries:
+            room = GETS_BYTES_MAX if len(message.gets) > 1 else VALUE_BYTES_MAX
+            for place, get in enumerate(message.gets):
+                read = self._reads.at_once(get.key, Payload(get.vector, get.lamport))
+                if read is None:
+                    continue
+                read = _light(read, get.unless)
+                size = len(read.version.value or b"") if read.version else 0
+                if size <= room:
+                    room -= size
+                    results[place] = read
+        return Forwarded(self._replica.applied.lamport, results)
+
+    async def answer(
+        self, forward: Forward, asker_left: Callable[[], bool]
+    ) -> Forwarded | Refused:
+        """
+        Answer a request, or refuse it so that another replica is asked.
+
+        :param asker_left: returns whether the sender has closed its connection.
+        """
+        limit_s = min(forward.budget_ms / 1000, self._runtime.settings.request_s)
+        request = KeyRequest(
+            operation=forward.operation,
+            writes=forward.writes,
+            options=forward.options,
+            payload=Payload(forward.vector, forward.lamport),
+            deadline=self._runtime.now() + limit_s,
+            upto=forward.upto,
+            asker_left=asker_left,
+        )
+        if refusal := await self._refusal(request):
+            return refusal
+        try:
+            if request.operation.reads:
+                result = await self._reads.read(request)
+            else:
+                result = await self._writes.execute(request)
+        except ValueDamaged:
+            # Not its text, which may have a key: both nodes log refusals.
+            me = self._members.me
+            return Refused(ValueDamaged.status, f"{me} has a damaged value")
+        except NotServing as error:
+            return Refused(NOT_SERVING, str(error))
+        if isinstance(result, Read):
+            result = _light(result, request.options.unless)
+        return Forwarded(self._replica.applied.lamport, [result])
+
+    async def _refusal(self, request: KeyRequest) -> Refused | None:
+        """Return why another replica should answer; None if this one does."""
+        # The sender knows no replica that serves, so wait until this one may.
+        await self._standing.search_ended()
+        me = self._members.me
+        if self._members.removed:
+            return Refused(Removed.status, f"{me} was removed from the view")
+        if not self._members.view.entries:
+            # Just added, but the view has not arrived: this node would answer as if it
+            # was the only member.
+            return Refused(NOT_SERVING, f"{me} has no view yet")
+        if not self._members.is_replica or self._standing.level is Standing.LAGGING:
+            return Refused(NOT_SERVING, f"{me} is not a serving replica")
+        needs_all = request.conditional or request.operation is Operation.WATCH
+        if needs_all and not self._standing.serves:
+            return Refused(NOT_SERVING, f"{me} may lack writes")
+        if request.conditional:
+            await self._deciders.settled()
+            queue = self._deciders.queue(request.options.tried)
+            if me not in queue:
+                return Refused(DiskFull.status, f"{me} cannot write now")
+            if me != queue[0]:
+                return Refused(NOT_DECIDING, f"{queue[0]} decides about conditions")
+        return None
+
+
+def _light(read: Read, unless: tuple[str, ...]) -> Read:
+    """Leave out the past, which the payload covers, and a value that the client has."""
+    version = read.version
+    if version is not None and unless and meets(read.etag, unless):
+        return replace(read, version=replace(version, past={}, value=UNREAD))
+    if version is not None and version.past:
+        return replace(read, version=replace(version, past={}))
+    return read

@@ -1,0 +1,35 @@
+"""
+Whether clients should use a node, at whichever port they ask.
+
+A node is ready if no other known node would give clients better answers: it serves, or
+reaches a replica that does.  If no live replica is known to serve, a provisional one is
+enough.  Otherwise a partition without a serving replica would have no ready node.
+
+A node with a full disk or too much load stays ready: it still answers reads, and tells
+clients when to retry.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.core.messages import Standing
+from twisted_kvs.replication.group import Group
+
+
+def find_obstacle(members: Members, group: Group, own: Standing) -> str | None:
+    """Return why clients should use another node; None if this one is ready."""
+    if members.removed:
+        return f"{members.me} was removed from the view"
+    standings = {
+        name: own if name == members.me else group.of(name).standing
+        for name in members.replicas()
+    }
+    wanted = Standing.PROVISIONAL
+    if Standing.SERVING in standings.values():
+        wanted = Standing.SERVING
+    for name, standing in standings.items():
+        if standing is wanted and (name == members.me or not members.skipped(name)):
+            return None
+    if wanted is Standing.SERVING:
+        return "no serving replica can be reached"
+    return "still looking for a serving replica"

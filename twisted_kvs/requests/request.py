@@ -1,0 +1,48 @@
+"""A client's request while a node works on it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from twisted_kvs.core.causality import EMPTY, VersionVector
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
+
+_SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
+
+
+class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A client's request about keys, parsed and verified."""
+
+    operation: Operation
+    writes: tuple[Write, ...]
+    """Of a GET or VERSIONS: the key, without a value.  KEYS has none."""
+    options: RequestOptions = NO_OPTIONS
+    payload: Payload
+    deadline: float
+    """Monotonic seconds; includes the time that this node needs for its answer."""
+    upto: VersionVector = EMPTY
+    """Covers what the node that forwarded it has of these keys (R13)."""
+    asker_left: Callable[[], bool] | None = None
+    """Of a forwarded request: returns whether the node that forwarded it has closed the
+    connection.  That node has given up by then, so a late write must be refused."""
+
+    @property
+    def key(self) -> str:
+        """The key; empty if the request is about several."""
+        return "" if self.operation in _SEVERAL_KEYS else self.writes[0].key
+
+    @property
+    def conditional(self) -> bool:
+        """Whether it writes only if a condition holds."""
+        for write in self.writes:  # noqa: SIM110  # a generator takes longer
+            if write.expects is not None:
+                return True
+        return False
+
+    @property
+    def judges(self) -> bool:
+        """Whether the values that are there decide what is written."""
+        return any(w.value is None or w.expects is not None for w in self.writes)

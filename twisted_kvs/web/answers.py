@@ -1,0 +1,312 @@
+"""
+Answers requests about keys in HTTP: JSON fields, headers, and the causal payload.
+
+Every answer about a key is made here, whichever node has found its result.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Iterator, Mapping
+
+import msgspec
+from twisted.internet.defer import Deferred
+
+from twisted_kvs.core.causality import Actor, actor_name
+from twisted_kvs.core.errors import KVSError, MethodNotAllowed, NotFound, Unauthorized
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.requests import (
+    NO_OPTIONS,
+    Following,
+    Operation,
+    RequestOptions,
+    Write,
+    meets,
+)
+from twisted_kvs.core.results import (
+    Changed,
+    Examined,
+    Followed,
+    Read,
+    Rejected,
+    Result,
+)
+from twisted_kvs.core.values import from_stored, media_type_of, unpack
+from twisted_kvs.core.versions import etag, etag_of_name
+from twisted_kvs.node import Node
+
+from .api import Answer, Stream
+from .bodies import Listing, stamp, state_of, to_json, versions_of
+from .feed import LINES, FeedLines
+
+INERT = (
+    ("Content-Security-Policy", "default-src 'none'; sandbox"),
+    ("X-Content-Type-Options", "nosniff"),
+)
+"""Keeps a browser from running a stored HTML file as a page of the node."""
+EXPIRES = "KVS-Expires"
+RETRY_AFTER_S = 1
+"""How long a client should wait after a 503, in whole seconds."""
+UNAVAILABLE = 503
+NO_FIELDS: Mapping[str, object] = {}
+_OF_ONE_KEY = frozenset({Operation.GET, Operation.PUT, Operation.DELETE})
+
+
+def error_answer(
+    error: KVSError, *, detailed: bool = False, more: Mapping[str, object] = NO_FIELDS
+) -> Answer:
+    """
+    Return the answer for an error.
+
+    :param detailed: whether to add the error's code, as paths under ``/v1/`` do.
+    :param more: fields to add.
+    """
+    fields: dict[str, object] = {"result": "error", "msg": str(error)}
+    if detailed:
+        fields["code"] = error.code
+        if error.at is not None:
+            fields["at"] = error.at
+    fields.update(more)
+    headers = []
+    if isinstance(error, Unauthorized):
+        headers.append(("WWW-Authenticate", "Bearer"))
+    if error.status == UNAVAILABLE:
+        headers.append(("Retry-After", str(RETRY_AFTER_S)))
+    if isinstance(error, MethodNotAllowed):
+        headers.append(("Allow", error.allow))
+    # ASCII escapes lone surrogates, which UTF-8 cannot encode.
+    body = f"{json.dumps(fields)}\n".encode("ascii")
+    return Answer(error.status, body, tuple(headers))
+
+
+class Answers:
+    """
+    Answers the requests that one node gets.
+
+    Its methods raise or fail only with a ``KVSError``.  Every Deferred fires within
+    ``request_s``; do not cancel it, not even when the client hangs up.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._header_bytes_max = node.settings.payload_header_sent_bytes_max
+        self._header_bytes_accepted = node.settings.payload_header_bytes_max
+        self._tokens = node.tokens
+        self._lines = FeedLines(node.tokens)
+        self.stale = 0
+        """How many answers were flagged as stale."""
+
+    def get(
+        self, key: str, payload: Payload, options: RequestOptions = NO_OPTIONS
+    ) -> Answer | Deferred[Answer]:
+        """Read a key: 200 or 404; 304 if ``options.unless`` names its ETag."""
+        found = self._node.reads.get(key, payload, options)
+        if isinstance(found, Deferred):
+            return found.addCallback(self._got, key, payload, options)
+        return self._of_read(key, found, options)
+
+    def _got(
+        self, found: Result, key: str, payload: Payload, options: RequestOptions
+    ) -> Answer | Deferred[Answer]:
+        if options.unless and not self._fits(self._tokens.encode(found.payload)):
+            # There is no 304 then, and a replica may have left out the value.
+            return self.get(key, payload, msgspec.structs.replace(options, unless=()))
+        return self.write(found, Operation.GET, (Write(key),), options)
+
+    def _fits(self, token: str) -> bool:
+        """Whether a client can send back a payload that it gets in a header."""
+        return len(token) <= self._header_bytes_accepted
+
+    def watch(
+        self, following: Following, payload: Payload, *, ends: bool
+    ) -> Deferred[Stream]:
+        """Follow a prefix: 200, and a line for each key."""
+        opening = self._node.watch(following, payload, ends=ends)
+        return opening.addCallback(self._lines.stream)
+
+    def look(
+        self, operation: Operation, key: str, payload: Payload, options: RequestOptions
+    ) -> Deferred[Answer]:
+        """List keys, or the versions of a key: 200."""
+        looking = self._node.reads.look(operation, key, payload, options)
+        return looking.addCallback(self.write, operation, (), options)
+
+    def change(
+        self,
+        operation: Operation,
+        writes: tuple[Write, ...],
+        payload: Payload,
+        options: RequestOptions = NO_OPTIONS,
+    ) -> Deferred[Answer]:
+        """
+        Write: PUT answers 201 or 200, DELETE 200 or 404, BATCH 200.
+
+        412 if a condition fails.
+        """
+        changing = self._node.writes.change(operation, writes, payload, options)
+        return changing.addCallback(self.write, operation, writes, options)
+
+    def put(self, key: str, value: bytes, payload: Payload) -> Deferred[Answer]:
+        """Write a key: 201 or 200."""
+        return self.change(Operation.PUT, (Write(key, value),), payload)
+
+    def delete(self, key: str, payload: Payload) -> Deferred[Answer]:
+        """Delete a key: 200, or 404 if it is absent."""
+        return self.change(Operation.DELETE, (Write(key),), payload)
+
+    def write(
+        self,
+        result: Result,
+        operation: Operation,
+        writes: tuple[Write, ...],
+        options: RequestOptions,
+    ) -> Answer:
+        """Return the answer to a request."""
+        match result:
+            case Changed():
+                return self._of_change(result, operation, writes)
+            case Read():
+                return self._of_read(writes[0].key, result, options)
+            case Rejected():
+                detailed = options.bare or operation not in _OF_ONE_KEY
+                return self._of_refusal(result, detailed=detailed)
+            case Followed():
+                return Answer(200, self._lines.of(result), (), LINES)
+        token = self._tokens.encode(result.payload)
+        body: object
+        if isinstance(result, Examined):
+            body = versions_of(result, token, options.dot)
+        else:
+            body = Listing(
+                keys=[state_of(entry) for entry in result.entries],
+                prefixes=result.folders,
+                next=result.next,
+                causal_payload=token,
+            )
+        return Answer(200, to_json(body), tuple(self._headers(result, token)))
+
+    def _of_read(self, key: str, read: Read, options: RequestOptions) -> Answer:
+        token, version = self._tokens.encode(read.payload), read.version
+        unchanged = (
+            bool(options.unless)
+            and meets(read.etag, options.unless)
+            and self._fits(token)
+        )
+        alone = options.bare or unchanged or version is None
+        headers = self._headers(read, token, alone=alone)
+        if version is None:
+            error = NotFound(f"no such key: {key!r}")
+            _, body, _, _ = error_answer(error, detailed=options.bare)
+            return Answer(404, body, tuple(headers))
+        assert version.value is not None, "a read returned a tombstone"
+        headers.append(("ETag", f'"{read.etag}"'))
+        if unchanged:
+            return Answer(304, b"", tuple(headers))
+        if read.siblings > 1:
+            headers.append(("KVS-Siblings", str(read.siblings)))
+        if version.expires:
+            headers.append((EXPIRES, stamp(version.expires)))
+        if options.bare:
+            content, media_type = (
+                from_stored(version.value),
+                media_type_of(version.value),
+            )
+            return Answer(200, content, (*headers, *INERT), media_type)
+        value, binary = version.value, unpack(version.value)
+        if binary is not None:
+            value = msgspec.json.encode(binary.content)
+            headers.append(("KVS-Encoding", "base64"))
+        fields = self._fields(version.actor, version.ts, token)
+        body = b'{"result":"success","value":%b,%b}\n' % (value, fields)
+        return Answer(200, body, tuple(headers))
+
+    def _of_change(
+        self, change: Changed, operation: Operation, writes: tuple[Write, ...]
+    ) -> Answer:
+        token, done = self._tokens.encode(change.payload), change.executed
+        headers = self._headers(change, token)
+        results = b""
+        if operation is Operation.BATCH:
+            results = b",".join(_results(change, writes))
+        if done is None:
+            body = (
+                b'{"result":"success","node_id":null,"causal_payload":"%b",'
+                b'"timestamp":null,"writes":[%b]}\n'
+            ) % (token.encode(), results)
+            return Answer(200, body, tuple(headers))
+        actor, counter = done.first
+        fields = self._fields(actor, done.ts, token)
+        status, dot = 200, f"{actor}:{counter}"
+        if operation is Operation.BATCH:
+            fields = b'%b,"writes":[%b]' % (fields, results)
+        else:
+            headers.append(("KVS-Dot", dot))
+        wanted = self._node.members.replicas_wanted
+        headers.append(("KVS-Acks", f"{change.copies}/{wanted}"))
+        if operation is Operation.PUT:
+            status = done.statuses[0]
+            headers.append(("ETag", f'"{etag_of_name(dot)}"'))
+            if expires := writes[0].expires_at(done.ts):
+                headers.append((EXPIRES, stamp(expires)))
+        if change.repeated:
+            headers.append(("KVS-Repeated", "true"))
+        body = b'{"result":"success",%b}\n' % fields
+        return Answer(status, body, tuple(headers))
+
+    def _of_refusal(self, refusal: Rejected, *, detailed: bool) -> Answer:
+        token = self._tokens.encode(refusal.payload)
+        status, body, headers, _ = error_answer(refusal.error, detailed=detailed)
+        headers = (*self._headers(refusal, token, alone=True), *headers)
+        if refusal.etag:
+            headers = (*headers, ("ETag", f'"{refusal.etag}"'))
+        return Answer(status, body, headers)
+
+    def _fields(self, actor: Actor, ts: int, token: str) -> bytes:
+        """Return the JSON fields about a write; nothing in them needs an escape."""
+        number = self._node.replica.membership.view.numbers.get(actor_name(actor), 0)
+        return (
+            f'"node_id":{number},"causal_payload":"{token}","timestamp":"{stamp(ts)}"'
+        ).encode()
+
+    def _headers(
+        self, result: Result, token: str, *, alone: bool = False
+    ) -> list[tuple[str, str]]:
+        """
+        Return the first headers of an answer with a payload.
+
+        :param token: of the payload, which goes into a header, too, unless it is long.
+        :param alone: whether the body does not contain it; then it may be longer.
+        """
+        limit = self._header_bytes_accepted if alone else self._header_bytes_max
+        headers = [("KVS-Causal-Payload", token)] if 0 < len(token) <= limit else []
+        if not result.fresh:
+            self.stale += 1
+            headers.append(("KVS-Stale", "true"))
+        if result.staleness_s is not None:
+            headers.append(("KVS-Staleness", _staleness(result.staleness_s)))
+        return headers
+
+
+def _staleness(seconds: float) -> str:
+    """Return a staleness as clients see it: never too small; ``inf`` if unknown."""
+    return f"{math.ceil(seconds * 1000) / 1000}" if seconds < math.inf else "inf"
+
+
+def _results(change: Changed, writes: tuple[Write, ...]) -> Iterator[bytes]:
+    """Return the result of each write of a batch, as JSON."""
+    done = change.executed
+    actor, counter = done.first if done else (Actor(""), 0)
+    statuses = done.statuses if done else ()
+    for at, write in enumerate(writes):
+        # Without any version, all writes were checks or found nothing to delete.
+        status = statuses[at] if statuses else 200 if write.checks_only else 404
+        if not write.made_version(status):
+            yield b'{"status":%d}' % status
+            continue
+        dot = f"{actor}:{counter}".encode()
+        tag = b""
+        if write.value is not None:
+            tag = b'"etag":"%b",' % etag([(actor, counter)]).encode()
+        yield b'{"status":%d,%b"dot":"%b"}' % (status, tag, dot)
+        counter += 1

@@ -1,0 +1,66 @@
+"""Writes the pages of the feed as lines, each a JSON object (R26)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+import msgspec
+
+from twisted_kvs.core.results import Followed
+from twisted_kvs.requests.tokens import ClientTokens
+from twisted_kvs.requests.watching import Watch
+
+from .api import Stream
+from .bodies import CheckpointLine, KeyLine, ResetLine, state_of
+
+LINES = "application/x-ndjson"
+_encode = msgspec.json.Encoder().encode
+
+
+class FeedLines:
+    """Writes each page once, however many readers share it."""
+
+    def __init__(self, tokens: ClientTokens) -> None:
+        self._tokens = tokens
+        self._texts: WeakKeyDictionary[Followed, bytes] = WeakKeyDictionary()
+
+    def stream(self, watch: Watch) -> Stream:
+        """Return the answer for a reader."""
+        return Stream(_Pages(watch, self.of), LINES)
+
+    def of(self, page: Followed) -> bytes:
+        """Return the lines of a page; the last one is its checkpoint."""
+        text = self._texts.get(page)
+        if text is None:
+            text = self._texts[page] = self._write(page)
+        return text
+
+    def _write(self, page: Followed) -> bytes:
+        lines = [_encode(ResetLine())] if page.reset else []
+        for entry in page.entries:
+            line = _encode(state_of(entry, KeyLine))
+            # Only between the parts of a stored value: in texts they are escaped.
+            lines.append(line.replace(b"\n", b" ").replace(b"\r", b" "))
+        end = CheckpointLine(
+            checkpoint=page.checkpoint,
+            live=page.live,
+            causal_payload=self._tokens.encode(page.payload),
+            stale=msgspec.UNSET if page.fresh else True,
+        )
+        return b"\n".join([*lines, _encode(end), b""])
+
+
+class _Pages(NamedTuple):
+    """The ``Pieces`` of one reader."""
+
+    watch: Watch
+    write: Callable[[Followed], bytes]
+
+    async def next(self) -> bytes | None:
+        page = await self.watch.next()
+        return None if page is None else self.write(page)
+
+    def close(self) -> None:
+        self.watch.close()
