@@ -129,9 +129,7 @@ class Process:
             protocol=protocol,
             transport=self,
         )
-        lost_writes = LostWrites(
-            runtime, members, group, standing=standing, protocol=protocol
-        )
+        lost_writes = LostWrites(runtime, members, group, standing=standing)
         self.sender = DeltaSender(runtime, group, standing)
         self.receiver = DeltaReceiver(
             runtime, group, standing, messenger=messenger, lost_writes=lost_writes
