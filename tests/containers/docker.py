@@ -24,19 +24,17 @@ class DockerFailed(Exception):
     """A command of the engine failed."""
 
 
-def docker(*arguments: str, stdin: str | None = None) -> str:
+def docker(*arguments: str) -> str:
     """
     Run a command of the engine.
 
     :returns: what it printed.
     :raises DockerFailed: if it fails; says why.
     """
-    return command("docker", *arguments, stdin=stdin)
+    return command("docker", *arguments)
 
 
-def command(
-    *arguments: str, stdin: str | None = None, settings: dict[str, str] | None = None
-) -> str:
+def command(*arguments: str, settings: dict[str, str] | None = None) -> str:
     """
     Run a command.
 
@@ -48,7 +46,7 @@ def command(
     inherited = {k: v for k, v in os.environ.items() if k != "PYTHONPATH"}
     done = subprocess.run(
         arguments,
-        input=stdin or "",
+        stdin=subprocess.DEVNULL,
         env=inherited | (settings or {}),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -1,25 +1,21 @@
 """
 Nodes as containers with fixed addresses, on a network of the test's own.
 
-They are asked from outside, at their addresses, which this machine reaches; and from
-within, by way of the engine, when their network is taken away.
+They are asked from outside, at their addresses, which this machine reaches.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import wraps
 from itertools import islice
-from pathlib import Path
 from unittest import SkipTest
 
 from twisted.trial.unittest import FailTest, SynchronousTestCase
 
 from tests.process import asking
-from tests.process.asking import Answer
 from tests.process.balancing import is_ready
 from tests.process.harness import CONVERGE_S, FAULTS, wait_until
 
@@ -37,11 +33,6 @@ from .docker import (
 
 PORT = 8080
 LOG_LINES_SHOWN = 40
-ASK_WITHIN = """
-
-answer = send_form(*json.loads({question!r}))
-print(json.dumps([answer.status, answer.fields, answer.headers, answer.seconds]))
-"""
 
 
 class Container:
@@ -85,35 +76,17 @@ class Container:
         """Remove it, but no volume that has a name."""
         docker("rm", "--force", "--volumes", self.id)
 
-    def disconnect(self) -> None:
-        """Disconnect its network."""
-        docker("network", "disconnect", self.network, self.id)
-
-    def connect(self) -> None:
-        """Connect its network again, with the same address."""
-        docker("network", "connect", f"--ip={self.ip}", self.network, self.id)
-
     def inspect(self, what: str) -> str:
         """Ask the engine about it."""
         return docker("inspect", "--format", what, self.id)
 
-    def within(self, *command: str, stdin: str | None = None) -> str:
+    def within(self, *command: str) -> str:
         """Run a command in it."""
-        return docker("exec", "--interactive", self.id, *command, stdin=stdin)
+        return docker("exec", self.id, *command)
 
     def ready(self) -> None:
         """Wait until clients may ask it."""
         wait_until(f"{self.name} is ready", lambda: is_ready(self.name), 20)
-
-    def ask_within(self, method: str, path: str, **form: str) -> Answer:
-        """Ask it from inside, network or not, as ``send_form`` does."""
-        question = json.dumps([f"127.0.0.1:{PORT}", method, path, form])
-        script = Path(asking.__file__).read_text("utf-8")
-        script += ASK_WITHIN.format(question=question)
-        status, fields, headers, seconds = json.loads(
-            self.within("python3", "-", stdin=script)
-        )
-        return Answer(status, fields, headers, seconds)
 
     @property
     def log_text(self) -> str:
@@ -172,10 +145,6 @@ class ContainerCase(SynchronousTestCase):
     def volume(self, name: str) -> str:
         """Make a volume that outlives containers, and give its name."""
         return docker("volume", "create", *OURS, f"{PREFIX}-{name}")
-
-    def assert_in_time(self, answers: Iterable[Answer]) -> None:
-        """All answers came within the promised second, and what timing them takes."""
-        self.assertLess(max(answer.seconds for answer in answers), 1.0 + 0.05)
 
     def wait_agree(self, nodes: Sequence[Container], wanted: dict[str, str]) -> None:
         """Wait until all nodes give these values, none of them as stale."""

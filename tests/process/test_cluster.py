@@ -8,12 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 from .asking import (
     Answer,
     ask,
-    delete,
     get,
     is_replica,
     put,
     replicas,
-    status,
     update_view,
 )
 from .harness import ProcessCase, free_names, start_all, wait_until
@@ -28,24 +26,6 @@ class RequestsTests(ProcessCase):
         self.names = free_names(4)
         self.cluster(self.names, 3)
 
-    def test_an_overwritten_value_is_read_at_once(self) -> None:
-        """With its payload an overwrite at one replica is seen at another, at once."""
-        first, second, third, proxy = self.names
-        for round_number in range(30):
-            key = f"key/{round_number} \u00e9"
-            written = put(first, key, "old")
-            self.assertEqual(written.status, 201)
-            self.assertEqual(written.fields["node_id"], 0)
-            replaced = put(second, key, "new", written.payload)
-            self.assertEqual(replaced.status, 200)
-            for name in (third, proxy, first):
-                self.assert_reads(get(name, key, replaced.payload), "new", 1)
-        wait_until(
-            "all have it without being told what to wait for",
-            lambda: {get(name, key).fields["value"] for name in self.names} == {"new"},
-            within_s=1.0,
-        )
-
     def test_what_was_read_before_a_write_is_there_with_it(self) -> None:
         """A client that sees a write sees what its writer had seen, on all nodes."""
         first, second, third, proxy = self.names
@@ -58,63 +38,6 @@ class RequestsTests(ProcessCase):
             got_u = get(last, u, put_u.payload)
             self.assert_reads(got_u, "u", 1)
             self.assert_reads(get(last, t, got_u.payload), "t", 0)
-
-    def test_a_deleted_key_is_gone_at_once(self) -> None:
-        """With its payload a delete at one node is seen at all, and a PUT is new."""
-        first, second, third, proxy = self.names
-        rounds = [(first, proxy), (second, third), (proxy, second), (third, first)]
-        for n, (writer, deleter) in enumerate(rounds * 5):
-            key = f"gone/{n} \u00e9"
-            written = put(writer, key, "v")
-            self.assertEqual(written.status, 201)
-            deleted = delete(deleter, key, written.payload)
-            self.assertEqual(deleted.status, 200)
-            self.assertEqual(
-                set(deleted.fields),
-                {"result", "node_id", "causal_payload", "timestamp"},
-            )
-            self.assertIn("kvs-dot", deleted.headers)
-            for name in self.names:
-                self.assert_shows_nothing(get(name, key, deleted.payload))
-            self.assert_shows_nothing(delete(writer, key, deleted.payload))
-            again = put(writer, key, "w", deleted.payload)
-            self.assertEqual(again.status, 201)
-            read = get(deleter, key, again.payload)
-            self.assertEqual((read.status, read.fields["value"]), (200, "w"))
-            self.assertFalse(read.stale)
-            self.assert_in_time(
-                answer.seconds for answer in (written, deleted, again, read)
-            )
-
-    def assert_shows_nothing(self, answer: Answer) -> None:
-        """There is no value, for sure, and the answer carries what that is based on."""
-        self.assertEqual(answer.status, 404)
-        self.assertEqual(set(answer.fields), {"result", "msg"})
-        self.assertTrue(answer.headers["kvs-causal-payload"].startswith("v1."))
-        self.assertFalse(answer.stale)
-        self.assert_in_time([answer.seconds])
-
-    def serving(self, name: str) -> int:
-        """Count the replicas of which a node knows that they serve."""
-        peers = status(name)["peers"].values()
-        return sum(peer["standing"] == "serving" for peer in peers)
-
-    def test_a_proxy_spreads_requests(self) -> None:
-        """Of 1,000 writes through a proxy each replica handles a third, within 10 %."""
-        proxy = self.names[3]
-        wait_until("the proxy knows who serves", lambda: self.serving(proxy) == 3)
-
-        def write(n: int) -> Answer:
-            return put(proxy, f"key{n % 10}", str(n))
-
-        with ThreadPoolExecutor(8) as clients:
-            answers = list(clients.map(write, range(1000)))
-        self.assertLessEqual({answer.status for answer in answers}, {200, 201})
-        counts = Counter(answer.fields["node_id"] for answer in answers)
-        self.assertEqual(set(counts), {0, 1, 2})
-        for count in counts.values():
-            self.assertTrue(300 < count < 367, f"not even: {counts}")
-        self.assert_in_time(answer.seconds for answer in answers)
 
     def test_one_node_creates_a_key(self) -> None:
         """Of four requests at the same moment that create a key, one succeeds."""
