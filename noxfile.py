@@ -1,11 +1,12 @@
 """
-All that must pass before a change goes in.
+The parts of ``.ci/run``, each as a session.
 
-``nox`` runs the quick sessions, ``nox -s NAME`` one, and ``nox -s ci`` all of them.
+``nox`` runs lint, types and tests; ``nox -s NAME`` runs one part.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -20,7 +21,28 @@ import nox
 nox.needs_version = ">=2026.4.10"
 nox.options.sessions = ["lint", "types", "tests"]
 
+GATE = (
+    "tests.process.test_access.AccessTests.test_client_library",
+    "tests.process.test_clients.PromiseTests",
+    "tests.process.test_cluster.RequestsTests.test_causal_reads",
+    "tests.process.test_command",
+    "tests.process.test_health.HealthcheckTests",
+    "tests.process.test_health.StopTests.test_told_twice",
+    "tests.process.test_redis.RedisCase.test_both_ports",
+    "tests.process.test_redis.RedisCase.test_tls",
+    "tests.process.test_start.DaemonTests",
+    "tests.process.test_start.RefusalTests.test_what_others_use",
+    "tests.process.test_start.SingleTests.test_memory_only",
+    "tests.process.test_tls.TlsTests.test_a_cluster_with_tls",
+    "tests.process.test_updates.UpdateTests.test_from_the_last_release",
+    "tests.process.worst.test_kills.NodeKillTests",
+)
+"""The gate's tests with real processes.  Each must pass on a busy machine."""
+TOOLS = Path(".nox/tools/bin").absolute()
+PYTHON = str(TOOLS / "python")
+TIMED = "KVS_TIMED_TESTS=1"
 IMAGE = "twisted-kvs:ci"
+IN_DOCKER = ("env", "KVS_CONTAINER_TESTS=1", f"KVS_CONTAINER_IMAGE={IMAGE}")
 HISTORIES = {
     "simulation",
     "test_holes",
@@ -36,18 +58,11 @@ TRIAL = ("-m", "twisted.trial", "--random=0")
 TWO_AT_ONCE = (*TRIAL, "-j2")
 """For tests that mostly wait, or promise nothing about how long they take."""
 
-
-def tool(session: nox.Session, program: str) -> str:
-    """Return the path of a program in the venv that most sessions share."""
-    return str(session.cache_dir.parent.absolute() / "tools" / "bin" / program)
+with_tools = nox.session(venv_backend="none", requires=["tools"])
 
 
 def run_tests(session: nox.Session, *command: str, may_skip: bool = False) -> None:
-    """
-    Run trial, and keep what it prints for the counts of ``.ci/run``.
-
-    Fails also if no test passed, or if one was skipped that can run here.
-    """
+    """Run trial; fail if no test passed, or if one was skipped that can run here."""
     log = session.cache_dir / f"{session.name}.log"
     with subprocess.Popen(["tee", log], stdin=subprocess.PIPE, text=True) as tee:
         try:
@@ -87,58 +102,66 @@ def find_pythons() -> dict[str, str]:
     return dict(sorted(found.items()))
 
 
-@nox.session(reuse_venv=True)
+def find_process_tests(*, timed: bool) -> list[str]:
+    """Find the modules of tests/process that assert a time, or the others."""
+    return [
+        f"tests.process.{path.stem}"
+        for path in sorted(Path("tests/process").glob("test_*.py"))
+        if timed == bool(re.search("_in_time|limit_s|STOP_S", path.read_text("utf-8")))
+    ]
+
+
+@nox.session(venv_backend="none")
 def tools(session: nox.Session) -> None:
-    """Install the project and its tools, if setup.cfg has changed since."""
-    wanted = Path("setup.cfg").read_text("utf-8")
-    installed = Path(session.virtualenv.location, "setup.cfg")
-    if not installed.exists() or installed.read_text("utf-8") != wanted:
-        session.install("-e", ".[test,dev]")
-        session.run("python", "-m", "pip", "list")
-        installed.write_text(wanted, "utf-8")
+    """Install the project and its tools in the venv that most sessions share."""
+    session.run(".ci/tools", Path(sys.executable).resolve())
 
 
-@nox.session(venv_backend="none", requires=["tools"])
+@with_tools
 def lint(session: nox.Session) -> None:
     """Check style, format, the direction of imports, and the rules of the house."""
-    session.run(tool(session, "ruff"), "check", ".")
-    session.run(tool(session, "ruff"), "format", "--check", ".")
-    session.run(tool(session, "lint-imports"), "--no-logo")
-    session.run(tool(session, "python"), *TRIAL, "tests.test_house_rules")
+    session.run(TOOLS / "ruff", "check", ".")
+    session.run(TOOLS / "ruff", "format", "--check", ".")
+    session.run(TOOLS / "lint-imports", "--no-logo")
+    session.run(PYTHON, *TRIAL, "tests.test_house_rules")
 
 
-@nox.session(venv_backend="none", requires=["tools"])
+@with_tools
 def types(session: nox.Session) -> None:
     """Check types."""
-    session.run(tool(session, "mypy"))
+    session.run(TOOLS / "mypy")
 
 
-@nox.session(venv_backend="none", requires=["tools"])
+@with_tools
 def tests(session: nox.Session) -> None:
     """Run the tests that need nothing but Python, or those named after ``--``."""
     names = session.posargs or ["tests"]
-    run_tests(session, tool(session, "python"), *TWO_AT_ONCE, *names, may_skip=True)
+    run_tests(session, PYTHON, *TWO_AT_ONCE, *names, may_skip=True)
 
 
-@nox.session(reuse_venv=True)
+@with_tools
 def docs(session: nox.Session) -> None:
     """Build the documentation as a site; a warning is an error."""
-    session.install("-e", ".[docs]")
     strict = ("-W", "--keep-going", "-n", "--fresh-env")
-    session.run("sphinx-build", *strict, "-c", "docs", ".", "build/site")
+    session.run(TOOLS / "sphinx-build", *strict, "-c", "docs", ".", "build/site")
     session.log("the site begins at build/site/docs/index.html")
 
 
 @nox.session(reuse_venv=True)
 def audit(session: nox.Session) -> None:
-    """
-    Look for known vulnerabilities in the image's packages; not a part of "ci".
-
-    Fails if the database of the package index cannot be reached.
-    """
+    """Look for known vulnerabilities in the image's packages, if the index has them."""
     session.install("pip-audit >=2.7, <3")
     lock = ("--disable-pip", "--require-hashes", "-r", "deploy/requirements.lock")
-    session.run("pip-audit", "--strict", *lock)
+    with TemporaryDirectory() as place:
+        report = Path(place, "report.json")
+        written = ("--format", "json", "--output", report)
+        # The status is 1 for a vulnerability, and for an index that does not answer.
+        session.run("pip-audit", "--strict", *lock, *written, success_codes=(0, 1))
+        if not report.exists():
+            session.skip("the package index does not list vulnerabilities")
+        packages = json.loads(report.read_text("utf-8"))["dependencies"]
+    if found := [f"{p['name']} {v['id']}" for p in packages for v in p["vulns"]]:
+        session.error(f"known vulnerabilities: {', '.join(found)}")
 
 
 @nox.session(venv_backend="none")
@@ -150,21 +173,49 @@ def readme_tests(session: nox.Session) -> None:
         run_tests(session, "bash", "-c", f"cd {place}/tree; {line}", may_skip=True)
 
 
-@nox.session(venv_backend="none", requires=["tools"])
+@with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate clusters for two minutes at most, always from the same seed."""
-    limits = ("--runs", "20000", "--minutes", "2", "--jobs", "2")
-    session.run(tool(session, "kvs"), "simulate", *limits, "--seed", "1")
+    """Simulate the same 200 histories at every run."""
+    session.run(TOOLS / "kvs", "simulate", "--runs=200", "--seed=1", "--jobs=2")
 
 
-@nox.session(venv_backend="none", requires=["tools"])
+@with_tools
+def seeds(session: nox.Session) -> None:
+    """Simulate 2,000 new histories; the first line of the output has the seed."""
+    session.run(TOOLS / "kvs", "simulate", "--runs=2000", "--jobs=2")
+
+
+@with_tools
+def mutations(session: nox.Session) -> None:
+    """Break each rule of the protocol, and let the simulator notice."""
+    session.run(PYTHON, "-m", "tests.simulation.mutations", *session.posargs)
+
+
+@with_tools
+def bench(session: nox.Session) -> None:
+    """Check that the benchmarks run."""
+    session.run(PYTHON, "-m", "bench", "--quick")
+
+
+@with_tools
+def gate_process(session: nox.Session) -> None:
+    """Run the most telling tests with real processes; needs a C compiler."""
+    switch = ("env", "KVS_PROCESS_TESTS=1", "KVS_WORST_TESTS=1", "KVS_KILLS=20")
+    run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *GATE)
+
+
+@with_tools
 def process(session: nox.Session) -> None:
-    """Run the tests with real processes, but for the worst days."""
-    names = [
-        f"tests.process.{path.stem}" for path in Path("tests/process").glob("test_*.py")
-    ]
-    switch = ("env", "KVS_PROCESS_TESTS=1")
-    run_tests(session, *switch, tool(session, "python"), *TWO_AT_ONCE, *sorted(names))
+    """Run the tests with real processes that assert no time."""
+    names = find_process_tests(timed=False)
+    run_tests(session, "env", "KVS_PROCESS_TESTS=1", PYTHON, *TWO_AT_ONCE, *names)
+
+
+@with_tools
+def timed(session: nox.Session) -> None:
+    """Run the tests with real processes that assert a time, one after the other."""
+    names = find_process_tests(timed=True)
+    run_tests(session, "env", "KVS_PROCESS_TESTS=1", TIMED, PYTHON, *TRIAL, *names)
 
 
 @nox.session(venv_backend="micromamba|venv", reuse_venv=True)
@@ -182,11 +233,18 @@ def newest(session: nox.Session) -> None:
     run_tests(session, *switch, "python", *TRIAL, test)
 
 
-@nox.session(venv_backend="none", requires=["tools"])
+@with_tools
+def gate_browser(session: nox.Session) -> None:
+    """Cut and heal the demo's network in a browser."""
+    test = "tests.browser.test_demo.DemoPageTests.test_partition"
+    run_tests(session, "env", "KVS_BROWSER_TESTS=1", PYTHON, *TRIAL, test)
+
+
+@with_tools
 def browser(session: nox.Session) -> None:
     """Run the tests with a browser, which need chromium and chromedriver."""
-    switch = ("env", "KVS_BROWSER_TESTS=1")
-    run_tests(session, *switch, tool(session, "python"), *TRIAL, "tests.browser")
+    switch = ("env", "KVS_BROWSER_TESTS=1", TIMED)
+    run_tests(session, *switch, PYTHON, *TRIAL, "tests.browser")
 
 
 @nox.session(venv_backend="none")
@@ -200,52 +258,54 @@ def image(session: nox.Session) -> None:
     session.run("docker", "image", "inspect", "-f", "{{.Size}} bytes", IMAGE)
 
 
-@nox.session(reuse_venv=True)
+@with_tools
 def manifests(session: nox.Session) -> None:
     """Check what is in deploy/ and compose.yaml against their schemas."""
-    session.install("-e", ".[deploy]")
-    session.run("python", ".ci/check_deploy.py")
+    session.run(PYTHON, ".ci/check_deploy.py")
     files = ("-f", "compose.yaml", "-f", "deploy/compose.tls.yaml")
-    session.run("docker-compose", *files, "config", "-q", external=True)
+    session.run("docker-compose", *files, "config", "-q")
+
+
+@nox.session(venv_backend="none", requires=["tools", "image"])
+def gate_containers(session: nox.Session) -> None:
+    """Run the commands of docs/deployment.md: four containers that are cut apart."""
+    test = "tests.containers.test_documentation"
+    run_tests(session, *IN_DOCKER, PYTHON, *TRIAL, test)
 
 
 @nox.session(venv_backend="none", requires=["tools", "image"])
 def containers(session: nox.Session) -> None:
     """Run the tests with containers, which need a Docker engine."""
-    switch = ("env", "KVS_CONTAINER_TESTS=1", f"KVS_CONTAINER_IMAGE={IMAGE}")
-    python = tool(session, "python")
-    run_tests(session, *switch, python, *TWO_AT_ONCE, "tests.containers")
+    run_tests(session, *IN_DOCKER, TIMED, PYTHON, *TRIAL, "tests.containers")
 
 
-@nox.session(venv_backend="none", requires=["tools"])
+@with_tools
 def worst(session: nox.Session) -> None:
-    """Kill nodes, cut their power, fill their disks; needs root and a C compiler."""
+    """Kill nodes and cut their power; needs a C compiler."""
     switch = ("env", "KVS_WORST_TESTS=1", "KVS_POWER_CUTS=150")
-    names = ("test_kills", "test_power_cut", "test_full_disk")
-    paths = (f"tests.process.worst.{name}" for name in names)
-    run_tests(session, *switch, tool(session, "python"), *TWO_AT_ONCE, *paths)
+    paths = ("tests.process.worst.test_kills", "tests.process.worst.test_power_cut")
+    run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *paths)
 
 
-@nox.session(venv_backend="none", requires=["tools"])
+@with_tools
 def overload(session: nox.Session) -> None:
-    """Overload nodes; no other test may use the processors meanwhile."""
-    switch = ("env", "KVS_WORST_TESTS=1")
-    test = "tests.process.worst.test_overload"
-    run_tests(session, *switch, tool(session, "python"), *TRIAL, test)
+    """Overload nodes and fill their disks; needs root and a quiet machine."""
+    paths = ("tests.process.worst.test_overload", "tests.process.worst.test_full_disk")
+    run_tests(session, "env", "KVS_WORST_TESTS=1", TIMED, PYTHON, *TRIAL, *paths)
 
 
-@nox.session(venv_backend="none", requires=["tools"])
+@with_tools
 def hosts(session: nox.Session) -> None:
     """Run the tests with hosts of their own; needs root, iproute2 and nftables."""
     # Three histories, one of them with wrong clocks.  They use both processors.
     chosen = ("KVS_HOST_SEED=1", "KVS_HOST_MINUTES=1.2")
-    switch = (*AS_ROOT, "env", "KVS_HOST_TESTS=required", *chosen)
-    run_tests(session, *switch, tool(session, "python"), *TRIAL, "tests.hosts")
+    switch = (*AS_ROOT, "env", "KVS_HOST_TESTS=required", TIMED, *chosen)
+    run_tests(session, *switch, PYTHON, *TRIAL, "tests.hosts")
 
 
 @nox.session(reuse_venv=True)
 def redis_py(session: nox.Session) -> None:
-    """Run redis-py's own tests against a node; needs root; not a part of "ci"."""
+    """Run redis-py's own tests against a node; needs root."""
     release = "redis==8.2.1"
     packages = ("aiohttp", "numpy", "pybreaker", "redis-entraid", "xxhash")
     plugins = ("pytest", "pytest-asyncio", "pytest-timeout", "opentelemetry-sdk")
@@ -311,31 +371,3 @@ def lowest(session: nox.Session) -> None:
     found |= {path.stem for path in Path("tests").glob("test_*.py")}
     names = [f"tests.{name}" for name in sorted(found - HISTORIES)]
     run_tests(session, *switch, "python", *TWO_AT_ONCE, *names, may_skip=True)
-
-
-# In this order.
-@nox.session(
-    venv_backend="none",
-    requires=[
-        "lint",
-        "types",
-        "docs",
-        "readme_tests",
-        "simulation",
-        "process",
-        "newest",
-        "browser",
-        "image",
-        "manifests",
-        "containers",
-        "worst",
-        "overload",
-        "hosts",
-        "readme_demo",
-        "wheel",
-        "lowest",
-    ],
-)
-def ci(session: nox.Session) -> None:
-    """Run all that must pass before a change goes in."""
-    session.log("all steps passed")

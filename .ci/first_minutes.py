@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+import socket
 import subprocess
 import time
 from contextlib import suppress
@@ -19,8 +20,9 @@ from pathlib import Path
 from threading import Timer
 from urllib.request import ProxyHandler, build_opener
 
-LIMIT_S = 300.0
-STOP_S = 10.0
+LIMIT_S = 600.0
+PATIENCE_S = 60.0
+PORTS = range(8080, 8090)
 TYPED_PER_S = 5.0
 """Characters, by a person who does not paste."""
 READING_S = 1.0
@@ -66,23 +68,36 @@ class Terminal:
     def interrupt(self) -> None:
         """Press Ctrl-C, and wait until all has ended."""
         self.signal(signal.SIGINT)
-        status = self.process.wait(STOP_S)
+        status = self.process.wait(PATIENCE_S)
         if status not in (0, -signal.SIGINT, 128 + signal.SIGINT):
             raise SystemExit(f"exit status {status} after Ctrl-C")
 
 
+def shows(printed: str, shown: str) -> bool:
+    """Return whether a block has printed what the README shows."""
+    return bool(re.search(".*".join(map(re.escape, shown.split("..."))), printed))
+
+
 def check(printed: str, shown: str) -> None:
     """End the run if a block does not print what the README shows."""
-    wanted = ".*".join(map(re.escape, shown.split("...")))
-    if not re.search(wanted, printed):
+    if not shows(printed, shown):
         raise SystemExit(f"the README shows\n{shown}\nand this was printed\n{printed}")
+
+
+def check_ports() -> None:
+    """End the run if the README's commands would write to some other program."""
+    for port in PORTS:
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError as error:
+            raise SystemExit(f"the README needs port {port}: {error}") from None
 
 
 def serve(command: str) -> Terminal:
     """Start a node, and look at the page that it names."""
     node = Terminal("bash", "-c", command)
     [page] = re.findall(r"http://\S+/ui", node.type("", until="/ui"))
-    with build_opener(ProxyHandler({})).open(page, timeout=STOP_S) as answer:
+    with build_opener(ProxyHandler({})).open(page, timeout=PATIENCE_S) as answer:
         check(answer.read().decode(), "<!doctype html>")
     return node
 
@@ -97,6 +112,7 @@ def main() -> None:
         block for block in BLOCK.findall(section) if "twisted.trial" not in block[1]
     ]
     first = re.sub(r"^git clone .*\n", "", first)
+    check_ports()
     began = time.monotonic()
     demo, other = Terminal("bash", "-c", first), Terminal("bash", "-eu")
     too_late = Timer(LIMIT_S, lambda: demo.signal(signal.SIGKILL))
@@ -106,9 +122,16 @@ def main() -> None:
         other.type(f"trap 'kill 0' EXIT; echo '{DONE}'\n", until=DONE)
         printed = demo.type("", until="Ctrl-C")
         to_try = "".join(re.findall(r"^ +\S*(?:kvs|curl) .*\n", printed, re.M))
+        command = ""
         for kind, text in blocks:
             time.sleep(READING_S)
             if kind == "text":
+                # A busy machine may need a longer sleep than the README has.
+                give_up_at = time.monotonic() + PATIENCE_S
+                while command.startswith("sleep") and not shows(printed, text):
+                    if time.monotonic() > give_up_at:
+                        break
+                    printed = other.type(f"{command}echo '{DONE}'\n", until=DONE)
                 check(printed, text)
             elif not kind:
                 printed = demo.type(text, until="the network")

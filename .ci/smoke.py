@@ -19,8 +19,7 @@ import urllib.request
 from importlib.metadata import version
 from pathlib import Path
 
-START_S = 10.0
-STOP_S = 5.0
+START_S = STOP_S = 60.0
 VALUE = "sm\u00f8rrebr\u00f8d / 1"
 
 # Never through a proxy that the environment names.
@@ -72,7 +71,7 @@ def start(port: int) -> subprocess.Popen[bytes]:
 
 
 def stop(node: subprocess.Popen[bytes]) -> None:
-    """Ask a node to end, as an init does; it has five seconds."""
+    """Ask a node to end, as an init does."""
     began = time.monotonic()
     node.send_signal(signal.SIGTERM)
     try:

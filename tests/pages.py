@@ -34,7 +34,7 @@ CHANGING = re.compile(r'v1\.[\w.-]+|\d+\.\d{6}|(?<="node_id":) ?\d+|\s')
 """Not compared: causal payloads, timestamps, node ids and white space."""
 ERROR = '"result":"error"'
 END = "--- end of block ---"
-PASTE_S = 120.0
+PASTE_S = 300.0
 
 
 class Commands(NamedTuple):

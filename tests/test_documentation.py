@@ -90,6 +90,7 @@ class PageTests(SynchronousTestCase):
     def test_names(self) -> None:
         """Files, classes, functions and settings that a page names exist."""
         paths = {path for root in ROOTS for path in (PROJECT / root).rglob("*.py")}
+        paths.add(PROJECT / "noxfile.py")
         code = "".join(
             f"{path}\n{path.read_text('utf-8')}" for path in paths - {Path(__file__)}
         )

@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 
 from tests.process.harness import NodesCase, wait_until
+from tests.process.timing import limit_s
 
 from .browser import Browser
 
-SEEN_S = 20.0
-"""A change shows on the page within this time, also on a busy machine."""
+SEEN_S = limit_s(20.0)
+"""A change shows on the page within this time."""
 
 
 class BrowserCase(NodesCase):

@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.process.yardstick import late_s
 from twisted_kvs.core.causality import Actor, leq
 from twisted_kvs.core.payload import before
 from twisted_kvs.core.retiring import has_marker
@@ -31,7 +32,6 @@ from .history import (
     read_history,
 )
 from .knowledge import Known, Request, Tokens, not_replaced
-from .yardstick import late_s
 
 ANSWER_S = 1.0
 CONVERGE_S = 10.0

@@ -16,6 +16,7 @@ from tests.certificates import write_certificate
 from tests.process import asking
 from tests.process.asking import Answer
 from tests.process.harness import NodeProcess, NodesCase, start_all, wait_until
+from tests.process.yardstick import Yardstick
 from twisted_kvs.core.access_tokens import RIGHTS, AccessToken, encode_token
 from twisted_kvs.core.settings import Settings
 
@@ -24,7 +25,6 @@ from .clocks import TWISTD, WallClock
 from .line import TUNNEL
 from .namespaces import remove_left_over, why_not
 from .network import DIES_WITH_US, NETWORK, Access, Host, Network
-from .yardstick import Yardstick
 
 TRIES_MAX = 5
 LASTS_S = 7 * 86400

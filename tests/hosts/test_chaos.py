@@ -22,6 +22,7 @@ from statistics import median
 from tempfile import gettempdir
 
 from tests.process.harness import POLL_S
+from tests.process.yardstick import Stall
 from twisted_kvs.simulation.oracle import joined
 from twisted_kvs.storage.schema import read_meta
 
@@ -30,7 +31,6 @@ from .clients import Client, Request, ask
 from .history import Agreed, Began, Done, Generations, History, Late, Phase
 from .host_case import HostCase
 from .weather import Weather, draw_plan
-from .yardstick import Stall
 
 MINUTES = float(os.environ.get("KVS_HOST_MINUTES", "2"))
 STORMS = 2

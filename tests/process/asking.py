@@ -14,10 +14,12 @@ from urllib.parse import quote, urlencode
 
 from twisted_kvs.simulation.redis_client import encode_command, read_reply
 
+from .timing import limit_s
+
 HTTPS = "https://"
 token = ""
 """Access token of all requests; with one, all go over TLS, too."""
-TIMEOUT_S = 5.0
+TIMEOUT_S = limit_s(5.0)
 """Far above what is promised, so that a late answer is seen as such."""
 
 

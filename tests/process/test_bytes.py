@@ -6,10 +6,8 @@ import random
 from base64 import b64decode
 from http.client import HTTPConnection
 
-from .asking import Answer, get
-from .harness import MIB, ProcessCase, free_names, wait_until
-
-SLOW_S = 30.0
+from .asking import get
+from .harness import MIB, ProcessCase, free_names, patiently, wait_until
 
 
 class BytesTests(ProcessCase):
@@ -30,14 +28,10 @@ class BytesTests(ProcessCase):
             return answer.status, answer.read()
 
         # A slow machine may need more than the second that a request has, so ask again.
-        wait_until("it is stored", lambda: ask("PUT", content)[0] < 300, SLOW_S)
-        wait_until("it is read", lambda: ask("GET") == (200, content), SLOW_S)
+        wait_until("it is stored", lambda: ask("PUT", content)[0] < 300)
+        wait_until("it is read", lambda: ask("GET") == (200, content))
 
-        def as_json() -> Answer | None:
-            answer = get(names[-1], "photo")
-            return None if answer.stale else answer
-
-        shown = wait_until("it is read as JSON", as_json, SLOW_S)
+        shown = patiently(get, names[-1], "photo")
         self.assertEqual(shown.headers["kvs-encoding"], "base64")
         self.assertTrue(b64decode(shown.fields["value"]) == content)
         self.assertEqual(ask("PUT", content + b"x")[0], 413)

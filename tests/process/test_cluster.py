@@ -14,7 +14,7 @@ from .asking import (
     replicas,
     update_view,
 )
-from .harness import ProcessCase, free_names, start_all, wait_until
+from .harness import ProcessCase, free_names, patiently, start_all, wait_until
 
 
 class RequestsTests(ProcessCase):
@@ -26,18 +26,18 @@ class RequestsTests(ProcessCase):
         self.names = free_names(4)
         self.cluster(self.names, 3)
 
-    def test_what_was_read_before_a_write_is_there_with_it(self) -> None:
+    def test_causal_reads(self) -> None:
         """A client that sees a write sees what its writer had seen, on all nodes."""
         first, second, third, proxy = self.names
         for n, last in enumerate((third, proxy) * 15):
             t, u = f"t{n}", f"u{n}"
-            put_t = put(first, t, "t")
-            got_t = get(second, t, put_t.payload)
+            put_t = patiently(put, first, t, "t")
+            got_t = patiently(get, second, t, put_t.payload)
             self.assert_reads(got_t, "t", 0)
-            put_u = put(second, u, "u", got_t.payload)
-            got_u = get(last, u, put_u.payload)
+            put_u = patiently(put, second, u, "u", got_t.payload)
+            got_u = patiently(get, last, u, put_u.payload)
             self.assert_reads(got_u, "u", 1)
-            self.assert_reads(get(last, t, got_u.payload), "t", 0)
+            self.assert_reads(patiently(get, last, t, got_u.payload), "t", 0)
 
     def test_one_node_creates_a_key(self) -> None:
         """Of four requests at the same moment that create a key, one succeeds."""

@@ -44,7 +44,7 @@ class LockedStoreTests(harness.ProcessCase):
             number += 1
             answer = put(locked.name, f"k{number}", "1")
             self.assertEqual(answer.status, 201, answer)
-            self.assertLess(answer.seconds, 1)
+            self.assert_in_time([answer.seconds])
             self.assertEqual(get(locked.name, "a").status, 200)
         self.assertFalse(status(locked.name)["disk_full"])
         other.kill()

@@ -21,6 +21,7 @@ from twisted.trial.unittest import TestCase
 
 from tests.certificates import write_certificate
 from tests.peers.peer_case import ANSWER, ASK, KEY, FakeNode, version
+from tests.process.timing import limit_s
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
@@ -160,7 +161,7 @@ class PeerTests(RealCase):
         for _ in range(20):
             reply = await self.transport.ask(self.name, ASK, connect_s=1, total_s=5)
             self.assertEqual(reply.answer, ANSWER)
-        self.assertLess(time.monotonic() - began, 0.7)
+        self.assertLess(time.monotonic() - began, limit_s(0.7))
         self.assertEqual(self.site.connections, 1)
 
     async def test_many_questions_at_once_are_answered(self) -> None:
@@ -212,7 +213,7 @@ class PeerTests(RealCase):
             await self.assertFailure(
                 self.transport.ask(name, ASK, connect_s=1, total_s=5), PeerUnreachable
             )
-            self.assertLess(time.monotonic() - began, 0.9)
+            self.assertLess(time.monotonic() - began, limit_s(0.9))
 
     async def test_silent_peer_is_given_up(self) -> None:
         """A peer that accepts and says nothing costs the limit, no more."""
@@ -227,7 +228,7 @@ class PeerTests(RealCase):
                     self.transport.ask(name, request, connect_s=1, total_s=5),
                     PeerTimedOut,
                 )
-            self.assertLess(time.monotonic() - began, 4)
+            self.assertLess(time.monotonic() - began, limit_s(4))
 
     async def test_restarted_peer_is_asked_again(self) -> None:
         """Connections that a restart has closed are not taken for the peer."""
@@ -307,7 +308,7 @@ class ClientTests(RealCase):
         self.assertTrue(b"".join(client.pieces).startswith(b"HTTP/1.1 413 "))
         # In peace: a reset could have taken the answer away.
         self.assertIsInstance(ended, ConnectionDone)
-        self.assertLess(time.monotonic() - began, LINGER_IDLE_S + 20)
+        self.assertLess(time.monotonic() - began, limit_s(LINGER_IDLE_S + 20))
 
     async def test_hung_up_clients_leave_nothing(self) -> None:
         """A hundred clients that leave in the middle are forgotten."""

@@ -27,6 +27,7 @@ from .harness import (
     ProcessCase,
     clean_environment,
     free_names,
+    patiently,
     start_all,
     wait_serving,
     wait_until,
@@ -94,10 +95,10 @@ class TlsTests(ProcessCase):
         for name in (first, second):
             wait_serving(name)
         for number in range(20):
-            written = put(proxy, "key", f"{number}" * 50_000)
-            read = get(second, "key", written.payload)
+            written = patiently(put, proxy, "key", f"{number}" * 50_000)
+            read = patiently(get, second, "key", written.payload)
             self.assertEqual(read.fields["value"], f"{number}" * 50_000)
-        self.assertEqual(delete(proxy, "key", read.payload).status, 200)
+        self.assertEqual(patiently(delete, proxy, "key", read.payload).status, 200)
         self.assertTrue(present_certificate(names[0], self.directory / "ca.crt"))
         context = ssl.create_default_context(cafile=self.directory / "ca.crt")
         found = [ask_without_token(Name(names[0]), context=c) for c in (context, None)]

@@ -1,7 +1,7 @@
 """
 One or more ways to break each rule from R24 on: lists, the feed, expiry, updates.
 
-``docs/testing.md`` lists them with the checker that notices each.
+``python -m tests.simulation.mutations`` prints the checker that notices each.
 """
 
 from __future__ import annotations
@@ -119,6 +119,7 @@ READS = (
         "R26",
         "a node continues a feed if it covers what is done, not what was seen",
         (("leq(self._since.seen, vv)", "leq(self._since.done, vv)"),),
+        is_rare=True,
     ),
     Mutation(
         "R26",
@@ -174,6 +175,7 @@ READS = (
                 "(won.value is not None or all(leq(v.upto, stable) for v in chain))",
             ),
         ),
+        is_rare=True,
     ),
     Mutation(
         "R27",
@@ -238,6 +240,7 @@ READS = (
         "R28",
         "a write is given up while a member may be getting it",
         (("max(since, members.last_loss)", "since"),),
+        is_rare=True,
     ),
     Mutation(
         "R28",

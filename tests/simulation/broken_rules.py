@@ -1,7 +1,7 @@
 """
 One or more ways to break each rule of ``docs/protocol.md`` from R1 to R23, as patches.
 
-``docs/testing.md`` lists them with the checker that notices each.
+``python -m tests.simulation.mutations`` prints the checker that notices each.
 """
 
 from __future__ import annotations

@@ -14,6 +14,8 @@ class Mutation:
     """What the patched package does wrong."""
     patches: tuple[tuple[str, str], ...]
     """Old and new text. The package contains each old text exactly once."""
+    is_rare: bool = False
+    """Thousands of histories may not show it, so an ordinary test checks the rule."""
 
     def __str__(self) -> str:
         """Return rule and description."""

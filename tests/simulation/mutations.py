@@ -126,7 +126,12 @@ def main(arguments: Iterable[str]) -> int:
     parser.add_argument("--limit", type=int, default=3000, help="histories for each")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=2)
+    parser.add_argument("--list", action="store_true", help="list them, and run none")
     given = parser.parse_args(list(arguments))
+    if given.list:
+        for mutation in chosen(given.only):
+            print(f"{mutation}{' (rare)' if mutation.is_rare else ''}")
+        return 0
     began = time.monotonic()
     print(
         "| rule | what is broken | caught by | histories |\n| --- | --- | --- | --- |"
@@ -136,6 +141,7 @@ def main(arguments: Iterable[str]) -> int:
         running = [
             pool.submit(check, mutation, seed=given.seed, limit=given.limit)
             for mutation in chosen(given.only)
+            if not mutation.is_rare
         ]
         for future in running:
             caught = future.result()

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.mutation import Mutation
 from tests.simulation.mutations import MUTATIONS, check, patched
 
-PAGE = Path(__file__).parents[2] / "docs" / "testing.md"
 STORIES = {
     "whisper": "(H17)",
     "handover": "node dropped",
@@ -53,13 +49,6 @@ class MutationTests(SynchronousTestCase):
         """At least once."""
         broken = {mutation.rule for mutation in MUTATIONS}
         self.assertEqual(broken, RULES)
-
-    def test_the_documentation_lists_them(self) -> None:
-        """A reader finds each of them in the table, in the same words and order."""
-        rows = re.findall(
-            r"^\| (R\d+) \| (.+?) \|", PAGE.read_text("utf-8"), re.MULTILINE
-        )
-        self.assertEqual(rows, [(m.rule, m.says) for m in MUTATIONS])
 
     def test_one_is_caught(self) -> None:
         """From the patch to the checker, for one that takes a history or two."""

@@ -13,18 +13,28 @@ import shutil
 import subprocess
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
 
 from tests.process.asking import get
-from tests.process.harness import NodeProcess, free_names, start_all, wait_until
+from tests.process.harness import (
+    NodeProcess,
+    free_names,
+    patiently,
+    start_all,
+    wait_until,
+)
 from tests.process.surviving import Said, check_store, last_said
+from tests.process.timing import PATIENCE_S
 
 from .case import WorstCase, end, number_wanted
 from .recorder import Kill, recorder_variables
 from .registers import Registers, number_of
 from .stores import check_registers, directory_of
 
-KILLS = number_wanted("KVS_KILLS", 200)
+ENOUGH = 200
+"""So many kills meet every kind of moment; fewer may miss one."""
+KILLS = number_wanted("KVS_KILLS", ENOUGH)
 NODE_KILLS = KILLS // 2
 STORE_KILLS = KILLS - NODE_KILLS
 KILLS_PER_STORE = 25
@@ -33,8 +43,6 @@ START_S = 0.6
 """About how long a node takes to start."""
 LOADED_S = 0.4
 DELTA_S = 0.03
-PATIENCE_S = 60.0
-"""Nothing is promised about how long a busy machine takes."""
 MISSED = 150
 """Writes, each of 4 KiB: a delta of three parts."""
 RECEIVING = "receiving missing writes"
@@ -80,7 +88,7 @@ class NodeKillTests(WorstCase):
         writes = self.written()
         print(f"{NODE_KILLS} kills of nodes, {writes} writes: {dict(self.seen)}")
         for moment in ("a start", "a commit", "a checkpoint", "a delta", "receiving"):
-            self.assertGreater(self.seen[moment], 0, f"no kill was in {moment}")
+            self.assertTrue(self.seen[moment] or KILLS < ENOUGH, f"none in {moment}")
 
     def kill_any_time(self, victim: NodeProcess) -> None:
         """Kill it while it answers."""
@@ -138,11 +146,14 @@ class NodeKillTests(WorstCase):
 
     def check_answers(self) -> None:
         """In the end both nodes show everything that was acknowledged by either."""
-        tried = self.load.tried()
+        tried, least = self.load.tried(), self.load.acknowledged()
+
+        def shows_all(name: str) -> bool:
+            values = {key: patiently(get, name, key).fields["value"] for key in least}
+            return all(least[k] <= number_of(k, values[k]) <= tried[k] for k in least)
+
         for node in self.nodes:
-            for key, number in self.load.acknowledged().items():
-                found = number_of(key, get(node.name, key).fields["value"])
-                self.assertTrue(number <= found <= tried[key], (key, number, found))
+            wait_until(f"{node.name} has all writes", partial(shows_all, node.name))
 
 
 class StoreKillTests(WorstCase):

@@ -239,16 +239,6 @@ class OverloadTests(WorstCase):
     def test_more_than_it_can_do(self) -> None:
         """A node does what it can, and refuses the rest."""
         self.start()
-        try:
-            self.overload()
-        except self.failureException as error:
-            # Other programs on a shared machine can slow down a whole run.
-            print(f"\n  once more, after: {error}")
-            self.late.clear()
-            self.overload()
-
-    def overload(self) -> None:
-        """Send more than the node can do, and check its answers."""
         # Enough that the node is never idle while it waits for its disk.
         calm = OpenLoop(self.victim, connections=CALM, request=self.request)
         calm.run(3.0)
