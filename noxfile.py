@@ -186,6 +186,13 @@ def seeds(session: nox.Session) -> None:
 
 
 @with_tools
+def histories(session: nox.Session) -> None:
+    """Run the tests that repeat most, with five times their usual number of rounds."""
+    names = ("tests.simulation.test_convergence", "tests.requests.test_deciding")
+    run_tests(session, "env", "HYPOTHESIS_PROFILE=long", PYTHON, *TWO_AT_ONCE, *names)
+
+
+@with_tools
 def mutations(session: nox.Session) -> None:
     """Break each rule of the protocol, and let the simulator notice."""
     session.run(PYTHON, "-m", "tests.simulation.mutations", *session.posargs)

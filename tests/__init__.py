@@ -2,7 +2,7 @@
 Tests, and the Hypothesis profiles: the only place where they are set.
 
 ``default`` draws the same examples at every run, so that a change alone can make a test
-fail.  ``soak`` draws new ones for hours, ``quick`` a few:
+fail.  ``long`` draws five times as many, ``quick`` a few, ``soak`` new ones for hours:
 ``HYPOTHESIS_PROFILE=soak python -m twisted.trial tests.core``.
 """
 
@@ -22,6 +22,7 @@ settings.register_profile(
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.register_profile("quick", settings.get_profile("default"), max_examples=10)
+settings.register_profile("long", settings.get_profile("default"), max_examples=500)
 settings.register_profile(
     "soak",
     settings.get_profile("default"),

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
+from hypothesis import settings
+
 from twisted_kvs.core.requests import Write
 
 from .test_writes import NO_VALUE, PUT, ChangeCase, header
@@ -24,7 +26,7 @@ class RaceTests(ChangeCase):
 
     def test_one_of_several_wins(self) -> None:
         """In a healthy cluster, exactly one of several conditional writes succeeds."""
-        for number in range(1000):
+        for number in range(2 * settings().max_examples):
             self.assertEqual(self.race(f"k{number}"), {201: 1, 412: 3})
             self.cluster.advance(0.001 * (number % 7))
 

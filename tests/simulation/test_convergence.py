@@ -95,8 +95,8 @@ class ReplicaTests(HistoryCase):
         {"nodes": 4, "keys": 2},
         {"nodes": 5, "keys": 3, "clients": 3},
     )
-    drawn = 150
-    seeds = 700
+    drawn = 40
+    seeds = 140
 
     def test_clocks_that_are_wrong_and_clients_that_wander(self) -> None:
         """Clients go from node to node, and clocks are wrong by any amount."""
@@ -161,8 +161,8 @@ class ProxyTests(HistoryCase):
         {"nodes": 3, "proxies": 1, "clients": 3},
         {"nodes": 2, "proxies": 2, "clients": 3},
     )
-    drawn = 150
-    seeds = 1000
+    drawn = 40
+    seeds = 200
 
     def test_proxies_and_roles_that_change(self) -> None:
         """Proxies write, forward, become replicas and drop their data again."""
@@ -175,8 +175,8 @@ class NodeTests(HistoryCase):
     """Whole nodes whose roles change again and again."""
 
     shapes = ({"nodes": 5, "k": 2, "keys": 3, "seed": 2},)
-    drawn = 10
-    seeds = 40
+    drawn = 3
+    seeds = 8
 
     def run_one(self, history: list[Op], shape: Shape) -> Counter[str]:
         """Run a storm in which every delta of two versions has parts."""
