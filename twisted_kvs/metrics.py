@@ -33,8 +33,6 @@ class Histogram:
 
     def __init__(self, bounds: Sequence[float]) -> None:
         """
-        Start at zero.
-
         :param bounds: upper bounds of the buckets, ascending; one more bucket takes
             everything above them.
         """

@@ -218,7 +218,6 @@ class Node:
 
     @property
     def settings(self) -> Settings:
-        """Limits and times of this node."""
         return self.runtime.settings
 
     def obstacle(self, *, draining: bool) -> str | None:
@@ -302,12 +301,10 @@ class Node:
     def watch(
         self, following: Following, payload: Payload, *, ends: bool
     ) -> Deferred[Watch]:
-        """Follow a prefix."""
         self.running.check()
         return self.running.run(self.watches.open(following, payload, ends=ends))
 
     def update_view(self, kind: str, name: Name) -> Deferred[Regrouped]:
-        """Add or remove a member."""
         self.running.check()
         return self.running.run(self.view_requests.update(kind, name))
 

@@ -70,7 +70,6 @@ class GivenPath(click.Path):
         param: click.Parameter | None,
         ctx: click.Context | None,
     ) -> str | bytes | os.PathLike[str]:
-        """Find the path, then check it."""
         return super().convert(find_path(os.fspath(value)), param, ctx)
 
 

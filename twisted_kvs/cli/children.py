@@ -71,11 +71,7 @@ class Child(ProcessProtocol):
     """The process of one node."""
 
     def __init__(self, node: NodePlan, ended: Callable[[Child], object]) -> None:
-        """
-        Watch a process.
-
-        :param ended: called once, when it has ended.
-        """
+        """:param ended: called once, when it has ended."""
         self.node = node
         self.alive = True
         self.condemned = False
@@ -87,7 +83,6 @@ class Child(ProcessProtocol):
         self._ended = ended
 
     def processEnded(self, reason: Failure) -> None:
-        """Note how it ended."""
         self.alive = False
         signal = getattr(reason.value, "signal", None)
         if signal is not None:
@@ -99,7 +94,6 @@ class Child(ProcessProtocol):
         self.gone.callback(None)
 
     def signal(self, name: str) -> None:
-        """Send a signal, if it is still there."""
         if self.alive and self.transport is not None:
             with suppress(ProcessExitedAlready):
                 self.transport.signalProcess(name)

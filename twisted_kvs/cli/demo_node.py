@@ -39,11 +39,7 @@ class CuttableTransport:
     def __init__(
         self, transport: PeerTransport, *, clock: IReactorTime, lost: Collection[str]
     ) -> None:
-        """
-        Send through ``transport``.
-
-        :param lost: the peers that cannot be reached.
-        """
+        """:param lost: the peers that cannot be reached."""
         self._transport = transport
         self._clock = clock
         self._lost = frozenset(lost)
@@ -85,7 +81,6 @@ class CuttableTransport:
         return asked.addBoth(ended)
 
     def close(self) -> Deferred[None]:
-        """Close all connections; see ``PeerTransport``."""
         return self._transport.close()
 
     def _silence(self, limit_s: float, error: PeerError) -> Deferred[Reply]:

@@ -31,7 +31,6 @@ class ValueCommand(click.Command):
     """A command with a VALUE, which may look like an option."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse arguments, as click does apart from the errors."""
         known = {"-", *(name for one in self.get_params(ctx) for name in one.opts)}
         given = args[: args.index("--")] if "--" in args else args
         for one in [] if ctx.resilient_parsing else given:

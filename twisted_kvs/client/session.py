@@ -453,7 +453,6 @@ class Session:
     def _send(
         self, call: Call, node: NodeAddress, until: float, payloads: tuple[str, ...]
     ) -> Steps[NodeAnswer | KVSError]:
-        """Send one request."""
         lost = Unanswered if call.changes else NoNodeReached
         left_s = max(until - self.now(), 0.001)
         request = self.encode(call, node, ",".join(payloads))

@@ -197,7 +197,6 @@ class ChangeFeed:
         return complete
 
     def _read(self, text: bytes) -> None:
-        """Take lines."""
         *lines, self._rest = (self._rest + text).split(b"\n")
         if len(self._rest) > BODY_BYTES_MAX:
             raise BadResponse(f"a line has more than {BODY_BYTES_MAX} bytes")

@@ -76,7 +76,6 @@ class Members:
 
     @property
     def view(self) -> View:
-        """This node's current view."""
         return self._replica.membership.view
 
     @property
@@ -99,7 +98,6 @@ class Members:
 
     @property
     def removed(self) -> bool:
-        """Whether this node knows that it was removed from the view."""
         return self.view.removed(self.me)
 
     def alive(self) -> frozenset[Name]:
@@ -125,7 +123,6 @@ class Members:
 
     @property
     def is_replica(self) -> bool:
-        """Whether this node is among the replicas now."""
         record = self._replica.membership.record
         if record is not self._is_first_of:
             self._is_first = self.me in self.first

@@ -36,11 +36,7 @@ class ViewChanges:
     _log = Logger()
 
     def __init__(self, members: Members, replica: Replica) -> None:
-        """
-        Change the view of ``members``.
-
-        :param replica: stores the view and K.
-        """
+        """:param replica: stores the view and K."""
         self._members = members
         self._replica = replica
 

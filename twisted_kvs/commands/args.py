@@ -34,23 +34,19 @@ class Args:
         return len(self._words) - self._at
 
     def take(self) -> bytes:
-        """Return the next argument."""
         if not self:
             raise wrong_count(self.name)
         self._at += 1
         return self._words[self._at - 1]
 
     def rest(self) -> list[bytes]:
-        """Return all arguments that are left."""
         at, self._at = self._at, len(self._words)
         return list(self._words[at:])
 
     def key(self) -> str:
-        """Return the next argument as a key."""
         return key_of(self.take())
 
     def keys(self) -> list[str]:
-        """Return all arguments that are left as keys."""
         return [key_of(raw) for raw in self.rest()]
 
     def value(self) -> bytes:
@@ -58,7 +54,6 @@ class Args:
         return to_stored(self.take(), self._value_bytes_max)
 
     def integer(self) -> int:
-        """Return the next argument as a number."""
         return integer(self.take())
 
     def options(

@@ -60,7 +60,6 @@ class AccessToken(NamedTuple):
             )
 
     def check_right(self, right: str) -> None:
-        """Raise ``Forbidden`` if the client does not have a right."""
         if right not in self.rights:
             raise Forbidden(f"the token of {self.name} does not have the right {right}")
 

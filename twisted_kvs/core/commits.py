@@ -48,7 +48,6 @@ class CommitCollector:
 
     @property
     def dirty(self) -> bool:
-        """Whether the open commit holds any change."""
         return bool(
             self._touched
             or self._stage_part
@@ -126,7 +125,6 @@ class CommitCollector:
 
     @property
     def waiting(self) -> bool:
-        """Whether a closed commit waits to be taken."""
         return bool(self._ready)
 
     def take(self) -> Commit | None:

@@ -47,11 +47,7 @@ class Cuts:
     """The cuts of one replica."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
-        """
-        Start without cuts.
-
-        :param on_change: called after each change, which the next commit stores.
-        """
+        """:param on_change: called after each change, which the next commit stores."""
         self.known: VersionVector = EMPTY
         self.heard: VersionVector = EMPTY
         """With those that this node has to take over."""
@@ -72,7 +68,6 @@ class Cuts:
         return {a: n for a, n in self.heard.items() if self.known.get(a) != n}
 
     def hear(self, theirs: VersionVector) -> None:
-        """Note the cuts of another node."""
         self.heard = earliest(self.heard, theirs)
 
     def admit(

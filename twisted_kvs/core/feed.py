@@ -86,8 +86,6 @@ class Feed:
         examined_max: int = EXAMINED_MAX,
     ) -> None:
         """
-        Continue at a checkpoint.
-
         :param prefix: only keys that begin with this are reported.
         :param since: None: report everything.  To report future changes only, begin
             where ``done`` and ``seen`` are the durable VV.

@@ -42,7 +42,6 @@ class Forward(PeerMessage, frozen=True, kw_only=True):
     options: RequestOptions = NO_OPTIONS
 
     def __post_init__(self) -> None:
-        """Check that there is a write if the operation needs one."""
         if not self.writes and self.operation not in _WITHOUT_KEY:
             raise ValueError("the request names no key")
 

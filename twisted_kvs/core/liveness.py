@@ -52,8 +52,6 @@ class Liveness:
 
     def __init__(self, me: Name, *, dead_after_s: float, probe_after_s: float) -> None:
         """
-        Start with no member to watch.
-
         :param dead_after_s: silence after which a member is believed dead, > 0.
         :param probe_after_s: silence after which a member should be dialled, > 0.
         """

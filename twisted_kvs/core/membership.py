@@ -25,11 +25,7 @@ class Membership:
     """The view and K of one replica, including changes that are not durable yet."""
 
     def __init__(self, record: ViewRecord, *, on_change: Callable[[], None]) -> None:
-        """
-        Start from a stored record.
-
-        :param on_change: called after each change, which the next commit stores.
-        """
+        """:param on_change: called after each change, which the next commit stores."""
         self.record = self.durable = record
         self.view = View(record.entries)
         self._on_change = on_change
@@ -41,7 +37,6 @@ class Membership:
 
     @property
     def started_with_k(self) -> int | None:
-        """K as the operator set it at the last start."""
         return self.record.started_with_k
 
     def set_view(self, view: View, replica_count: ReplicaCount) -> None:
@@ -50,7 +45,6 @@ class Membership:
             self._change(entries=view.entries, replica_count=replica_count)
 
     def set_started_with_k(self, k: int | None) -> None:
-        """Store the K that the operator set at this start."""
         if k != self.started_with_k:
             self._change(started_with_k=k)
 

@@ -121,11 +121,7 @@ class PayloadCodec:
     def __init__(
         self, secrets: Secrets, *, cache_bytes_max: int = CACHE_BYTES_MAX
     ) -> None:
-        """
-        Make a codec.
-
-        :param secrets: the first one signs, all verify.
-        """
+        """:param secrets: the first one signs, all verify."""
         self._macs = [MessageMac(key) for key in secrets.token_keys]
         self._recent: Recent[str, Payload] = Recent(
             cache_bytes_max, size=lambda token, _: len(token) + _PAYLOAD_BYTES

@@ -66,11 +66,7 @@ class PendingChains:
     """The steps of every key that commits under way have changed."""
 
     def __init__(self, reader: VersionReader) -> None:
-        """
-        Start with no commit under way.
-
-        :param reader: reads the durable state.
-        """
+        """:param reader: reads the durable state."""
         self._reader = reader
         self._steps: dict[str, list[tuple[int, Antichain]]] = {}
         self._validations: list[_Validation] = []

@@ -19,8 +19,6 @@ class Recent(Generic[K, V]):
 
     def __init__(self, bytes_max: int, *, size: Callable[[K, V], int]) -> None:
         """
-        Start empty.
-
         :param bytes_max: of all entries together.
         :param size: returns about how many bytes an entry takes.
         """

@@ -70,8 +70,6 @@ class Retired:
         self, generations: Mapping[str, Generation] | None = None, head: str = NOTHING
     ) -> None:
         """
-        Know these generations.
-
         :param generations: by name, parents before their children.
         :param head: the one to use: the join of all.
         """

@@ -33,8 +33,6 @@ class Secrets:
 
     def __init__(self, secrets: Sequence[bytes]) -> None:
         """
-        Derive all keys.
-
         :param secrets: the signing one first; duplicates are ignored.
         :raises BadConfiguration: if there is no secret, or one is empty.
         """

@@ -29,11 +29,7 @@ class Staging:
     """The stages of one replica."""
 
     def __init__(self, commits: CommitCollector, rng: random.Random) -> None:
-        """
-        Start without stages.
-
-        :param rng: draws the number of the first stage.
-        """
+        """:param rng: draws the number of the first stage."""
         self._commits = commits
         self._last = rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
@@ -159,7 +155,6 @@ class Staging:
         self._forgotten = self._last
 
     def committed(self, commit: Commit) -> None:
-        """Note that a commit is durable."""
         if commit.stage is not None:
             self._stored.add(commit.stage.stage)
         if commit.validate is not None:

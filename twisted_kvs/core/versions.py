@@ -82,7 +82,6 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
         return self.ts == SEAL_TS
 
     def is_over(self, wall_us: int) -> bool:
-        """Return whether this is a tombstone, or a value that has expired."""
         return self.value is None or 0 < self.expires <= wall_us
 
     @property

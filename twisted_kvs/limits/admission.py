@@ -64,7 +64,6 @@ class Limited:
         self.used += more
 
     def give_back(self, fewer: int) -> None:
-        """Release what was reserved."""
         self.used -= fewer
         assert self.used >= 0
 
@@ -131,7 +130,6 @@ class Lane:
         self.body_bytes.used += body_bytes
 
     def leave(self, body_bytes: int) -> None:
-        """Release a request and its body."""
         self.requests.give_back(1)
         if body_bytes:
             self.body_bytes.give_back(body_bytes)

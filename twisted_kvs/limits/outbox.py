@@ -31,8 +31,6 @@ class Outbox:
         self, transport: ITransport, unread: Limited, *, now: Callable[[], float]
     ) -> None:
         """
-        Start without answers.
-
         :param unread: counts the unread answers of all connections.
         :param now: monotonic seconds.
         """
@@ -60,7 +58,6 @@ class Outbox:
         return first
 
     def send(self) -> None:
-        """Send what is waiting."""
         if self._waiting:
             data, self._waiting = b"".join(self._waiting), []
             was_full = self.full

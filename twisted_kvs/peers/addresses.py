@@ -55,11 +55,7 @@ class AddressBook:
     """A cache of the addresses of hosts."""
 
     def __init__(self, clock: IReactorTime, *, lookup: Lookup) -> None:
-        """
-        Start with an empty cache.
-
-        :param lookup: resolves names; see ``thread_lookup``.
-        """
+        """:param lookup: resolves names; see ``thread_lookup``."""
         self._clock = clock
         self._lookup = lookup
         self._hosts: dict[str, _Host] = {}

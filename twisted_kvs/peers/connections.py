@@ -63,16 +63,13 @@ class PeerConnections:
     """The open connections to all peers, whether in use or idle."""
 
     def __init__(self) -> None:
-        """Start without connections."""
         self._open: set[PeerConnection] = set()
         self._waiting: list[Deferred[None]] = []
 
     def add(self, connection: PeerConnection) -> None:
-        """Add a new connection."""
         self._open.add(connection)
 
     def discard(self, connection: PeerConnection) -> None:
-        """Remove a closed connection."""
         self._open.discard(connection)
         if not self._open:
             waiting, self._waiting = self._waiting, []
@@ -80,7 +77,6 @@ class PeerConnections:
                 deferred.callback(None)
 
     def __len__(self) -> int:
-        """Return the number of open connections."""
         return len(self._open)
 
     def gone(self) -> Deferred[None]:
@@ -96,7 +92,6 @@ class Upload:
     """The body of a request; a small one is written together with the headers."""
 
     def __init__(self, body: bytes, connection: PeerConnection) -> None:
-        """Prepare to send ``body`` over a connection."""
         self.length = len(body)
         self.connection = connection
         self.sent = False
@@ -115,7 +110,6 @@ class Upload:
             self.connection.sender.send(head + self._rest)
 
     def pauseProducing(self) -> None:
-        """Pause: the connection's buffer is full."""
         self._paused = True
 
     def resumeProducing(self) -> None:
@@ -125,7 +119,6 @@ class Upload:
         self._write()
 
     def stopProducing(self) -> None:
-        """Stop writing."""
         self._paused = True
 
     def _write(self, head: bytes = b"") -> None:
@@ -148,7 +141,6 @@ class PeerResponse:
     request = previousResponse = None
 
     def __init__(self, body: bytes) -> None:
-        """Set what was received."""
         self.body = body
         self.length = len(body)
         # Without headers treq neither decompresses the body, whose signature covers the
@@ -171,7 +163,6 @@ class PeerConnection(Protocol):
     sender: EagerSender | TlsConnection
 
     def __init__(self, connections: PeerConnections) -> None:
-        """Count the connection among the open ones."""
         self._connections = connections
         self.kept = False
         """Whether it was idle before its present use."""
@@ -203,12 +194,10 @@ class PeerConnection(Protocol):
         return answered
 
     def progress(self) -> None:
-        """Report progress to the conversation that uses this connection."""
         if self.user is not None:
             self.user.progress()
 
     def dataReceived(self, data: bytes) -> None:
-        """Take a part of an answer."""
         if self._answered is None:
             # No request is waiting for an answer.
             self.transport.abortConnection()
@@ -291,8 +280,6 @@ class PeerPool:
         self, clock: IReactorTime, *, kept_max: int, making_max: int, idle_s: float
     ) -> None:
         """
-        Start without connections.
-
         :param kept_max: the most idle connections to keep.
         :param making_max: the most connections to make at the same time; further
             requests wait for one of these.
@@ -381,7 +368,6 @@ class PeerPool:
             connection.transport.loseConnection()
 
     def close_idle(self) -> None:
-        """Close the idle connections."""
         self._close_idle(len(self._idle))
         if self._sweeping is not None:
             self._sweeping.cancel()
@@ -401,7 +387,6 @@ class PeerAgent:
     def request(
         self, method: bytes, uri: bytes, headers: Any = None, bodyProducer: Any = None
     ) -> Deferred[Any]:
-        """Send a request."""
         upload: Upload = bodyProducer
         lines = [b"%b /%b HTTP/1.1\r\n" % (method, uri.split(b"/", 3)[3])]
         for name, values in headers.getAllRawHeaders():

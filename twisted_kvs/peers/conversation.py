@@ -192,11 +192,9 @@ class Conversation:
         return body
 
     def progress(self) -> None:
-        """See ``ConnectionUser``."""
         self._deadlines.progress()
 
     def check_head(self, code: int, seals: list[bytes], length: int) -> None:
-        """See ``ConnectionUser``."""
         if code != 200:
             raise BadPeerMessage(
                 f"unsigned answer with status {code}; does the peer have another "
@@ -210,7 +208,6 @@ class Conversation:
     # The connection.
 
     def _connect(self) -> Deferred[PeerConnection]:
-        """Make a new connection to the peer."""
         limit_s = max(self._question.connect_s, self._wiring.making_s)
 
         def too_late(result: object, limit_s: float) -> Failure:

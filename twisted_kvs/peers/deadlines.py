@@ -23,7 +23,6 @@ class Alarm:
     """
 
     def __init__(self, clock: IReactorTime) -> None:
-        """Start without conversations."""
         self.clock = clock
         self._watched: dict[Deadlines, None] = {}
         self._rings_at = 0.0
@@ -41,7 +40,6 @@ class Alarm:
         self._watched.pop(deadlines, None)
 
     def stop(self) -> None:
-        """Cancel the timer."""
         if self._call is not None:
             self._call.cancel()
             self._call = None
@@ -98,23 +96,19 @@ class Deadlines:
         return min(pending, self._total_at)
 
     def connecting(self, connect_s: float) -> None:
-        """Start the limit for connecting."""
         self._connect_s = connect_s
         self._connect_at = self._alarm.clock.seconds() + connect_s
         self._alarm.watch(self)
 
     def connected(self) -> None:
-        """End the limit for connecting and start the one for progress."""
         self._connect_at = None
         self.progress()
         self._alarm.watch(self)
 
     def progress(self) -> None:
-        """Start the limit for progress again."""
         self._progress_at = self._alarm.clock.seconds() + self._progress_s
 
     def stop(self) -> None:
-        """End all limits."""
         self._alarm.leave(self)
 
     def check(self) -> None:

@@ -94,8 +94,6 @@ class Signer:
 
     def __init__(self, *, me: Name, boot_id: int, keys: Sequence[bytes]) -> None:
         """
-        Set the identity and the keys.
-
         :param me: the name of this node.
         :param boot_id: 64 random bits, drawn at every start.
         :param keys: the first one signs, all of them verify.

@@ -35,7 +35,6 @@ class Complaints:
     _log = Logger()
 
     def __init__(self, clock: IReactorTime) -> None:
-        """Start without earlier warnings."""
         self._clock = clock
         self._silent_until: dict[tuple[str, str], float] = {}
 
@@ -70,8 +69,6 @@ class PeerGate:
 
     def __init__(self, *, signer: Signer, codec: Codec, clock: IReactorTime) -> None:
         """
-        Set the parts that this node uses.
-
         :param signer: the same as in the transport.
         :param codec: the same as in the transport.
         :param clock: limits how often a warning is logged.

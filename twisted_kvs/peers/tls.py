@@ -59,37 +59,30 @@ class TlsConnection:
     _problem: ssl.SSLError | None = None
 
     def __init__(self, protocol: Any) -> None:
-        """Prepare to connect ``protocol``."""
         self._protocol = protocol
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
 
     def __getattr__(self, name: str) -> Any:
-        """Return an attribute of the TCP transport."""
         return getattr(self.transport, name)
 
     @property
     def connected(self) -> bool:
-        """Whether it can still be used."""
         return not self._ended and bool(self.transport.connected)
 
     # The protocol of the TCP connection.
 
     def makeConnection(self, transport: Any) -> None:
-        """Connect the protocol above."""
         self.transport, self._sender = transport, EagerSender(transport)
         self.connectionMade()
 
     def connectionMade(self) -> None:
-        """Connect the protocol above."""
         self._protocol.makeConnection(self)
 
     def begin(self, context: ssl.SSLContext, *, is_server: bool) -> None:
-        """Start TLS."""
         self._tls = context.wrap_bio(self._incoming, self._outgoing, is_server)
         self._advance()
 
     def dataReceived(self, data: bytes) -> None:
-        """Deliver what was encrypted."""
         if self._tls is None:
             self._protocol.dataReceived(data)
             return
@@ -130,7 +123,6 @@ class TlsConnection:
         """Note that the handshake is over."""
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Pass it on."""
         self._protocol.connectionLost(reason)
 
     # The transport of the protocol above.
@@ -147,7 +139,6 @@ class TlsConnection:
     send = write
 
     def writeSequence(self, data: Iterable[bytes]) -> None:
-        """Send several pieces."""
         self.write(b"".join(data))
 
     def _flush(self) -> None:
@@ -195,8 +186,6 @@ class TlsServer(TlsConnection):
         refuse: Callable[[], None] | None,
     ) -> None:
         """
-        Prepare to connect ``protocol``.
-
         :param context: called when TLS begins.
         :param refuse: called when plain text begins; None: plain text is allowed.
         """
@@ -241,11 +230,9 @@ class OneProtocol(Factory):
     noisy = False
 
     def __init__(self, protocol: Any) -> None:
-        """Prepare to connect ``protocol``."""
         self._protocol = protocol
 
     def buildProtocol(self, addr: IAddress | None) -> Any:
-        """Return the protocol."""
         return self._protocol
 
 

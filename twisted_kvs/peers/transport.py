@@ -125,7 +125,6 @@ class TreqTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """Send a request to a peer; see ``PeerTransport``."""
         if self._closed:
             return fail(PeerUnreachable("this node is stopping"))
         known = self._known(peer)

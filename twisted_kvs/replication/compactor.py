@@ -339,7 +339,6 @@ class Compactor:
         self._blocking_logged = long
 
     def stop(self) -> None:
-        """Start no more passes or slices."""
         self._stopped = True
         if self._pause is not None and self._pause[1].active():
             self._pause[1].cancel()

@@ -26,7 +26,6 @@ class Deciders:
     def __init__(
         self, runtime: Runtime, members: Members, group: Group, *, standing: OwnStanding
     ) -> None:
-        """Start without a place."""
         self._runtime = runtime
         self._members = members
         self._group = group

@@ -61,7 +61,6 @@ class _Session:
 
     @property
     def ended(self) -> bool:
-        """Whether the last part was sent."""
         return self.cursor is None and self.listed is None
 
 
@@ -71,7 +70,6 @@ class DeltaSender:
     _log = Logger()
 
     def __init__(self, runtime: Runtime, group: Group, standing: OwnStanding) -> None:
-        """Read from the storage of ``group``."""
         self._runtime = runtime
         self._group = group
         self._standing = standing
@@ -217,7 +215,6 @@ class DeltaSender:
             self._sessions.pop(number).snapshot.close()
 
     def stop(self) -> None:
-        """Close all snapshots."""
         for session in self._sessions.values():
             session.snapshot.close()
         self._sessions.clear()
@@ -270,7 +267,6 @@ class DeltaReceiver:
         messenger: Messenger,
         lost_writes: LostWrites,
     ) -> None:
-        """Apply to the replica of ``group``."""
         self._runtime = runtime
         self._group = group
         self._standing = standing
@@ -434,7 +430,6 @@ class Pulls:
         messenger: Messenger,
         receiver: DeltaReceiver,
     ) -> None:
-        """Pull for the replica of ``group``."""
         self._runtime = runtime
         self._members = members
         self._group = group

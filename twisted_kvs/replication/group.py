@@ -115,7 +115,6 @@ class Group:
         storage: Storage,
         committer: Committer,
     ) -> None:
-        """Start without any knowledge about peers."""
         self.replica = replica
         self.storage = storage
         self.committer = committer

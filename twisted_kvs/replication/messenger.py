@@ -53,7 +53,6 @@ class Messenger:
         protocol: CommonProtocol,
         transport: PeerTransport,
     ) -> None:
-        """Send through ``transport``, which nothing else uses."""
         self._runtime = runtime
         self._members = members
         self._group = group
@@ -108,7 +107,6 @@ class Messenger:
         return shrink(message, retired, retired.head if known else NOTHING)
 
     def close(self) -> None:
-        """Send no more requests."""
         self._transport.close()
 
     def header(self) -> Header:

@@ -59,7 +59,6 @@ class Pushes:
     def __init__(
         self, runtime: Runtime, members: Members, group: Group, *, messenger: Messenger
     ) -> None:
-        """Push to the other replicas of ``members``."""
         self._runtime = runtime
         self._members = members
         self._group = group
@@ -119,7 +118,6 @@ class Pushes:
         return waiter.fired.addBoth(done)
 
     def _expire(self) -> None:
-        """Fire the waiters whose time is up, and wait for the next one."""
         self._expiring, now = None, self._runtime.now()
         for waiting in list(self._waiters.values()):
             for waiter in [one for one in waiting if one.until <= now]:
@@ -130,7 +128,6 @@ class Pushes:
             self._expiring = self._runtime.clock.callLater(wait_s, self._expire)
 
     def stop(self) -> None:
-        """Cancel the timer."""
         if self._expiring is not None:
             self._expiring.cancel()
             self._expiring = None

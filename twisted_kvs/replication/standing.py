@@ -276,7 +276,6 @@ class OwnStanding:
             self._end_search()
 
     def stop(self) -> None:
-        """Cancel timers."""
         self._cancel_search_timeout()
         if self._announcing is not None and self._announcing.active():
             self._announcing.cancel()

@@ -36,7 +36,6 @@ class CausalFetch:
     def __init__(
         self, runtime: Runtime, members: Members, group: Group, *, pulls: Pulls
     ) -> None:
-        """Fetch for the replica of ``group``."""
         self.runtime = runtime
         self.members = members
         self.group = group
@@ -160,7 +159,6 @@ class _Fetch:
         await self._done
 
     def stop(self) -> None:
-        """Cancel the timers."""
         for timer in self._timers:
             if timer.active():
                 timer.cancel()
@@ -201,7 +199,6 @@ class _Fetch:
         self._continue()
 
     def _retry_later(self, name: Name) -> None:
-        """Retry a busy peer after ``busy_wait_s``."""
 
         def ask() -> None:
             self._waiting -= 1

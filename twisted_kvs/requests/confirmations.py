@@ -56,7 +56,6 @@ class Confirmations:
         pushes: Pushes,
         running: Running,
     ) -> None:
-        """Wait for the writes of ``group``'s replica."""
         self._runtime = runtime
         self._members = members
         self._group = group
@@ -106,7 +105,6 @@ class Confirmations:
         _fail(late, SlowDisk(SLOW_DISK))
 
     def stop(self) -> None:
-        """Cancel the timer."""
         if self._expiring is not None:
             self._expiring.cancel()
             self._expiring = None

@@ -52,7 +52,6 @@ class ConditionalWrites:
         deciders: Deciders,
         forwarder: Forwarder,
     ) -> None:
-        """Ask the first one of ``deciders``."""
         self._runtime = runtime
         self._members = members
         self._group = group

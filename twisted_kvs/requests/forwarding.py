@@ -46,7 +46,6 @@ class Forwarder:
         standing: OwnStanding,
         messenger: Messenger,
     ) -> None:
-        """Forward to the replicas of ``group``."""
         self.runtime = runtime
         self._members = members
         self._group = group

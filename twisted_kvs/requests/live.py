@@ -45,7 +45,6 @@ class Live:
     _log = Logger()
 
     def __init__(self, clock: IReactorTime, replica: Replica, pace: Pace) -> None:
-        """Start without readers."""
         self._clock = clock
         self._replica = replica
         self._waiting: dict[Deferred[None], tuple[str | None, Feed | None]] = {}
@@ -159,7 +158,6 @@ class Live:
         self._turns.extend(wake)
 
     def stop(self) -> None:
-        """Wake no reader any more."""
         if self._working is not None:
             self._working.cancel()
 

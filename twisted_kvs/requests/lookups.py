@@ -33,7 +33,6 @@ class Lookups:
     """Shows the durable state of this node."""
 
     def __init__(self, runtime: Runtime, members: Members, group: Group) -> None:
-        """Read the replica of ``group``."""
         self._wall_us = runtime.wall_us
         self._members = members
         self._group = group

@@ -56,6 +56,5 @@ class Pace:
         return used > BUSY or self._running.count > self._waiting
 
     def took(self, seconds: float) -> None:
-        """Record how long a page has taken."""
         self._page_s = seconds
         self._free_at = max(self._free_at, self._runtime.now() + seconds / SHARE)

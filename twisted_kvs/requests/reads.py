@@ -67,7 +67,6 @@ class ReadRequests:
         lost_writes: LostWrites,
         running: Running,
     ) -> None:
-        """Read the replica of ``group``, or through ``forwarder``."""
         self._runtime = runtime
         self._group = group
         self._standing = standing

@@ -30,7 +30,6 @@ class Recency:
     def __init__(
         self, runtime: Runtime, members: Members, group: Group, *, pulls: Pulls
     ) -> None:
-        """Pull for the replica of ``group``."""
         self._runtime = runtime
         self._members = members
         self._group = group

@@ -20,7 +20,6 @@ class Running:
     """The running operations; there are no new ones once the node is stopping."""
 
     def __init__(self, runtime: Runtime) -> None:
-        """Start without any operation."""
         self._runtime = runtime
         self._idle: list[Deferred[None]] = []
         self.stopping = False
@@ -52,7 +51,6 @@ class Running:
         return result
 
     def refuse(self) -> None:
-        """Refuse new operations from now on."""
         self.stopping = True
 
     async def ended(self) -> None:

@@ -55,8 +55,6 @@ class SharedGets:
         alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, Result]],
     ) -> None:
         """
-        Send through ``forwarder``.
-
         :param alone: answers one GET through the given replicas, or else at this node.
         """
         self._runtime = runtime

@@ -12,12 +12,10 @@ class ClientTokens:
     """The tokens of one node."""
 
     def __init__(self, replica: Replica, payloads: PayloadCodec) -> None:
-        """Sign with ``payloads``, and use the retired actors that ``replica`` knows."""
         self._replica = replica
         self._payloads = payloads
 
     def encode(self, payload: Payload) -> str:
-        """Return a payload as clients get it."""
         replica = self._replica
         if replica.shared_generation != NOTHING:
             vector, lamport = payload
@@ -26,7 +24,6 @@ class ClientTokens:
         return self._payloads.encode(payload)
 
     def checkpoint(self, checkpoint: Checkpoint) -> str:
-        """Return a checkpoint of the feed as clients get it."""
         replica = self._replica
         checkpoint = for_reader(checkpoint, replica.durable)
         if replica.shared_generation != NOTHING:
@@ -35,7 +32,6 @@ class ClientTokens:
         return self._payloads.encode_checkpoint(checkpoint)
 
     def decode(self, token: str) -> Payload:
-        """Return the payload that a client has sent."""
         return self._replica.durable.expand(self._payloads.decode(token))
 
     def read_checkpoint(self, token: str, *, prefix: str) -> Checkpoint:

@@ -48,7 +48,6 @@ class ViewRequests:
         views: ViewChanges,
         messenger: Messenger,
     ) -> None:
-        """Answer from the view of ``members``."""
         self._runtime = runtime
         self._members = members
         self._group = group

@@ -92,7 +92,6 @@ class Watches:
         lookups: Lookups,
         pace: Pace,
     ) -> None:
-        """Read the replica of ``group``, or pages of other nodes."""
         self.runtime = runtime
         self.group = group
         self.live = Live(runtime.clock, group.replica, pace)
@@ -293,8 +292,6 @@ class Watch:
         self, owner: Watches, following: Following, payload: Payload, *, ends: bool
     ) -> None:
         """
-        Begin where the reader has ended.
-
         :param ends: whether the stream ends when the reader has received everything.
         """
         self._owner = owner
@@ -326,7 +323,6 @@ class Watch:
         return piece
 
     def close(self) -> None:
-        """End the stream."""
         self._ended = True
         self._owner.readers.discard(self)
 

@@ -34,11 +34,7 @@ class Access:
         *,
         wall_us: Callable[[], int],
     ) -> None:
-        """
-        Check tokens.
-
-        :param decode: as for the HTTP API; None: clients need no token.
-        """
+        """:param decode: as for the HTTP API; None: clients need no token."""
         self._decode, self._wall_us = decode, wall_us
 
     def token(self, password: bytes) -> AccessToken | None:

@@ -28,7 +28,6 @@ class Interpreter:
     _log = Logger()
 
     def __init__(self, client: RedisClient) -> None:
-        """Run the commands of ``client``."""
         self._client = client
         self._shared, self._node = client.shared, client.shared.node
 

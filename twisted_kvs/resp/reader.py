@@ -35,11 +35,7 @@ class CommandReader:
     """Reads the commands of one connection."""
 
     def __init__(self, bytes_max: int) -> None:
-        """
-        Start between two commands.
-
-        :param bytes_max: limit for the arguments of one command together.
-        """
+        """:param bytes_max: limit for the arguments of one command together."""
         self._bytes_max = bytes_max
         self._input = b""
         self._at = 0

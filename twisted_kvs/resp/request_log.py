@@ -20,7 +20,6 @@ class RequestLog:
     def write(
         self, client: RedisClient, args: list[bytes], status: int, seconds: float
     ) -> None:
-        """Log a command that was answered, and how long that took."""
         try:
             token = client.token()
         except Unauthorized:

@@ -107,8 +107,6 @@ class NodeService(Service):
         warnings: Sequence[str] = (),
     ) -> None:
         """
-        Prepare to start ``node`` with the service.
-
         :param start_lines: logged at the start, before the warnings.
         :param warnings: about the configuration.
         """
@@ -151,8 +149,6 @@ class GossipService(Service):
         jitter: float,
     ) -> None:
         """
-        Prepare the rounds.
-
         :param gossip_round: starts exchanges and does not wait for them.
         :param jitter: the largest deviation from ``interval_s`` between two rounds, as
             a fraction of it.

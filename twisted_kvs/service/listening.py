@@ -30,11 +30,7 @@ class PortService(MultiService):
     """Opens a port; if that fails, the error names the setting that chose it."""
 
     def __init__(self, port: IService, *, given: str) -> None:
-        """
-        Prepare.
-
-        :param given: the setting and its value.
-        """
+        """:param given: the setting and its value."""
         super().__init__()
         port.setServiceParent(self)
         self._given = given

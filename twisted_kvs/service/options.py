@@ -231,11 +231,7 @@ class Options(usage.Options):
     configuration: Configuration
 
     def __init__(self, environ: Mapping[str, str] = os.environ) -> None:
-        """
-        Prepare to parse.
-
-        :param environ: the environment variables; ``postOptions`` reads them.
-        """
+        """:param environ: the environment variables; ``postOptions`` reads them."""
         super().__init__()
         self._environ = environ
         self._warnings: list[str] = []
@@ -254,7 +250,6 @@ class Options(usage.Options):
             raise SystemExit(f"kvs: {error}") from None
 
     def parseArgs(self, *arguments: str) -> None:
-        """Refuse positional arguments."""
         if arguments:
             raise BadConfiguration(
                 f"unexpected argument {_quoted(arguments[0])}; see --help for the "

@@ -30,11 +30,7 @@ class TurnProbe(Service):
     def __init__(
         self, clock: IReactorTime, *, cpu_s: Callable[[], float] = time.process_time
     ) -> None:
-        """
-        Prepare to measure the reactor that runs ``clock``.
-
-        :param cpu_s: returns the CPU time of this process in seconds.
-        """
+        """:param cpu_s: returns the CPU time of this process in seconds."""
         self._clock = clock
         self._cpu_s, self._used_s = cpu_s, cpu_s()
         self._slices: deque[float] = deque([0.0], maxlen=self.SLICES)

@@ -59,8 +59,6 @@ class Committer:
         fatal: Callable[[Failure], None],
     ) -> None:
         """
-        Connect a replica to its store.
-
         :param stored: the state record that is durable now.
         :param on_commit: called for every durable commit, before the Deferreds of
             ``durable`` fire.
@@ -132,7 +130,6 @@ class Committer:
 
     @property
     def disk_full(self) -> bool:
-        """Whether the disk is full."""
         return self.full and not isinstance(self.prevented, StoreLocked)
 
     def _kick_after(self, wait_s: float) -> None:

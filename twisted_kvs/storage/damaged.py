@@ -17,7 +17,6 @@ class DamagedValues:
     _log = Logger()
 
     def __init__(self, database: Path) -> None:
-        """Note the damaged values of a database."""
         self._database = database
         self._dots: set[Dot] = set()
 
@@ -26,7 +25,6 @@ class DamagedValues:
         return len(self._dots)
 
     def note(self, dot: Dot) -> None:
-        """Note that the value of a write is damaged."""
         if dot not in self._dots and len(self._dots) < NOTED_MAX:
             self._dots.add(dot)
             self._log.error(

@@ -193,7 +193,6 @@ class StoreDirectory:
             self.adopt(self._outdated)
 
     def release(self) -> None:
-        """Release the lock, so that other processes can use the directory."""
         self._found = None
         if self._lock is not None:
             os.close(self._lock)

@@ -54,8 +54,6 @@ class MemoryStorage(Storage):
 
     def __init__(self, *, manual: bool = False) -> None:
         """
-        Make an empty store.
-
         :param manual: whether commits become durable only when ``flush`` is called;
             otherwise they do at once.
         """
@@ -468,7 +466,6 @@ class MemoryStorage(Storage):
         return self._rows
 
     def give_back(self, snapshot: MemorySnapshot) -> None:
-        """Unregister a closed snapshot."""
         self._snapshots.pop(snapshot, None)
         self._forget_unused()
 
@@ -483,11 +480,7 @@ class MemorySnapshot(Snapshot):
     def __init__(
         self, storage: MemoryStorage, state: ReplicaState, tally: Tally
     ) -> None:
-        """
-        Take a snapshot of ``storage``.
-
-        :param tally: a copy, which does not change any more.
-        """
+        """:param tally: a copy, which does not change any more."""
         self._storage = storage
         self._state = state
         self._tally = tally

@@ -54,7 +54,6 @@ class ActorRows:
         self.rows[counter] = row
 
     def drop(self, counter: int) -> None:
-        """Remove a row."""
         del self.rows[counter]
         if len(self.counters) > 2 * len(self.rows) + _DEAD_MIN:
             self.counters = sorted(self.rows)
@@ -81,13 +80,11 @@ class Rows:
     """
 
     def __init__(self) -> None:
-        """Start without rows."""
         self._actors: dict[Actor, ActorRows] = {}
         self._met = 0
         self._emptied = False
 
     def get(self, dot: Dot) -> Row | None:
-        """Return the row of a dot; None if there is none."""
         of_actor = self._actors.get(dot[0])
         return None if of_actor is None else of_actor.rows.get(dot[1])
 
@@ -107,7 +104,6 @@ class Rows:
         self._emptied = self._emptied or not of_actor.rows
 
     def discard(self, dot: Dot) -> None:
-        """Remove a row if it exists."""
         if self.get(dot) is not None:
             self.drop(dot)
 

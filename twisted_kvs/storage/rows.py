@@ -190,7 +190,6 @@ class ActorNumbers:
         return msgspec.structs.replace(version, value=DAMAGED)
 
     def unpack_past(self, packed: bytes | None) -> dict[Actor, int]:
-        """Decode the past of a row."""
         if packed is None:
             return {}
         names = self._names

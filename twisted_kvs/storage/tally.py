@@ -58,7 +58,6 @@ class Tally:
 
     @property
     def result(self) -> CommitResult:
-        """The result of a commit."""
         unfolded = sum(self.valid.values()) + len(self.active_fences)
         return CommitResult(self.live_hash, unfolded)
 
@@ -68,7 +67,6 @@ class Tally:
         return self.visible + sum(filling.rows for filling in self.filling.values())
 
     def copy(self) -> Tally:
-        """Return an independent copy."""
         return Tally(
             serial=self.serial,
             live_hash=self.live_hash,

@@ -43,7 +43,6 @@ class StoreThread:
     """Runs functions on one thread; their Deferreds fire on the reactor's thread."""
 
     def __init__(self, reactor: IReactorFromThreads) -> None:
-        """Prepare to run calls; no thread is started yet."""
         self._reactor = reactor
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None

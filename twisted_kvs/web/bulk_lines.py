@@ -90,7 +90,6 @@ class LineSplitter:
     """Splits a body into lines, which may arrive in any number of pieces."""
 
     def __init__(self) -> None:
-        """Start at the beginning of a line."""
         self._begun: list[bytes] = []
         self.begun_bytes = 0
         """Length of the last line, whose end has not arrived."""

@@ -54,8 +54,6 @@ class ClientApi:
         wall_us: Callable[[], int],
     ) -> None:
         """
-        Answer for ``node``.
-
         :param clock: for loads, which wait when the node is overloaded.
         :param wall_us: wall clock in microseconds since the epoch.
         """

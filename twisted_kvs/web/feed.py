@@ -27,7 +27,6 @@ class FeedLines:
         self._texts: WeakKeyDictionary[Followed, bytes] = WeakKeyDictionary()
 
     def stream(self, watch: Watch) -> Stream:
-        """Return the answer for a reader."""
         return Stream(_Pages(watch, self.of), LINES)
 
     def of(self, page: Followed) -> bytes:

@@ -110,7 +110,6 @@ def _pairs(query: bytes) -> list[tuple[str, str]]:
 
 
 def _check(name: str, text: str) -> None:
-    """Check that text can be a key, or the beginning of one."""
     try:
         check_key(text)
     except KVSError as error:

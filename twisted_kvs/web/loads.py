@@ -109,8 +109,6 @@ class Load:
         long_line: DeferredLock,
     ) -> None:
         """
-        Prepare to load ``body``.
-
         :param wall_us: wall clock; a value that has expired counts as a deletion.
         :param payload: of the client: all writes come after it.
         :param token: must allow all keys; None: the client needs none.

@@ -58,7 +58,6 @@ class NodeCollector(Collector):
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        """Return all metric families."""
         yield from self._requests()
         yield from self._gossip()
         yield from self._data()

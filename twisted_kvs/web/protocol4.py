@@ -148,7 +148,6 @@ class TextReadingTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """Send one request and wait for its answer."""
         ask = self._transport.ask
         if version >= TYPED_PROTOCOL or not isinstance(request, Forward):
             return ask(
@@ -159,7 +158,6 @@ class TextReadingTransport:
         return asked.addCallback(self._from_text, request)
 
     def close(self) -> Deferred[None]:
-        """Close all connections."""
         return self._transport.close()
 
     def _from_text(self, reply: Reply, request: Forward) -> Reply:

@@ -30,8 +30,6 @@ class ClientGate:
         wall_us: Callable[[], int],
     ) -> None:
         """
-        Check tokens.
-
         :param decode: returns the token in a header ``Authorization``, which may have
             expired, or raises ``Unauthorized``.  None: clients need no token.
         :param wall_us: wall clock in microseconds since the epoch.

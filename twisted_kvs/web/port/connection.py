@@ -259,7 +259,6 @@ class Connection(Protocol):
             self.outbox.send()
 
     def _take(self, data: bytes, request: HttpRequest) -> None:
-        """Take a piece of the body."""
         if request.incoming is not None:
             request.incoming.feed(data)
             return
@@ -569,5 +568,4 @@ class Connection(Protocol):
         self.transport.abortConnection()
 
     def abort(self) -> None:
-        """Close at once, without an answer."""
         self.transport.abortConnection()

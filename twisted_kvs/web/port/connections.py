@@ -40,8 +40,6 @@ class Connections(Port):
         logs_requests: bool = False,
     ) -> None:
         """
-        Start without connections.
-
         :param match: finds the route of a request.
         :param gate: verifies peers.
         :param client_gate: checks the tokens of clients; None: they need none.

@@ -19,11 +19,7 @@ class IncomingBody:
     """A body of any length."""
 
     def __init__(self, client: IPushProducer, clock: IReactorTime) -> None:
-        """
-        Start without any input.
-
-        :param client: what the body arrives from; it is paused and resumed.
-        """
+        """:param client: what the body arrives from; it is paused and resumed."""
         self._client, self._clock = client, clock
         self._pieces: list[bytes] = []
         self._held = 0
@@ -63,7 +59,6 @@ class IncomingBody:
         return 0.0 if self._awaited is None else self._clock.seconds() - self._since
 
     def feed(self, data: bytes) -> None:
-        """Add a part of the body."""
         if self.error is not None:
             return
         self._pieces.append(data)
@@ -74,7 +69,6 @@ class IncomingBody:
         self._wake()
 
     def end(self) -> None:
-        """Note that the whole body has arrived."""
         self.complete, self._paused = True, False
         self._wake()
 

@@ -132,14 +132,12 @@ class WebReader(HTTPChannel):
     _head_bytes = 0
 
     def feed(self, data: bytes) -> Events:
-        """Return what the input contains."""
         self.events: list[Event] = []
         self._rest: bytes | None = None
         self.dataReceived(data)
         return self.events, self._rest
 
     def lineReceived(self, line: bytes) -> None:
-        """Read a line of the head."""
         self._head_bytes += len(line)
         if self._head_bytes > HEAD_BYTES_MAX:
             self.lineLengthExceeded(line)
@@ -155,7 +153,6 @@ class WebReader(HTTPChannel):
         return bool(super().headerReceived(line))
 
     def allHeadersReceived(self) -> None:
-        """Note the end of the head."""
         read: Request = self.requests[-1]
         headers = read.requestHeaders
         request = HttpRequest.of(self._command, self._path, headers, self.length)
@@ -166,11 +163,9 @@ class WebReader(HTTPChannel):
         self.events.append(request)
 
     def allContentReceived(self) -> None:
-        """Note the end of the request."""
         self._rest = b"".join(self._dataBuffer) + self.clearLineBuffer()
 
     def lineLengthExceeded(self, line: bytes) -> None:
-        """Refuse a head that is too long."""
         error = f"the headers are too large; the limit is {HEAD_BYTES_MAX} bytes"
         self._refuse(TooLarge(error))
 

@@ -161,7 +161,6 @@ class HttpRequest(Struct, eq=False):
         self.counted += more
 
     def leave(self) -> None:
-        """Release the request from its lane."""
         if self.lane is not None and self.counted is not None:
             self.lane.leave(self.counted)
             self.counted = None

@@ -22,7 +22,6 @@ class Site(Connections, Factory):
     noisy = False
 
     def buildProtocol(self, addr: IAddress | None) -> Connection | TlsServer:
-        """Return the protocol of a new connection."""
         connection, certificates = Connection(self), self.certificates
         if certificates is None:
             return connection
