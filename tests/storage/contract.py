@@ -472,19 +472,8 @@ class StorageContract(StorageCase):
         self.assertEqual(first.state.vv, {A: 1, B: 1})
         self.assertEqual(second.state.vv, {A: 1, B: 1, C: 2})
         self.assertEqual([first.result.unfolded, second.result.unfolded], [0, 2])
-        self.assertGreater(first.age_commits, second.age_commits)
         for snapshot in wanted:
             snapshot.close()
-
-    def test_snapshot_tells_its_age(self) -> None:
-        """A snapshot knows how many commits were made since."""
-        self.put(version(A, 1))
-        snapshot = self.storage.snapshot()
-        self.assertEqual(snapshot.age_commits, 0)
-        self.put(version(A, 2, past={A: 1}), remove=[(A, 1)])
-        self.put(version(A, 3, past={A: 2}), remove=[(A, 2)])
-        self.assertEqual(snapshot.age_commits, 2)
-        snapshot.close()
 
     def test_closed_snapshot_shows_nothing(self) -> None:
         """A snapshot may be closed twice; then it refuses to list."""

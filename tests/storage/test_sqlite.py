@@ -301,10 +301,8 @@ class PublicationTests(SqliteCase):
         self.assertEqual(dots(listed(after)), [(A, 2)])
         self.assertEqual(after.state, without_membership(commit.state))
         self.assertEqual(after.result.live_hash, hash_of(listed(after)))
-        self.assertEqual(after.age_commits, 0)
         self.thread.answer()
         self.successResultOf(done)
-        self.assertEqual((before.age_commits, after.age_commits), (1, 0))
 
     def test_cancelled_commit_is_published(self) -> None:
         """Whoever stops waiting for a commit does not undo it."""

@@ -91,10 +91,6 @@ class Snapshot(Protocol):
     def result(self) -> CommitResult:
         """Hash and unfolded count."""
 
-    @property
-    def age_commits(self) -> int:
-        """The number of commits since the snapshot was taken."""
-
     def missing(
         self,
         base: VersionVector,

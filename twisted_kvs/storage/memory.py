@@ -456,11 +456,6 @@ class MemoryStorage(Storage):
     # For snapshots.
 
     @property
-    def serial(self) -> int:
-        """The number of commits since the store was made."""
-        return self._tally.serial
-
-    @property
     def rows(self) -> Rows:
         """All versions; a new object after ``Commit.forget_all``."""
         return self._rows
@@ -494,10 +489,6 @@ class MemorySnapshot(Snapshot):
     @property
     def result(self) -> CommitResult:
         return self._tally.result
-
-    @property
-    def age_commits(self) -> int:
-        return self._storage.serial - self._tally.serial
 
     def missing(
         self,

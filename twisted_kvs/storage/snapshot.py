@@ -40,9 +40,6 @@ _COLUMNS = "key, dot, value, ts, past, expires, hash, key_hash"
 class Source(DatabaseReader, Protocol):
     """The methods of a store that its snapshots use."""
 
-    def commits_since(self, serial: int) -> int:
-        """Return the number of commits after the one with this serial."""
-
     def unpack(self, key: str, columns: Columns) -> Version:
         """See ``ActorNumbers.unpack``."""
 
@@ -96,10 +93,6 @@ class SqliteSnapshot(Snapshot):
     @property
     def result(self) -> CommitResult:
         return self._tally.result
-
-    @property
-    def age_commits(self) -> int:
-        return self._storage.commits_since(self._record.serial)
 
     @reads
     def missing(

@@ -520,9 +520,6 @@ class SqliteStorage(Storage):
 
     # For snapshots; documented in snapshot.Source.
 
-    def commits_since(self, serial: int) -> int:
-        return max(0, self._tally.serial - serial)
-
     def unpack(self, key: str, columns: Columns) -> Version:
         return self._actors.unpack(key, columns)
 

@@ -21,7 +21,6 @@ ADJUST_S = 1.0
 REFUSED = (0.2, 0.35)
 """What part of the requests an overloaded node is to refuse.  With more of them, it
 takes most of its time to read and refuse them."""
-FILES_BESIDE = 1000
 CONNECT_S = 10.0
 
 

@@ -98,11 +98,6 @@ class Event:
     content: bytes
 
     @property
-    def is_sync(self) -> bool:
-        """Whether it made something certain."""
-        return self.kind == "S"
-
-    @property
     def said(self) -> str:
         """What was acknowledged with it; empty if nothing."""
         return self.content.decode("utf-8", "replace") if self.kind == "A" else ""
