@@ -107,8 +107,6 @@ class RequestMetrics:
 
     def answered(self, kind: Kind, status: int, seconds: float | None) -> None:
         """
-        Count an answer.
-
         :param seconds: time since the last byte of the request; None if the request was
             refused because of overload, or before that byte: such answers would make
             the node look faster than it is.

@@ -80,7 +80,6 @@ class Members:
 
     @property
     def k(self) -> int:
-        """K, the wanted number of replicas."""
         return self._replica.membership.replica_count.k
 
     @property
@@ -118,7 +117,6 @@ class Members:
 
     @property
     def replicas_wanted(self) -> int:
-        """How many replicas there are if all members are alive."""
         return max(1, min(self.k, len(self.view.order)))
 
     @property
@@ -161,7 +159,6 @@ class Members:
             peer.view = None
 
     def heard_lately(self, name: Name) -> bool:
-        """Whether a node has sent a message within ``dead_after_s``."""
         silent_s = self._runtime.now() - self.peer(name).heard_at
         return silent_s < self._runtime.settings.dead_after_s
 

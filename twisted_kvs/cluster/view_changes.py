@@ -116,8 +116,6 @@ class ViewChanges:
 
     def remove(self, name: Name) -> ViewChange | None:
         """
-        Remove a member.
-
         :raises BadRequest: if it is the last member or never was one; nothing is
             changed.
         """
@@ -125,11 +123,7 @@ class ViewChanges:
         return self._change(self._members.view.change(name, present=False))
 
     def check_removable(self, name: Name) -> None:
-        """
-        Check that a node can be removed from the view.
-
-        :raises BadRequest: if it is the last member, or never was one.
-        """
+        """:raises BadRequest: if it is the last member, or never was one."""
         view = self._members.view
         if (view.members or {self._members.me}) == {name}:
             raise BadRequest(f"{name} is the last member and cannot be removed")

@@ -124,7 +124,6 @@ class AppliedState:
 
     @property
     def idle(self) -> bool:
-        """Whether everything applied is durable."""
         return self.durable_commit == self.last_commit
 
     @property

@@ -75,20 +75,12 @@ class Codec:
         return len(sample) <= SAMPLE_BYTES * SAMPLE_SHARE_MAX
 
     def decode_request(self, body: bytes) -> PeerRequest:
-        """
-        Return the request in ``body``.
-
-        :raises BadPeerMessage: if ``body`` is not a valid request.
-        """
+        """:raises BadPeerMessage: if ``body`` is not a valid request."""
         request: PeerRequest = self._decode(self._requests, body)
         return request
 
     def decode_answer(self, body: bytes) -> PeerAnswer:
-        """
-        Return the answer in ``body``.
-
-        :raises BadPeerMessage: if ``body`` is not a valid answer.
-        """
+        """:raises BadPeerMessage: if ``body`` is not a valid answer."""
         answer: PeerAnswer = self._decode(self._answers, body)
         return answer
 
@@ -139,7 +131,6 @@ def _versions(message: object) -> list[Version]:
 
 
 def _actors(message: object) -> set[str]:
-    """Return every actor that a message names."""
     found: set[str] = set()
     for field in ("vv", "base", "vector", "upto", "live"):
         found.update(getattr(message, field, ()))

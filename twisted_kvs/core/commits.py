@@ -58,12 +58,10 @@ class CommitCollector:
 
     @property
     def staging(self) -> bool:
-        """Whether the open commit stores a part of a stage or drops a stage."""
         return self._stage_part is not None or self._drop_stage is not None
 
     @property
     def filling(self) -> bool:
-        """Whether the open commit stores a part of a stage."""
         return self._stage_part is not None
 
     def state_changed(self) -> None:

@@ -139,11 +139,7 @@ class ExecutedRequests:
                     self._drop(end[1])
 
     def forget(self, now: float) -> None:
-        """
-        Forget old requests.
-
-        :param now: monotonic seconds; new requests are kept from now on.
-        """
+        """:param now: monotonic seconds; new requests are kept from now on."""
         self._now = now
         for ends in self._ends:
             while ends and (ends[0][0] <= now or len(ends) > REQUESTS_MAX):

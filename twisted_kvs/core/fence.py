@@ -33,7 +33,6 @@ class Fence:
         self._live: dict[Actor, array[int]] = {}
 
     def __len__(self) -> int:
-        """Return the number of listed dots."""
         return sum(map(len, self._live.values()))
 
     def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:

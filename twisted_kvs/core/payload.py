@@ -132,8 +132,6 @@ class PayloadCodec:
 
     def encode(self, payload: Payload) -> str:
         """
-        Return a payload as a token.
-
         :param payload: its vector must not change afterwards.
         :returns: ASCII letters, digits, ``.``, ``_`` and ``-``; "" for the empty
             payload.

@@ -86,7 +86,6 @@ class PendingChains:
         return chain
 
     def prepare(self, keys: Iterable[str]) -> None:
-        """Read several keys that will be needed, all at once."""
         unread = [
             key
             for key in keys
@@ -97,7 +96,6 @@ class PendingChains:
                 self._recent.put(key, chain)
 
     def applied(self, key: str) -> Antichain:
-        """Return the antichain of a key in the applied state."""
         steps = self._steps.get(key)
         if steps is not None:
             return steps[-1][1]
@@ -109,7 +107,6 @@ class PendingChains:
         return chain
 
     def durable(self, key: str) -> Antichain:
-        """Return the antichain of a key in the durable state."""
         steps = self._steps.get(key)
         return self._stored(key) if steps is None else steps[0][1]
 

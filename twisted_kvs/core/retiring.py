@@ -112,11 +112,7 @@ class Retired:
         return found
 
     def retire(self, more: VersionVector) -> Retired:
-        """
-        Return the same with more actors retired.
-
-        :returns: this object itself if all of them are retired already.
-        """
+        """:returns: this object itself if all of them are retired already."""
         before = self.entries(self.head)
         after = join(before, more)
         if after is before:

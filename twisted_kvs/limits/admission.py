@@ -59,7 +59,6 @@ class Limited:
             )
 
     def take(self, more: int) -> None:
-        """Reserve ``more``, or raise as ``check`` does."""
         self.check(more)
         self.used += more
 
@@ -125,7 +124,6 @@ class Lane:
             self.body_bytes.check(body_bytes)
 
     def enter(self, body_bytes: int) -> None:
-        """Count one more request, which ``check`` has just allowed."""
         self.requests.used += 1
         self.body_bytes.used += body_bytes
 

@@ -108,7 +108,6 @@ class Seats:
             among.pop(connection, None)
 
     def idles(self, connection: Seated, idle: bool) -> None:
-        """Note whether a connection is idle."""
         self._idle.pop(connection, None)
         if idle:
             self._idle[connection] = None

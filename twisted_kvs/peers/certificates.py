@@ -69,11 +69,9 @@ class Certificates:
         self._tried_at = 0.0
 
     def server(self) -> ssl.SSLContext:
-        """Return the context for a new connection to this node's port."""
         return self._newest().server
 
     def client(self) -> ssl.SSLContext:
-        """Return the context for a new connection to a peer."""
         return self._newest().client
 
     def expires(self) -> float:

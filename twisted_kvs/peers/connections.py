@@ -80,7 +80,6 @@ class PeerConnections:
         return len(self._open)
 
     def gone(self) -> Deferred[None]:
-        """Wait until no connection is open."""
         if not self._open:
             return succeed(None)
         self._waiting.append(Deferred())
@@ -181,8 +180,6 @@ class PeerConnection(Protocol):
 
     def request(self, head: bytes, upload: Upload) -> Deferred[bytes]:
         """
-        Send a request.
-
         :param head: the first line and the headers without ``Content-Length``.
         :returns: fires with the body of the answer, whose headers were checked; fails
             with ``Lost``, ``PeerTimedOut`` or ``BadPeerMessage``.
@@ -362,7 +359,6 @@ class PeerPool:
             self._sweeping = self._clock.callLater(next_s, self._sweep)
 
     def _close_idle(self, count: int) -> None:
-        """Close the connections that have been idle for longest."""
         for connection in list(self._idle)[:count]:
             del self._idle[connection]
             connection.transport.loseConnection()

@@ -111,11 +111,7 @@ class Conversation:
         self._running: Deferred[Reply] | None = None
 
     def start(self) -> Deferred[Reply]:
-        """
-        Send the request.
-
-        :returns: as ``PeerTransport.ask``.
-        """
+        """:returns: as ``PeerTransport.ask``."""
         self._running = ensureDeferred(self._ask())
         return self._running.addBoth(self._ended)
 
@@ -177,7 +173,6 @@ class Conversation:
         return Reply(self._answer.boot_id, wiring.codec.decode_answer(body))
 
     async def _send_with_treq(self, path: str, host: bytes, header: bytes) -> bytes:
-        """Send the request, and return the body of the answer."""
         response = await self._wiring.client.request(
             "POST",
             # The same host for all peers: the connection says which one it is.

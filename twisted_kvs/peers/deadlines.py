@@ -112,7 +112,6 @@ class Deadlines:
         self._alarm.leave(self)
 
     def check(self) -> None:
-        """Call ``expired`` if a limit is exceeded."""
         now = self._alarm.clock.seconds()
         if now < self.next_at:
             return

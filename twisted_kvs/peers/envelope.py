@@ -241,7 +241,6 @@ def _envelope_of(route: bytes, nonce: bytes, length: bytes, digest: bytes) -> En
 
 @lru_cache(_ROUTES_MAX)
 def _parse(route: bytes) -> _Route:
-    """Return version, sender and receiver of a verified header."""
     version, sender, boot, receiver = route.decode().split(" ")
     if not PROTOCOL_MIN <= int(version) <= PROTOCOL_VERSION:
         raise BadPeerMessage(

@@ -165,7 +165,6 @@ class TlsConnection:
         return self._tls
 
     def closed_by_peer(self) -> bool:
-        """Return whether the other end has closed the connection."""
         return self._sender.closed_by_peer()
 
 

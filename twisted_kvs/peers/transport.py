@@ -184,11 +184,7 @@ class TreqTransport:
         )
 
     def close(self) -> Deferred[None]:
-        """
-        End all requests and close all connections.
-
-        :returns: fires when the connections are closed.
-        """
+        """:returns: fires when the connections are closed."""
         self._closed = True
         for peer in self._peers.values():
             for turn in list(peer.waiting):

@@ -224,8 +224,6 @@ class Compactor:
         self, stable_vv: VersionVector, seal: bool, due: Expiry | None, passed_us: int
     ) -> None:
         """
-        Compact all keys.
-
         :param stable_vv: what every member has reported (R12).
         :param seal: whether this node writes seals.
         :param due: the version that has expired last; None: write no seals for these.

@@ -326,8 +326,6 @@ class Exchanges:
 
     def _learn(self, peer: Name, vectors: Vectors) -> bool:
         """
-        Learn from the vectors of a peer.
-
         :returns: whether they say what the peer has: it knows the same cuts (R28).
         """
         group, replica, view = self._group, self._group.replica, View(vectors.view)

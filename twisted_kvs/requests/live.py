@@ -61,7 +61,6 @@ class Live:
         self._working: Deferred[None] | None = None
 
     def __len__(self) -> int:
-        """Return the number of readers that wait for changes."""
         return len(self._waiting)
 
     def wait(self, prefix: str, feed: Feed | None, limit_s: float) -> Deferred[None]:

@@ -26,11 +26,7 @@ class Running:
         self.count = 0
 
     def check(self) -> None:
-        """
-        Check whether a new operation may begin.
-
-        :raises Overloaded: if the node is stopping.
-        """
+        """:raises Overloaded: if the node is stopping."""
         if self.stopping:
             raise Overloaded("this node is stopping")
 

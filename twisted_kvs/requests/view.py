@@ -111,11 +111,7 @@ class ViewRequests:
                 self._members.liveness.found_dead(name, self._runtime.now())
 
     def _view_of(self, name: Name, answers: dict[Name, PeerAnswer | PeerError]) -> View:
-        """
-        Return the view of a new member, from its answer.
-
-        :raises BadRequest: if no node has answered under this name.
-        """
+        """:raises BadRequest: if no node has answered under this name."""
         answer = answers.get(name)
         if answer is None:  # This node itself.
             return self._members.view

@@ -115,8 +115,6 @@ class Watches:
         self, following: Following, payload: Payload, *, ends: bool
     ) -> Watch:
         """
-        Answer a client.
-
         :param ends: whether the stream ends when the reader has received everything.
         :raises NotServing: if neither this node nor one that it reaches serves.
         :raises BadCheckpoint: if it cannot continue there.

@@ -432,7 +432,6 @@ class RedisConnection(Protocol):
         self.close()
 
     def close(self) -> None:
-        """Close now, or after the command in progress."""
         if self.stage is not RUNNING:
             self._end()
 

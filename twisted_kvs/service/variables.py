@@ -20,7 +20,6 @@ class Variable:
 
     @property
     def shown(self) -> str:
-        """The name of the setting in error messages."""
         return f"{self.name} (--{self.option})"
 
 

@@ -78,8 +78,6 @@ class FileSpace:
 
     def count(self, pages: int, *, removed: int = 0) -> None:
         """
-        Count what a transaction changes.
-
         :param pages: that it writes, estimated.
         :param removed: rows that it removes or makes smaller.
         """
@@ -88,7 +86,6 @@ class FileSpace:
 
     @property
     def due(self) -> Due:
-        """The most urgent maintenance of the files."""
         if self._pages * self._page_bytes >= CHECKPOINT_BYTES:
             return Due.CHECKPOINT
         if self._free_max is not None:

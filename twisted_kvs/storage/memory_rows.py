@@ -43,7 +43,6 @@ class ActorRows:
     """Ascending; also has counters of removed rows, until there are many of them."""
 
     def add(self, counter: int, row: Row) -> None:
-        """Add a row, or replace the one with the same counter."""
         counters = self.counters
         if not counters or counters[-1] < counter:
             counters.append(counter)
@@ -89,7 +88,6 @@ class Rows:
         return None if of_actor is None else of_actor.rows.get(dot[1])
 
     def put(self, row: Row) -> None:
-        """Add a row, or replace the one with the same dot."""
         actor, counter = row.version.dot
         of_actor = self._actors.get(actor)
         if of_actor is None:

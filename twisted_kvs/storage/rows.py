@@ -68,7 +68,6 @@ class ActorNumbers:
         self.refresh()
 
     def refresh(self) -> None:
-        """Read the rows that were added to the table."""
         rows = self._connection.execute(
             "SELECT id, name FROM actor WHERE id > ? ORDER BY id", (self._stored,)
         )
@@ -136,11 +135,7 @@ class ActorNumbers:
         return number << COUNTER_BITS | dot[1]
 
     def pack(self, version: Version, stage: int) -> Row:
-        """
-        Convert a version to a row.
-
-        :raises ValueError: if the counter of its dot is too great to be stored.
-        """
+        """:raises ValueError: if the counter of its dot is too great to be stored."""
         if version.counter > STORED_COUNTER_MAX:
             raise ValueError(
                 f"counter {version.counter} of {version.actor} is too great to be "
@@ -169,8 +164,6 @@ class ActorNumbers:
 
     def unpack(self, key: str, columns: Columns) -> Version:
         """
-        Convert a row to a version.
-
         :param columns: without the key.  If the hash is None, it is not compared.
         :returns: with ``DAMAGED`` as its value, if the row does not match its hash.
         """

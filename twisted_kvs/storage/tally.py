@@ -81,7 +81,6 @@ class Tally:
         return not stage or stage in self.valid
 
     def dooms(self, dot: Dot) -> bool:
-        """Whether an active fence dooms a version."""
         return any(s.fence.dooms(dot) for s in self.active_fences.values())
 
     def claims(self, dot: Dot) -> bool:
@@ -170,7 +169,6 @@ class Tally:
         )
 
     def forget_all(self) -> None:
-        """Start again from zero: all versions were removed."""
         self.live_hash = self.visible = 0
         self.valid.clear()
         self.active_fences.clear()

@@ -154,7 +154,6 @@ class CommitWriter:
 
     @property
     def due(self) -> Due:
-        """The most urgent maintenance."""
         due = self.space.due
         if due is Due.CHECKPOINT:
             return due
@@ -579,5 +578,4 @@ class CommitWriter:
 
 
 def _pages(rows: list[Row]) -> int:
-    """Return about how many pages the rows fill."""
     return sum([len(row[1]) + len(row[2]) + _ROW_BYTES for row in rows]) // PAGE_BYTES

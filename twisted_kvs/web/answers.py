@@ -294,7 +294,6 @@ def _staleness(seconds: float) -> str:
 
 
 def _results(change: Changed, writes: tuple[Write, ...]) -> Iterator[bytes]:
-    """Return the result of each write of a batch, as JSON."""
     done = change.executed
     actor, counter = done.first if done else (Actor(""), 0)
     statuses = done.statuses if done else ()

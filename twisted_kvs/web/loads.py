@@ -84,7 +84,6 @@ class _Batch:
         self.written: Deferred[None] | None = None
 
     def takes(self, write: Write, size: int) -> bool:
-        """Return whether one more write fits."""
         return (
             len(self.writes) < WRITES_MAX
             and self.size + size <= BATCH_BYTES
@@ -265,7 +264,6 @@ class Load:
             self._in_flight.append(batch)
 
     async def _wait(self, in_flight: int) -> None:
-        """Wait until at most so many batches are in flight."""
         while len(self._in_flight) > in_flight:
             written = self._in_flight.popleft().written
             assert written is not None

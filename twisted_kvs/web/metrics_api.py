@@ -48,7 +48,6 @@ class NodeCollector(Collector):
         ready: Callable[[], bool],
         certificates: Certificates | None = None,
     ) -> None:
-        """Collect from ``node``; ``traffic`` is of requests to peers and from peers."""
         self._node, self._answers, self._port = node, answers, port
         self._traffic, self._turns, self._ready = traffic, turns, ready
         self._certificates = certificates

@@ -47,11 +47,7 @@ class PeerApi:
         return self._answering
 
     def answer(self, request: HttpRequest) -> Answer | Deferred[Answer]:
-        """
-        Answer one message of a peer.
-
-        :raises KVSError: for the port to answer with a signed refusal.
-        """
+        """:raises KVSError: for the port to answer with a signed refusal."""
         envelope, gate = request.envelope, self._gate
         if envelope is None or request.connection is None:
             raise BadPeerMessage("the request is not signed")

@@ -149,16 +149,11 @@ def _lead_to_page(request: HttpRequest) -> Answer:
 def _get(
     operation: Operation, kind: Kind, right: Right = Right.NONE
 ) -> dict[bytes, Route]:
-    """Return the methods of a path that allows GET only."""
     return {b"GET": Route(operation, kind, right)}
 
 
 def _refusal(error: KVSError, like: Route | None = None) -> Route:
-    """
-    Return a route that raises an error.
-
-    :param like: the route that the request would have taken.
-    """
+    """:param like: the route that the request would have taken."""
 
     def refuse(request: HttpRequest) -> Answer:
         raise error

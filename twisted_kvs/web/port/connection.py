@@ -131,13 +131,11 @@ class Connection(Protocol):
         self.site.lost(self)
 
     def _enter(self, stage: Activity) -> None:
-        """Begin a stage and its time limit."""
         self.stage = stage
         self._since = self._heard = self.site.reactor.seconds()
         self.site.state.seats.idles(self, stage is _IDLE)
 
     def asker(self) -> str:
-        """Return the address of the client."""
         return str(getattr(self.transport.getPeer(), "host", "unknown address"))
 
     def asker_left(self) -> bool:

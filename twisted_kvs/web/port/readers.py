@@ -91,8 +91,6 @@ class SimpleReader:
 
 def _read_headers(lines: bytes) -> tuple[Mapping[bytes, bytes], int] | None:
     """
-    Read header lines.
-
     :returns: values by name in lower case, and the length of the body; None if the
         request is not simple.
     """

@@ -149,7 +149,6 @@ class HttpRequest(Struct, eq=False):
         return b"%b?%b" % (self.path, self.query) if self.query else self.path
 
     def enter(self) -> None:
-        """Count an admitted request in its lane until ``leave``."""
         if self.lane is not None and self.counted is None:
             self.counted = self.length or 0
             self.lane.enter(self.counted)
