@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_WAITS_FOR_DISK = "await self._group.committer.durable(commit, with_others=True)"
+_WAITS_FOR_DISK = "await self.group.committer.durable(commit, with_others=True)"
 _RANK = "return version.ts, name_order(version.origin), version.actor, version.counter"
 _KEEPS_ALL = "return (*[x for x in chain if not dominates(version, x)], version)"
 _PAST = "past = join(self.replaced(write[0] for write in writes), payload.vector)"
@@ -92,7 +92,7 @@ RULES = (
         (
             (
                 _WAITS_FOR_DISK,
-                "self._group.committer.durable(commit).addErrback(lambda _: None)",
+                "self.group.committer.durable(commit).addErrback(lambda _: None)",
             ),
         ),
     ),
@@ -101,8 +101,8 @@ RULES = (
         "an answer does not wait for a second replica to have the write",
         (
             (
-                "await self._pushes.acknowledged(writes[-1].last.version.dot)",
-                "self._pushes.acknowledged(writes[-1].last.version.dot)",
+                "await self.pushes.acknowledged(writes[-1].last.version.dot)",
+                "self.pushes.acknowledged(writes[-1].last.version.dot)",
             ),
         ),
     ),
@@ -439,8 +439,8 @@ RULES = (
         "a node gossips only with live members (H13)",
         (
             (
-                "self._deck.draw(members.peers, self._runtime.rng)",
-                "self._deck.draw(members.peers & members.alive(), self._runtime.rng)",
+                "self._deck.draw(members.peers, self.runtime.rng)",
+                "self._deck.draw(members.peers & members.alive(), self.runtime.rng)",
             ),
             (_DIALS, _DIALS.replace("members.peers", "members.alive()")),
         ),

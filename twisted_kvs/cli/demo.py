@@ -17,6 +17,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -52,31 +53,21 @@ Ask = Callable[[str], Deferred[object]]
 """Asks the node at an address whatever; fails with a ``KVSError``."""
 
 
+@dataclass(eq=False, repr=False)
 class Demo:
     """A cluster that runs until it is stopped, and takes orders meanwhile."""
 
-    def __init__(
-        self,
-        nodes: Sequence[NodePlan],
-        *,
-        reactor: IReactorTime,
-        spawn: Spawn,
-        ask: Ask,
-        echo: Echo,
-        welcome: str,
-    ) -> None:
-        """
-        Prepare; nothing is started yet.
+    nodes: Sequence[NodePlan]
+    _: KW_ONLY
+    reactor: IReactorTime
+    spawn: Spawn
+    ask: Ask
+    echo: Echo
+    """Prints one line, or several."""
+    welcome: str
+    """Printed when all nodes answer."""
 
-        :param echo: prints one line, or several.
-        :param welcome: printed when all nodes answer.
-        """
-        self._nodes = nodes
-        self._reactor = reactor
-        self._spawn = spawn
-        self._ask = ask
-        self._echo = echo
-        self._welcome = welcome
+    def __post_init__(self) -> None:
         self._children: list[Child] = []
         self._cut: frozenset[int] = frozenset()
         """The numbers of the nodes on one side of the cut; empty: there is none."""
@@ -90,13 +81,13 @@ class Demo:
 
         :returns: an exit status: 1 if the cluster did not come up.
         """
-        self._children = [self._start(node) for node in self._nodes]
+        self._children = [self._start(node) for node in self.nodes]
         if not await self._all_answer():
             if not self._stopping:
                 await self.stop()
             return 1
         self._up = True
-        self._echo(self._welcome)
+        self.echo(self.welcome)
         await self._over
         return 0
 
@@ -116,7 +107,7 @@ class Demo:
 
         async def obey() -> str:
             done = await self._obey(text)
-            self._echo(done)
+            self.echo(done)
             return done
 
         return self._orders.run(lambda: ensureDeferred(obey()))
@@ -126,7 +117,7 @@ class Demo:
 
         def refused(failure: Failure) -> None:
             failure.trap(BadRequest)
-            self._echo(failure.getErrorMessage())
+            self.echo(failure.getErrorMessage())
 
         if text:
             self.order(text).addErrback(refused)
@@ -134,7 +125,7 @@ class Demo:
     async def _obey(self, text: str) -> str:
         if self._stopping or not self._up:
             raise BadRequest("the nodes are starting or stopping")
-        known = {str(node.number): node.number for node in self._nodes}
+        known = {str(node.number): node.number for node in self.nodes}
         word, *names = text.split() or [""]
         chosen = {known.get(name, -1) for name in names}
         everyone, running = set(known.values()), set(self.state["running"])
@@ -152,7 +143,7 @@ class Demo:
                 await child.gone
                 return f"{child.end}; start it again with: start {number}"
             case "start", [number] if number in everyone - running:
-                self._children[number] = self._start(self._nodes[number])
+                self._children[number] = self._start(self.nodes[number])
                 return f"node {number} is starting"
             case "kill", [number] if number in everyone:
                 raise BadRequest(f"node {number} is not running")
@@ -165,7 +156,7 @@ class Demo:
 
     def _start(self, node: NodePlan) -> Child:
         child = Child(node, self._ended)
-        child.makeConnection(self._spawn(child, node))
+        child.makeConnection(self.spawn(child, node))
         self._tell_cut(child)
         return child
 
@@ -176,7 +167,7 @@ class Demo:
 
     def _tell_cut(self, child: Child) -> None:
         side = child.node.number in self._cut
-        child.cut_off(n.name for n in self._nodes if (n.number in self._cut) != side)
+        child.cut_off(n.name for n in self.nodes if (n.number in self._cut) != side)
 
     def stop(self) -> Deferred[None]:
         """End all nodes, in order if they let us; fires when none is left."""
@@ -186,9 +177,9 @@ class Demo:
         return ensureDeferred(self._stop())
 
     async def _stop(self) -> None:
-        self._echo("stopping ...")
+        self.echo("stopping ...")
         gone = DeferredList([child.gone for child in self._children])
-        late = self._reactor.callLater(STOP_S, self._signal_all, "KILL")
+        late = self.reactor.callLater(STOP_S, self._signal_all, "KILL")
         self._signal_all("TERM")
         await gone
         if late.active():
@@ -201,32 +192,32 @@ class Demo:
 
     async def _all_answer(self) -> bool:
         """Ask until all nodes have answered; False if one ended or it takes long."""
-        deadline = self._reactor.seconds() + READY_S
+        deadline = self.reactor.seconds() + READY_S
         waiting = list(self._children)
         while waiting:
             child = waiting[0]
             if not all(each.alive for each in self._children) or self._stopping:
                 return False
             try:
-                await self._ask(child.node.name)
+                await self.ask(child.node.name)
                 waiting.pop(0)
                 continue
             except KVSError as error:
-                if self._reactor.seconds() > deadline:
-                    self._echo(f"no answer from {child.node.name}: {error}")
+                if self.reactor.seconds() > deadline:
+                    self.echo(f"no answer from {child.node.name}: {error}")
                     return False
-            await deferLater(self._reactor, POLL_S)
+            await deferLater(self.reactor, POLL_S)
         return True
 
     def _ended(self, child: Child) -> None:
         if self._stopping or self._failed or child.condemned:
             return
         if self._up:
-            self._echo(f"{child.end}; start it again with: start {child.node.number}")
+            self.echo(f"{child.end}; start it again with: start {child.node.number}")
         else:
             # The others would only say the same.
             self._failed = True
-            self._echo(f"{child.end}\n{_last_lines(child.node.log)}")
+            self.echo(f"{child.end}\n{_last_lines(child.node.log)}")
 
 
 def _list(numbers: Collection[int]) -> str:

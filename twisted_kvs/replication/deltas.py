@@ -9,7 +9,7 @@ holds more than one part in memory.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
@@ -253,25 +253,20 @@ class DeltaSender:
         )
 
 
+@dataclass(eq=False, repr=False)
 class DeltaReceiver:
     """Applies the deltas of peers; receives only one in parts at a time (R7)."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        group: Group,
-        standing: OwnStanding,
-        *,
-        messenger: Messenger,
-        lost_writes: LostWrites,
-    ) -> None:
-        self._runtime = runtime
-        self._group = group
-        self._standing = standing
-        self._messenger = messenger
-        self._lost_writes = lost_writes
+    runtime: Runtime
+    group: Group
+    standing: OwnStanding
+    _: KW_ONLY
+    messenger: Messenger
+    lost_writes: LostWrites
+
+    def __post_init__(self) -> None:
         self.receiving: Name | None = None
         """The sender of the delta in parts that is being received, if any."""
         self.received = 0
@@ -281,7 +276,7 @@ class DeltaReceiver:
 
     def may_take(self, peer: Name, delta: Delta) -> bool:
         """Return whether this node and the sender know the same cuts (R28)."""
-        return self._lost_writes.learn(peer, delta.cuts)
+        return self.lost_writes.learn(peer, delta.cuts)
 
     async def take(self, peer: Name, delta: Delta) -> bool:
         """
@@ -292,7 +287,7 @@ class DeltaReceiver:
         :raises KVSError: if the peer stopped sending or the disk is full; nothing is
             applied then.
         """
-        group = self._group
+        group = self.group
         if not (self.may_take(peer, delta) and group.replica.holds_all):
             return False
         # Before it is applied: our next write must not reuse a dot of this delta.
@@ -304,11 +299,11 @@ class DeltaReceiver:
             return False
         self.applied += len(delta.versions)
         await group.committer.durable(commit)
-        self._standing.completed(peer, delta.standing)
+        self.standing.completed(peer, delta.standing)
         return True
 
     async def _take_parts(self, peer: Name, delta: Delta) -> bool:
-        replica, committer = self._group.replica, self._group.committer
+        replica, committer = self.group.replica, self.group.committer
         # First, as it raises for a bad delta, which must not count as being received.
         stage = replica.staging.begin(delta)
         self.receiving, self.received = peer, 0
@@ -340,7 +335,7 @@ class DeltaReceiver:
             versions=stage.versions,
             peer=peer,
         )
-        self._standing.completed(peer, delta.standing)
+        self.standing.completed(peer, delta.standing)
         return True
 
     async def _fetch(self, peer: Name, delta: Delta, stage: Stage) -> bool:
@@ -349,7 +344,7 @@ class DeltaReceiver:
 
         :returns: False if the sender has closed its snapshot before the last part.
         """
-        group = self._group
+        group = self.group
         versions, live, more, index = delta.versions, None, bool(delta.session), 0
         while True:
             commit = group.replica.staging.add(stage, versions, live)
@@ -379,7 +374,7 @@ class DeltaReceiver:
 
         :raises PeerError: if the sender does not give it.
         """
-        group, messenger = self._group, self._messenger
+        group, messenger = self.group, self.messenger
         base, staged = dict(group.replica.durable.vv), dict(stage.staged)
         answer = await self._ask_for(
             peer, Pull(header=messenger.header(), base=base, staged=staged)
@@ -400,12 +395,12 @@ class DeltaReceiver:
 
         :returns: the answer, or a failure, so that the caller can await a commit first.
         """
-        settings = self._runtime.settings
+        settings = self.runtime.settings
         tries = 0
         while True:
             tries += 1
             try:
-                return await self._messenger.ask(
+                return await self.messenger.ask(
                     peer,
                     part,
                     connect_s=settings.gossip_connect_s,
@@ -416,25 +411,20 @@ class DeltaReceiver:
                     return error
 
 
+@dataclass(eq=False, repr=False)
 class Pulls:
     """Pulls from peers on demand; callers share the one under way per peer (R14)."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        group: Group,
-        *,
-        messenger: Messenger,
-        receiver: DeltaReceiver,
-    ) -> None:
-        self._runtime = runtime
-        self._members = members
-        self._group = group
-        self._messenger = messenger
-        self._receiver = receiver
+    runtime: Runtime
+    members: Members
+    group: Group
+    _: KW_ONLY
+    messenger: Messenger
+    receiver: DeltaReceiver
+
+    def __post_init__(self) -> None:
         self._running: dict[Name, list[Deferred[bool]]] = {}
         self._queued: dict[Name, list[Deferred[bool]]] = {}
         self.pulls = 0
@@ -442,7 +432,7 @@ class Pulls:
     @property
     def receiving(self) -> bool:
         """Whether a delta in parts is under way."""
-        return self._receiver.receiving is not None
+        return self.receiver.receiving is not None
 
     def pull(self, peer: Name, *, connect_s: float) -> Deferred[bool]:
         """
@@ -487,33 +477,33 @@ class Pulls:
                 waiter.callback(given)
 
     async def _pull(self, peer: Name, connect_s: float) -> bool:
-        replica, messenger = self._group.replica, self._messenger
+        replica, messenger = self.group.replica, self.messenger
         if not replica.holds_all:
             return True
-        asked_at = self._runtime.moment()
+        asked_at = self.runtime.moment()
         try:
             answer = await messenger.ask(
                 peer,
                 Pull(
                     header=messenger.header(),
                     base=dict(replica.durable.vv),
-                    one_part=self._receiver.receiving is not None,
+                    one_part=self.receiver.receiving is not None,
                 ),
                 connect_s=connect_s,
-                total_s=self._runtime.settings.gossip_progress_s,
+                total_s=self.runtime.settings.gossip_progress_s,
             )
             if isinstance(answer, PullAnswer) and answer.delta is not None:
-                if not self._receiver.may_take(peer, answer.delta):
+                if not self.receiver.may_take(peer, answer.delta):
                     return False
                 # Also if this node cannot apply it, for example with a full disk.
-                known = self._group.of(peer).vv
+                known = self.group.of(peer).vv
                 messenger.learn_vv(peer, join(known, answer.delta.claim))
                 whole = answer.delta.claim if answer.header.whole else None
-                self._group.told(peer, asked_at, answer.delta.claim, whole)
-                return await self._receiver.take(peer, answer.delta)
+                self.group.told(peer, asked_at, answer.delta.claim, whole)
+                return await self.receiver.take(peer, answer.delta)
         except PeerError as error:
             self._log.debug("pull from {peer} failed: {error}", peer=peer, error=error)
-            self._members.skip(peer)
+            self.members.skip(peer)
             return True
         except DiskFull:
             self._log.debug("no disk space for the data that {peer} sent", peer=peer)

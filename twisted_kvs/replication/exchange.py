@@ -9,6 +9,7 @@ caller starts exchanges and does not wait for them.
 from __future__ import annotations
 
 import math
+from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 from twisted.logger import Logger
@@ -53,36 +54,25 @@ from .messenger import Messenger
 from .standing import OwnStanding, Wanted
 
 
+@dataclass(eq=False, repr=False)
 class Exchanges:
     """Starts and answers exchanges, and answers pulls and pushes."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        group: Group,
-        *,
-        standing: OwnStanding,
-        views: ViewChanges,
-        messenger: Messenger,
-        sender: DeltaSender,
-        receiver: DeltaReceiver,
-        pulls: Pulls,
-        lost_writes: LostWrites,
-    ) -> None:
-        """Exchange with ``members``, and at once when ``standing`` asks for it."""
-        self._runtime = runtime
-        self._members = members
-        self._group = group
-        self._standing = standing
-        self._views = views
-        self._messenger = messenger
-        self._sender = sender
-        self._receiver = receiver
-        self._pulls = pulls
-        self._lost_writes = lost_writes
+    runtime: Runtime
+    members: Members
+    group: Group
+    _: KW_ONLY
+    standing: OwnStanding
+    views: ViewChanges
+    messenger: Messenger
+    sender: DeltaSender
+    receiver: DeltaReceiver
+    pulls: Pulls
+    lost_writes: LostWrites
+
+    def __post_init__(self) -> None:
         self._deck = Deck()
         self._unaware = Deck()
         """Removed members that may not know that they were removed."""
@@ -98,21 +88,21 @@ class Exchanges:
         """How many exchanges had which outcome."""
         self.pushed = 0
         """Versions applied from pushes."""
-        standing.wanted.get().addCallback(self._start_wanted)
+        self.standing.wanted.get().addCallback(self._start_wanted)
 
     def _start_wanted(self, wanted: Wanted) -> None:
-        self._standing.wanted.get().addCallback(self._start_wanted)
+        self.standing.wanted.get().addCallback(self._start_wanted)
         started = gatherResults([self.start(peer) for peer in wanted.peers])
         started.addCallback(lambda _: wanted.ended.callback(None))
 
     def round(self) -> None:
         """Start this round's exchanges: with the next member, and with silent ones."""
-        members, settings = self._members, self._runtime.settings
+        members, settings = self.members, self.runtime.settings
         if members.removed and self._offered():
             return
-        now = self._runtime.now()
+        now = self.runtime.now()
         targets = []
-        drawn = self._deck.draw(members.peers, self._runtime.rng)
+        drawn = self._deck.draw(members.peers, self.runtime.rng)
         if drawn is not None:
             targets.append(drawn)
         suspects = set(members.liveness.suspects(now))
@@ -122,7 +112,7 @@ class Exchanges:
             if name in members.peers and now - self._dialled.get(name, -1e9) >= wait:
                 targets.append(name)
         if now >= self._next_unaware:
-            unaware = self._unaware.draw(members.unaware(), self._runtime.rng)
+            unaware = self._unaware.draw(members.unaware(), self.runtime.rng)
             if unaware is not None:
                 self._next_unaware = now + settings.suspect_dial_s
                 targets.append(unaware)
@@ -131,9 +121,9 @@ class Exchanges:
 
     def _offered(self) -> bool:
         """Whether a member has all data of this node, which was removed (R16)."""
-        mine, members = self._group.replica.applied.vv, self._members
+        mine, members = self.group.replica.applied.vv, self.members
         return any(
-            leq(mine, self._group.of(peer).vv) and members.knows_view(peer)
+            leq(mine, self.group.of(peer).vv) and members.knows_view(peer)
             for peer in members.peers
         )
 
@@ -148,7 +138,7 @@ class Exchanges:
             self.under_way[peer].append(ended)
             return ended
         self.under_way[peer] = [ended]
-        self._dialled[peer] = self._runtime.now()
+        self._dialled[peer] = self.runtime.now()
         self.exchanges += 1
 
         def done(result: bool | Failure) -> None:
@@ -177,29 +167,29 @@ class Exchanges:
         except PeerError as error:
             timed_out = isinstance(error, PeerTimedOut)
             outcome = Outcome.TIMED_OUT if timed_out else Outcome.BAD
-            if peer in self._members.peers:
+            if peer in self.members.peers:
                 self.warn(peer, error)
         self.outcomes[outcome] += 1
         return outcome in (Outcome.EQUAL, Outcome.EXCHANGED)
 
     async def _exchange_with(self, peer: Name) -> Outcome:
-        messenger, replica = self._messenger, self._group.replica
+        messenger, replica = self.messenger, self.group.replica
         mine, vv = messenger.header(), replica.durable.vv
-        asked_at = self._runtime.moment()
+        asked_at = self.runtime.moment()
         hello = await self._ask(peer, Hello(mine))
         if not isinstance(hello, HelloAnswer):
             return Outcome.REFUSED
         if hello.vectors is None:
             self._equal(peer, mine, hello.header, vv)
             whole = vv if hello.header.whole else None
-            self._group.told(peer, asked_at, vv, whole)
+            self.group.told(peer, asked_at, vv, whole)
             return Outcome.EQUAL
         if self._is_stranger(peer, View(hello.vectors.view)):
             return Outcome.REFUSED
         if self._learn(peer, hello.vectors):
             had = hello.vectors.vv
             whole = join(had, hello.vectors.dropped)
-            self._group.told(peer, asked_at, had, whole)
+            self.group.told(peer, asked_at, had, whole)
         delta, more = self._give(peer, hello.header, hello.vectors)
         answer = await self._ask(
             peer,
@@ -208,8 +198,8 @@ class Exchanges:
                 vectors=messenger.vectors(peer),
                 delta=delta,
                 pull_me=more,
-                one_part=self._receiver.receiving is not None,
-                wants=replica.holds_all and self._standing.pulling,
+                one_part=self.receiver.receiving is not None,
+                wants=replica.holds_all and self.standing.pulling,
             ),
         )
         if not isinstance(answer, ExchangeAnswer):
@@ -225,15 +215,15 @@ class Exchanges:
 
         It must not get this node's view, or it would take part in the cluster again.
         """
-        members = self._members
+        members = self.members
         if peer in members.peers or theirs.shares_name(members.view):
             return False
         members.peer(peer).view = theirs
         return True
 
     async def _ask(self, peer: Name, request: Hello | Exchange) -> PeerAnswer:
-        settings = self._runtime.settings
-        return await self._messenger.ask(
+        settings = self.runtime.settings
+        return await self.messenger.ask(
             peer,
             request,
             connect_s=settings.gossip_connect_s,
@@ -250,25 +240,25 @@ class Exchanges:
         """
         if not header.holds_all:
             return None, False
-        delta = self._sender.make(peer, vectors.vv, one_part=True)
+        delta = self.sender.make(peer, vectors.vv, one_part=True)
         return delta, delta is None
 
     def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
         """Compare hashes, and send vectors only if they differ."""
-        header = self._messenger.header()
+        header = self.messenger.header()
         equal = request.header.digest == header.digest
-        return HelloAnswer(header, None if equal else self._messenger.vectors(peer))
+        return HelloAnswer(header, None if equal else self.messenger.vectors(peer))
 
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """Note that the asker has the same data, if the hashes are equal."""
-        mine = self._messenger.header()
+        mine = self.messenger.header()
         if request.header.digest == mine.digest:
-            vv = self._group.replica.durable.vv
+            vv = self.group.replica.durable.vv
             self._equal(peer, mine, request.header, vv)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
         """Apply the asker's delta, and answer with what it lacks."""
-        messenger = self._messenger
+        messenger = self.messenger
         self._learn(peer, request.vectors)
         if request.delta is not None:
             try:
@@ -279,7 +269,7 @@ class Exchanges:
             self.pull(peer)
         delta = None
         if request.wants:
-            delta = self._sender.make(
+            delta = self.sender.make(
                 peer, request.vectors.vv, one_part=request.one_part
             )
         return ExchangeAnswer(
@@ -288,23 +278,23 @@ class Exchanges:
 
     async def _take(self, peer: Name, delta: Delta, vectors: Vectors) -> None:
         """Apply a delta; the vectors sent with it are then the peer's report (R12)."""
-        boot_id = self._members.peer(peer).boot_id
-        await self._receiver.take(peer, delta)
+        boot_id = self.members.peer(peer).boot_id
+        await self.receiver.take(peer, delta)
         # After a restart of the peer the report is void: it may have lost its data.
-        if self._members.peer(peer).boot_id == boot_id:
-            self._group.learn_report(peer, vectors)
+        if self.members.peer(peer).boot_id == boot_id:
+            self.group.learn_report(peer, vectors)
 
     def answer_pull(self, peer: Name, request: Pull) -> PullAnswer:
         """Answer with the versions that the asker lacks."""
-        self._group.notice_clash(peer, request.base)
-        delta = self._sender.make(
+        self.group.notice_clash(peer, request.base)
+        delta = self.sender.make(
             peer, request.base, one_part=request.one_part, staged=request.staged
         )
-        return PullAnswer(self._messenger.header(), delta)
+        return PullAnswer(self.messenger.header(), delta)
 
     async def answer_push(self, peer: Name, request: Push) -> PushAnswer | Refused:
         """Apply the next writes of each actor; pull if some are missing before them."""
-        replica = self._group.replica
+        replica = self.group.replica
         if request.cuts != cuts_id(replica.cuts.known):
             self.pull(peer)
             return PushAnswer({})
@@ -313,7 +303,7 @@ class Exchanges:
         if taken.gap:
             self.pull(peer)
         try:
-            await self._group.committer.durable(taken.commit)
+            await self.group.committer.durable(taken.commit)
         except DiskFull as error:
             return Refused(error.status, str(error))
         actors = {version.actor for version in request.versions}
@@ -321,25 +311,25 @@ class Exchanges:
 
     def pull(self, peer: Name) -> None:
         """Pull from a peer soon, unless this node is receiving a large delta."""
-        if self._standing.pulling and self._receiver.receiving is None:
-            self._pulls.pull(peer, connect_s=self._runtime.settings.gossip_connect_s)
+        if self.standing.pulling and self.receiver.receiving is None:
+            self.pulls.pull(peer, connect_s=self.runtime.settings.gossip_connect_s)
 
     def _learn(self, peer: Name, vectors: Vectors) -> bool:
         """
         :returns: whether they say what the peer has: it knows the same cuts (R28).
         """
-        group, replica, view = self._group, self._group.replica, View(vectors.view)
-        self._members.peer(peer).view = view
+        group, replica, view = self.group, self.group.replica, View(vectors.view)
+        self.members.peer(peer).view = view
         if vectors.retired:
             known = replica.applied.retired
             replica.retire(Retired.decode(vectors.retired, known=known))
             group.committer.kick()
-        self._standing.view_changed(self._views.adopt(view, vectors.replica_count))
-        if not self._lost_writes.learn(peer, vectors.cuts):
+        self.standing.view_changed(self.views.adopt(view, vectors.replica_count))
+        if not self.lost_writes.learn(peer, vectors.cuts):
             return False
         group.of(peer).named = join(vectors.clock, vectors.dropped)
-        self._standing.heard_dropped(peer, vectors.dropped)
-        self._messenger.learn_vv(peer, vectors.vv)
+        self.standing.heard_dropped(peer, vectors.dropped)
+        self.messenger.learn_vv(peer, vectors.vv)
         group.learn_report(peer, vectors)
         if not replica.holds_all:
             # Both are needed: VV may cover a write and lack what that comes after (H7).
@@ -351,9 +341,9 @@ class Exchanges:
         self, peer: Name, mine: Header, theirs: Header, vv: VersionVector
     ) -> None:
         """Treat equal hashes as an empty delta with the claim ``vv``, fully applied."""
-        group = self._group
-        self._members.peer(peer).view = self._members.view
-        self._messenger.learn_vv(peer, vv)
+        group = self.group
+        self.members.peer(peer).view = self.members.view
+        self.messenger.learn_vv(peer, vv)
         # This node may have just begun to drop its data.
         if theirs.whole and group.keeps(vv):
             group.of(peer).report = vv
@@ -368,8 +358,8 @@ class Exchanges:
                     peer=peer,
                 )
         # With K=1 no other member stores the data, but all know which one is first.
-        if group.replica.holds_all and (theirs.holds_all or self._members.k == 1):
-            self._standing.completed(peer, theirs.standing)
+        if group.replica.holds_all and (theirs.holds_all or self.members.k == 1):
+            self.standing.completed(peer, theirs.standing)
 
     def warn(self, peer: Name, error: KVSError) -> None:
         """Log a problem with a peer, at most every ten seconds."""
@@ -379,7 +369,7 @@ class Exchanges:
             )
 
     def _may_log(self, what: str, peer: Name, *, every_s: float) -> bool:
-        now = self._runtime.now()
+        now = self.runtime.now()
         if now - self._logged.get((what, peer), -math.inf) < every_s:
             return False
         self._logged[what, peer] = now

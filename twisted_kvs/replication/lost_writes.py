@@ -8,6 +8,7 @@ it writes them again.
 
 from __future__ import annotations
 
+from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from twisted.internet.defer import ensureDeferred
@@ -48,24 +49,19 @@ class _Copied(NamedTuple):
     at: float
 
 
+@dataclass(eq=False, repr=False)
 class LostWrites:
     """Gives up the lost writes of others, and writes this node's own again."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        group: Group,
-        *,
-        standing: OwnStanding,
-    ) -> None:
-        """Do nothing before the first ``beat``."""
-        self._runtime = runtime
-        self._members = members
-        self._group = group
-        self._standing = standing
+    runtime: Runtime
+    members: Members
+    group: Group
+    _: KW_ONLY
+    standing: OwnStanding
+
+    def __post_init__(self) -> None:
         self._read: VersionVector = EMPTY
         """Join of the payloads of reads that waited in vain."""
         self._named: tuple[float, VersionVector] | None = None
@@ -89,22 +85,22 @@ class LostWrites:
 
         :returns: whether the rest may be used: both nodes know the same cuts.
         """
-        known = self._group.replica.cuts
-        self._group.of(peer).cuts = cuts
+        known = self.group.replica.cuts
+        self.group.of(peer).cuts = cuts
         known.hear(cuts)
         self._take_over()
         return known.known == cuts
 
     def _take_over(self) -> None:
         """Take over the cuts of others, at once if no version is above them."""
-        replica = self._group.replica
+        replica = self.group.replica
         cuts, vv = replica.cuts, replica.applied.vv
         if cuts.settled or self._writing:
             return
         self._write_below_cuts()
         if leq(vv, below(vv, cuts.new)):
             cuts.take_over()
-            self._group.committer.kick()
+            self.group.committer.kick()
         elif self._copied is not None and self._copied.cuts is cuts.heard:
             self._finish(self._copied)
         elif self._leads():
@@ -113,9 +109,9 @@ class LostWrites:
 
     def _write_below_cuts(self) -> None:
         """Take a new incarnation if this node's next writes would be above a cut."""
-        replica = self._group.replica
+        replica = self.group.replica
         if any(actor in replica.cuts.heard for actor in both_actors(replica.actor)):
-            replica.take_incarnation(self._runtime.rng)
+            replica.take_incarnation(self.runtime.rng)
 
     def _leads(self) -> bool:
         """
@@ -123,7 +119,7 @@ class LostWrites:
 
         If each of them did, there would be as many copies.
         """
-        group, members = self._group, self._members
+        group, members = self.group, self.members
         known = group.replica.cuts.known
         if group.clashed or not members.is_replica or members.removed:
             return True
@@ -136,13 +132,13 @@ class LostWrites:
 
     async def _write_again(self) -> None:
         """Write everything again that is above the cuts; then take them over."""
-        replica, committer = self._group.replica, self._group.committer
+        replica, committer = self.group.replica, self.group.committer
         if committer.full or committer.result.unfolded or replica.chains.validating:
             return  # The next beat tries again.
         await committer.durable(replica.last_commit)
         heard, upto = replica.cuts.heard, replica.durable.vv
         done, last, key = below(upto, replica.cuts.new), None, "-"
-        returned = Returned(replica, self._runtime.rng)
+        returned = Returned(replica, self.runtime.rng)
         self._log.info("writing again what other nodes have given up")
         while True:
             changes, last = replica.chains.changed(
@@ -156,12 +152,12 @@ class LostWrites:
             if last is None:
                 break
             done = join(done, until(upto, last))
-        at = self._runtime.now()
+        at = self.runtime.now()
         self._copied = _Copied(heard, returned, key, at)
 
     def _finish(self, copied: _Copied) -> None:
         """Take over the cuts, once other replicas have no reason to write again."""
-        group, members, runtime = self._group, self._members, self._runtime
+        group, members, runtime = self.group, self.members, self.runtime
         late = runtime.now() >= copied.at + runtime.settings.dead_after_s
         cuts, copies = group.replica.cuts, copied.returned.dots
         if late or all(
@@ -185,9 +181,9 @@ class LostWrites:
     def beat(self) -> None:
         """Give up writes that no member has; call in every round of gossip."""
         self._take_over()
-        replica, now = self._group.replica, self._runtime.now()
+        replica, now = self.group.replica, self.runtime.now()
         if not (
-            self._standing.level is Standing.SERVING
+            self.standing.level is Standing.SERVING
             and replica.compactable
             and replica.cuts.settled
         ):
@@ -204,8 +200,8 @@ class LostWrites:
         lost = replica.give_up(self._named[1])
         self._write_below_cuts()
         self.given_up += sum(n - vv.get(actor, 0) for actor, n in lost.items())
-        stored = self._group.committer.durable(replica.last_commit)
-        stored.addCallbacks(lambda _: self._standing.announce(), lambda _: None)
+        stored = self.group.committer.durable(replica.last_commit)
+        stored.addCallbacks(lambda _: self.standing.announce(), lambda _: None)
         self._log.error(
             "gave up {writes}: no member has these writes any more; their node has "
             "lost its disk, or was removed before it had sent them",
@@ -214,9 +210,9 @@ class LostWrites:
 
     def _all_named(self) -> VersionVector:
         """Return all writes that a member or a client here has heard of; closed."""
-        peers = sorted(self._members.peers)
-        named = [self._group.of(peer).named for peer in peers]
-        return join(self._group.replica.durable.clock, self._read, *named)
+        peers = sorted(self.members.peers)
+        named = [self.group.of(peer).named for peer in peers]
+        return join(self.group.replica.durable.clock, self._read, *named)
 
     def _is_lost(self, since: float) -> bool:
         """
@@ -224,11 +220,11 @@ class LostWrites:
 
         :param since: when they were named.
         """
-        group, members, mine = self._group, self._members, self._group.replica.durable
+        group, members, mine = self.group, self.members, self.group.replica.durable
         # The last messages of a node that is gone may still be on their way.
-        due = max(since, members.last_loss) + self._runtime.settings.lost_after_s
+        due = max(since, members.last_loss) + self.runtime.settings.lost_after_s
         return (
-            self._runtime.now() >= due
+            self.runtime.now() >= due
             and all(group.of(p).stored.until(mine.vv)[0] >= due for p in members.peers)
             and all(leq(group.of(name).vv, mine.vv) for name in members.leavers())
         )

@@ -7,6 +7,8 @@ together: one write costs its client a Deferred, and no timer or coroutine of it
 
 from __future__ import annotations
 
+from dataclasses import KW_ONLY, dataclass
+
 from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -44,23 +46,18 @@ class _Waiting(Struct):
     copies: Deferred[int]
 
 
+@dataclass(eq=False, repr=False)
 class Confirmations:
     """Writes that were minted and are not answered yet, by their commit."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        group: Group,
-        *,
-        pushes: Pushes,
-        running: Running,
-    ) -> None:
-        self._runtime = runtime
-        self._members = members
-        self._group = group
-        self._pushes = pushes
-        self._running = running
+    runtime: Runtime
+    members: Members
+    group: Group
+    _: KW_ONLY
+    pushes: Pushes
+    running: Running
+
+    def __post_init__(self) -> None:
         self._waiting: dict[int, list[_Waiting]] = {}
         self._expiring: IDelayedCall | None = None
         """One timer for all of them: a cancelled one would still wake the process."""
@@ -78,7 +75,7 @@ class Confirmations:
             they may or may not be stored.
         """
         copies: Deferred[int] = Deferred()
-        until = self._runtime.now() + self._runtime.settings.request_s
+        until = self.runtime.now() + self.runtime.settings.request_s
         waiting = _Waiting(until, request, last, copies)
         if self._expiring is None:
             self._expire_at(until)
@@ -87,16 +84,16 @@ class Confirmations:
             together.append(waiting)
         else:
             self._waiting[last.commit] = [waiting]
-            self._running.run(self._wait(last.commit))
+            self.running.run(self._wait(last.commit))
         return copies
 
     def _expire_at(self, until: float) -> None:
-        wait_s = max(until - self._runtime.now(), 0)
-        self._expiring = self._runtime.clock.callLater(wait_s, self._expire)
+        wait_s = max(until - self.runtime.now(), 0)
+        self._expiring = self.runtime.clock.callLater(wait_s, self._expire)
 
     def _expire(self) -> None:
         """Tell the clients whose time is up that the disk is slow."""
-        self._expiring, now, late = None, self._runtime.now(), []
+        self._expiring, now, late = None, self.runtime.now(), []
         for writes in self._waiting.values():
             late += [write for write in writes if write.until <= now]
             writes[:] = [write for write in writes if write.until > now]
@@ -111,24 +108,24 @@ class Confirmations:
 
     async def _wait(self, commit: int) -> None:
         try:
-            await self._group.committer.durable(commit, with_others=True)
+            await self.group.committer.durable(commit, with_others=True)
         except DiskFull as full:
             _fail(self._waiting.pop(commit), StorageFull(str(full)))
             return
-        clock, writes = self._runtime.clock, self._waiting.pop(commit)
+        clock, writes = self.runtime.clock, self._waiting.pop(commit)
         if not writes:
             return
         durable_at = clock.seconds()
-        if not self._members.alone:
-            await self._pushes.acknowledged(writes[-1].last.version.dot)
-        self._group.committer.answered(after_s=clock.seconds() - durable_at)
+        if not self.members.alone:
+            await self.pushes.acknowledged(writes[-1].last.version.dot)
+        self.group.committer.answered(after_s=clock.seconds() - durable_at)
         # A replica that has the last write of an actor has the others, too.
         last = {write.last.version.actor: write.last.version.dot for write in writes}
-        copies = {actor: self._group.copies(dot) for actor, dot in last.items()}
+        copies = {actor: self.group.copies(dot) for actor, dot in last.items()}
         for write in writes:
             held = copies[write.last.version.actor]
             if write.request.options.copies > held:
-                self._running.run(self._confirm_later(write))
+                self.running.run(self._confirm_later(write))
             else:
                 write.copies.callback(held)
 
@@ -144,13 +141,13 @@ class Confirmations:
 
         :returns: how many have it.
         """
-        runtime, wait_s, wanted = self._runtime, LOOK_S, request.options.copies
+        runtime, wait_s, wanted = self.runtime, LOOK_S, request.options.copies
         if wanted == 1:
             # It has one.  A node that has only forwarded it may not know of it yet.
-            return self._group.copies(dot)
-        wanted = min(wanted, self._members.replicas_wanted)
+            return self.group.copies(dot)
+        wanted = min(wanted, self.members.replicas_wanted)
         until = request.deadline - runtime.settings.answer_reserve_s
-        while (copies := self._group.copies(dot)) < wanted and runtime.now() < until:
+        while (copies := self.group.copies(dot)) < wanted and runtime.now() < until:
             await deferLater(runtime.clock, wait_s)
             wait_s = min(2 * wait_s, LOOK_MAX_S)
         return copies

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 
 from msgspec.structs import replace
 
@@ -24,36 +25,27 @@ from .request import KeyRequest
 from .writes import WriteRequests
 
 
+@dataclass(eq=False, repr=False)
 class ForwardedRequests:
     """The requests that this node gets from other nodes."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica: Replica,
-        *,
-        standing: OwnStanding,
-        deciders: Deciders,
-        reads: ReadRequests,
-        writes: WriteRequests,
-    ) -> None:
-        self._runtime = runtime
-        self._members = members
-        self._replica = replica
-        self._standing = standing
-        self._deciders = deciders
-        self._reads = reads
-        self._writes = writes
+    runtime: Runtime
+    members: Members
+    replica: Replica
+    _: KW_ONLY
+    standing: OwnStanding
+    deciders: Deciders
+    reads: ReadRequests
+    writes: WriteRequests
 
     def answer_gets(self, message: ForwardGets) -> Forwarded:
         """Answer those GETs for which this node need not wait."""
         results: list[Result | None] = [None] * len(message.gets)
         # Without a view, this node would answer as if it was the only member.
-        if self._standing.serves and self._members.view.entries:
+        if self.standing.serves and self.members.view.entries:
             room = GETS_BYTES_MAX if len(message.gets) > 1 else VALUE_BYTES_MAX
             for place, get in enumerate(message.gets):
-                read = self._reads.at_once(get.key, Payload(get.vector, get.lamport))
+                read = self.reads.at_once(get.key, Payload(get.vector, get.lamport))
                 if read is None:
                     continue
                 read = _light(read, get.unless)
@@ -61,7 +53,7 @@ class ForwardedRequests:
                 if size <= room:
                     room -= size
                     results[place] = read
-        return Forwarded(self._replica.applied.lamport, results)
+        return Forwarded(self.replica.applied.lamport, results)
 
     async def answer(
         self, forward: Forward, asker_left: Callable[[], bool]
@@ -71,13 +63,13 @@ class ForwardedRequests:
 
         :param asker_left: returns whether the sender has closed its connection.
         """
-        limit_s = min(forward.budget_ms / 1000, self._runtime.settings.request_s)
+        limit_s = min(forward.budget_ms / 1000, self.runtime.settings.request_s)
         request = KeyRequest(
             operation=forward.operation,
             writes=forward.writes,
             options=forward.options,
             payload=Payload(forward.vector, forward.lamport),
-            deadline=self._runtime.now() + limit_s,
+            deadline=self.runtime.now() + limit_s,
             upto=forward.upto,
             asker_left=asker_left,
         )
@@ -85,38 +77,38 @@ class ForwardedRequests:
             return refusal
         try:
             if request.operation.reads:
-                result = await self._reads.read(request)
+                result = await self.reads.read(request)
             else:
-                result = await self._writes.execute(request)
+                result = await self.writes.execute(request)
         except ValueDamaged:
             # Not its text, which may have a key: both nodes log refusals.
-            me = self._members.me
+            me = self.members.me
             return Refused(ValueDamaged.status, f"{me} has a damaged value")
         except NotServing as error:
             return Refused(NOT_SERVING, str(error))
         if isinstance(result, Read):
             result = _light(result, request.options.unless)
-        return Forwarded(self._replica.applied.lamport, [result])
+        return Forwarded(self.replica.applied.lamport, [result])
 
     async def _refusal(self, request: KeyRequest) -> Refused | None:
         """Return why another replica should answer; None if this one does."""
         # The sender knows no replica that serves, so wait until this one may.
-        await self._standing.search_ended()
-        me = self._members.me
-        if self._members.removed:
+        await self.standing.search_ended()
+        me = self.members.me
+        if self.members.removed:
             return Refused(Removed.status, f"{me} was removed from the view")
-        if not self._members.view.entries:
+        if not self.members.view.entries:
             # Just added, but the view has not arrived: this node would answer as if it
             # was the only member.
             return Refused(NOT_SERVING, f"{me} has no view yet")
-        if not self._members.is_replica or self._standing.level is Standing.LAGGING:
+        if not self.members.is_replica or self.standing.level is Standing.LAGGING:
             return Refused(NOT_SERVING, f"{me} is not a serving replica")
         needs_all = request.conditional or request.operation is Operation.WATCH
-        if needs_all and not self._standing.serves:
+        if needs_all and not self.standing.serves:
             return Refused(NOT_SERVING, f"{me} may lack writes")
         if request.conditional:
-            await self._deciders.settled()
-            queue = self._deciders.queue(request.options.tried)
+            await self.deciders.settled()
+            queue = self.deciders.queue(request.options.tried)
             if me not in queue:
                 return Refused(DiskFull.status, f"{me} cannot write now")
             if me != queue[0]:

@@ -9,6 +9,7 @@ it need not wait.  The others are forwarded alone, so that none of them delays a
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Any, TypeAlias
 
@@ -42,26 +43,19 @@ _Found: TypeAlias = tuple[Name, list[Result | None]]
 """The replica that has answered a message, and its answer to each GET."""
 
 
+@dataclass(eq=False, repr=False)
 class SharedGets:
     """Forwards the GETs of each turn of the reactor together."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        replica: Replica,
-        *,
-        forwarder: Forwarder,
-        running: Running,
-        alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, Result]],
-    ) -> None:
-        """
-        :param alone: answers one GET through the given replicas, or else at this node.
-        """
-        self._runtime = runtime
-        self._replica = replica
-        self._forwarder = forwarder
-        self._running = running
-        self._alone = alone
+    runtime: Runtime
+    replica: Replica
+    _: KW_ONLY
+    forwarder: Forwarder
+    running: Running
+    alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, Result]]
+    """Answers one GET through the given replicas, or else at this node."""
+
+    def __post_init__(self) -> None:
         self._waiting: _Waiting = []
         """What is sent at the end of this turn."""
 
@@ -70,21 +64,21 @@ class SharedGets:
         return (
             request.options.max_staleness_s is None
             and len(request.payload.vector) <= GET_ACTORS_MAX
-            and self._forwarder.version >= TYPED_PROTOCOL
+            and self.forwarder.version >= TYPED_PROTOCOL
         )
 
     def get(self, request: KeyRequest) -> Deferred[Result]:
         """Answer a GET; it is forwarded at the end of this turn."""
         if not 0 < len(self._waiting) < GETS_MAX:
             self._waiting = []
-            self._running.run(self._answer_all(self._waiting))
+            self.running.run(self._answer_all(self._waiting))
         answered: Deferred[Result] = Deferred()
         self._waiting.append((request, answered))
         return answered
 
     async def _answer_all(self, gets: _Waiting) -> None:
         turn_ended: Deferred[None] = Deferred()
-        self._runtime.clock.callLater(0, turn_ended.callback, None)
+        self.runtime.clock.callLater(0, turn_ended.callback, None)
         await turn_ended
         if gets is self._waiting:
             self._waiting = []
@@ -97,7 +91,7 @@ class SharedGets:
             return
         for (request, answered), got in zip(gets, answers, strict=True):
             if got is None:
-                self._running.run(self._alone(request, targets)).chainDeferred(answered)
+                self.running.run(self.alone(request, targets)).chainDeferred(answered)
             else:
                 answered.callback(got)
 
@@ -105,13 +99,13 @@ class SharedGets:
         self, requests: list[KeyRequest]
     ) -> tuple[list[Result | None], list[Name]]:
         """Return the answers, and the replicas to ask for those that are None."""
-        await self._forwarder.ready()
-        targets = self._forwarder.others(writing=False)
+        await self.forwarder.ready()
+        targets = self.forwarder.others(writing=False)
         found = await HedgedRead[_Found](
-            self._runtime,
+            self.runtime,
             partial(self._ask, ForwardGets([_as_get(one) for one in requests])),
             targets=targets,
-            within_s=self._forwarder.left(requests[0]),
+            within_s=self.forwarder.left(requests[0]),
         ).answer()
         if found is None:
             return [None] * len(requests), []
@@ -123,9 +117,9 @@ class SharedGets:
     async def _ask(
         self, message: ForwardGets, name: Name, limit_s: float
     ) -> _Found | Refused:
-        answer = await self._forwarder.send(name, message, limit_s)
+        answer = await self.forwarder.send(name, message, limit_s)
         if isinstance(answer, Forwarded) and len(answer.results) == len(message.gets):
-            self._replica.hear_lamport(answer.lamport)
+            self.replica.hear_lamport(answer.lamport)
             return name, answer.results
         if isinstance(answer, Refused) and answer.status == Overloaded.status:
             return answer

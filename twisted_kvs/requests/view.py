@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
@@ -35,25 +36,17 @@ class Regrouped(NamedTuple):
     """How many members have answered."""
 
 
+@dataclass(eq=False, repr=False)
 class ViewRequests:
     """Adds and removes members."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        group: Group,
-        *,
-        standing: OwnStanding,
-        views: ViewChanges,
-        messenger: Messenger,
-    ) -> None:
-        self._runtime = runtime
-        self._members = members
-        self._group = group
-        self._standing = standing
-        self._views = views
-        self._messenger = messenger
+    runtime: Runtime
+    members: Members
+    group: Group
+    _: KW_ONLY
+    standing: OwnStanding
+    views: ViewChanges
+    messenger: Messenger
 
     async def update(self, kind: str, name: Name) -> Regrouped:
         """
@@ -64,13 +57,13 @@ class ViewRequests:
         :param kind: "add" or "remove".
         :raises BadRequest: if the node cannot be added or removed; nothing is changed.
         """
-        members = self._members
-        deadline = self._runtime.now() + self._runtime.settings.request_s
+        members = self.members
+        deadline = self.runtime.now() + self.runtime.settings.request_s
         adding = kind == "add" and name not in members.view.members
         if adding and name == members.me and not members.view.entries:
             return Regrouped(0, 1)
         if kind == "remove":
-            self._views.check_removable(name)
+            self.views.check_removable(name)
         probed = set(members.peers)
         if adding and name != members.me:
             probed.add(name)
@@ -80,11 +73,11 @@ class ViewRequests:
         self._found_dead(dead)
         change = None
         if kind == "add" and name not in members.view.members:
-            change = self._views.add(name, self._view_of(name, answers))
+            change = self.views.add(name, self._view_of(name, answers))
         elif kind == "remove":
-            change = self._views.remove(name)
-        self._standing.view_changed(change)
-        self._standing.settle()
+            change = self.views.remove(name)
+        self.standing.view_changed(change)
+        self.standing.settle()
         await self._until_durable(change, deadline)
         await self._tell(sorted(told), dead, deadline)
         # Read again: another node may have changed the view meanwhile.
@@ -94,42 +87,42 @@ class ViewRequests:
 
     def told(self, peer: Name, tell: Tell) -> None:
         """Apply a view change that another node has made; roles change at once."""
-        members = self._members
+        members = self.members
         if peer in members.view.members:
             # Before the change, which may remove the dead members.
             self._found_dead(tell.dead)
-        change = self._views.adopt(View(tell.view), tell.replica_count)
-        self._standing.view_changed(change)
+        change = self.views.adopt(View(tell.view), tell.replica_count)
+        self.standing.view_changed(change)
         if peer not in members.view.members and not members.removed:
             return  # Its view was refused, so it says nothing about our members.
         self._found_dead(tell.dead)
-        self._standing.settle()
+        self.standing.settle()
 
     def _found_dead(self, names: list[Name]) -> None:
         for name in names:
-            if name != self._members.me:
-                self._members.liveness.found_dead(name, self._runtime.now())
+            if name != self.members.me:
+                self.members.liveness.found_dead(name, self.runtime.now())
 
     def _view_of(self, name: Name, answers: dict[Name, PeerAnswer | PeerError]) -> View:
         """:raises BadRequest: if no node has answered under this name."""
         answer = answers.get(name)
         if answer is None:  # This node itself.
-            return self._members.view
+            return self.members.view
         if isinstance(answer, BadPeerMessage):
             raise BadRequest(f"{name} cannot be added: {answer}")
         if not isinstance(answer, HelloAnswer):
             why = answer.message if isinstance(answer, Refused) else str(answer)
             raise BadRequest(f"{name} cannot be added, as no node answers there: {why}")
         if answer.vectors is None:  # It has the same view.
-            return self._members.view
+            return self.members.view
         return View(answer.vectors.view)
 
     async def _until_durable(self, change: ViewChange | None, deadline: float) -> None:
-        commit = self._group.replica.last_commit if change is None else change.commit
+        commit = self.group.replica.last_commit if change is None else change.commit
         try:
             # Leaves time to send the change to the members.
-            await self._group.committer.durable(commit).addTimeout(
-                self._limit_s(deadline, share=2 / 3), self._runtime.clock
+            await self.group.committer.durable(commit).addTimeout(
+                self._limit_s(deadline, share=2 / 3), self.runtime.clock
             )
         except DeferredTimeoutError:
             raise Overloaded(
@@ -139,20 +132,20 @@ class ViewRequests:
 
     def _limit_s(self, deadline: float, *, share: float = 1.0) -> float:
         """Return the seconds that a step may take: a share of the time left."""
-        left = deadline - self._runtime.now()
-        return max(0.0, min(self._runtime.settings.probe_s, left * share))
+        left = deadline - self.runtime.now()
+        return max(0.0, min(self.runtime.settings.probe_s, left * share))
 
     async def _probe(
         self, peers: list[Name], deadline: float
     ) -> dict[Name, PeerAnswer | PeerError]:
-        hello = Hello(self._messenger.header())
+        hello = Hello(self.messenger.header())
         return await self._ask_all(peers, hello, self._limit_s(deadline))
 
     async def _tell(self, peers: list[Name], dead: list[Name], deadline: float) -> None:
         tell = Tell(
-            header=self._messenger.header(),
-            view=dict(self._members.view.entries),
-            replica_count=self._group.replica.membership.replica_count,
+            header=self.messenger.header(),
+            view=dict(self.members.view.entries),
+            replica_count=self.group.replica.membership.replica_count,
             dead=dead,
         )
         await self._ask_all(peers, tell, self._limit_s(deadline))
@@ -162,7 +155,7 @@ class ViewRequests:
     ) -> dict[Name, PeerAnswer | PeerError]:
         async def one(peer: Name) -> PeerAnswer | PeerError:
             try:
-                return await self._messenger.ask(
+                return await self.messenger.ask(
                     peer, request, connect_s=limit_s, total_s=limit_s
                 )
             except PeerError as error:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -40,42 +41,30 @@ more turn, for so long at most.  The node is not idle then, and the thread that 
 would only compete with the reactor for the interpreter's lock."""
 
 
+@dataclass(eq=False, repr=False)
 class Committer:
     """Passes the replica's commits to the store, one at a time."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        replica: Replica,
-        storage: Storage,
-        *,
-        stored: ReplicaState,
-        settings: Settings,
-        clock: IReactorTime,
-        rng: random.Random,
-        on_commit: Callable[[Commit], None],
-        on_rollback: Callable[[int], None],
-        fatal: Callable[[Failure], None],
-    ) -> None:
-        """
-        :param stored: the state record that is durable now.
-        :param on_commit: called for every durable commit, before the Deferreds of
-            ``durable`` fire.
-        :param on_rollback: called with the number of the last durable commit after all
-            later changes were rolled back, because of ``DiskFull``.
-        :param fatal: called when a commit fails for any other reason, or the store is
-            unusable.  The process must end: it cannot know what is on its disk.
-        """
-        self._replica = replica
-        self._storage = storage
-        self._stored = stored
-        self._settings = settings
-        self._clock = clock
-        self._rng = rng
-        self._on_commit = on_commit
-        self._on_rollback = on_rollback
-        self._fatal = fatal
+    replica: Replica
+    storage: Storage
+    _: KW_ONLY
+    stored: ReplicaState
+    """The state record that is durable now."""
+    settings: Settings
+    clock: IReactorTime
+    rng: random.Random
+    on_commit: Callable[[Commit], None]
+    """Called for every durable commit, before the Deferreds of ``durable`` fire."""
+    on_rollback: Callable[[int], None]
+    """Called with the number of the last durable commit after all later changes were
+    rolled back, because of ``DiskFull``."""
+    fatal: Callable[[Failure], None]
+    """Called when a commit fails for any other reason, or the store is unusable.  The
+    process must end: it cannot know what is on its disk."""
+
+    def __post_init__(self) -> None:
         self._waiters: dict[int, list[Deferred[None]]] = {}
         self._flying = False
         self._dead = False
@@ -90,11 +79,11 @@ class Committer:
         """Whether the next commit must not wait for more writes."""
         self.prevented: DiskFull | None = None
         """Why commits fail for now: the disk is full, or the database is locked."""
-        self.result = storage.result
+        self.result = self.storage.result
         self.commits = 0
         self.metrics = CommitMetrics()
         self._began = 0.0
-        storage.when_broken(self._broken)
+        self.storage.when_broken(self._broken)
         self.waiting = self.waiting_bytes = 0
         """Writes that this node has minted and that are not durable yet, and the bytes
         of their values."""
@@ -108,7 +97,7 @@ class Committer:
         :returns: fires when the commit is durable; fails with ``DiskFull`` if it was
             rolled back.
         """
-        if number <= self._replica.durable_commit:
+        if number <= self.replica.durable_commit:
             return succeed(None)
         waiter: Deferred[None] = Deferred()
         self._waiters.setdefault(number, []).append(waiter)
@@ -134,15 +123,15 @@ class Committer:
 
     def _kick_after(self, wait_s: float) -> None:
         if not self._dead:
-            until = self._clock.seconds() + wait_s + GATHER_S
-            self._starting = self._clock.callLater(
+            until = self.clock.seconds() + wait_s + GATHER_S
+            self._starting = self.clock.callLater(
                 wait_s, self._start, self.waiting, until
             )
 
     def _start(self, waited: int, until: float) -> None:
         """Start a commit, unless more than ``waited`` writes of a crowd have come."""
-        if waited < self.waiting < self._crowd and self._clock.seconds() < until:
-            self._starting = self._clock.callLater(0, self._start, self.waiting, until)
+        if waited < self.waiting < self._crowd and self.clock.seconds() < until:
+            self._starting = self.clock.callLater(0, self._start, self.waiting, until)
         else:
             self._starting = None
             self.kick()
@@ -153,7 +142,7 @@ class Committer:
 
         :raises Overloaded: if too many bytes wait for the disk; nothing is reserved.
         """
-        if self.waiting_bytes + value_bytes > self._settings.commit_bytes_max:
+        if self.waiting_bytes + value_bytes > self.settings.commit_bytes_max:
             raise Overloaded("the disk is slow and too many writes wait for it")
         self._expect(value_bytes, writes)
 
@@ -173,15 +162,15 @@ class Committer:
         """Start a commit if there are changes to store and none is in progress."""
         if self._flying or self._dead:
             return
-        commit = self._replica.take_commit()
+        commit = self.replica.take_commit()
         if commit is None:
             return
         if self._starting is not None:
             self._starting.cancel()
             self._starting = None
         self._flying, self._urgent = True, False
-        self._began = self._clock.seconds()
-        self._storage.commit(commit).addCallbacks(
+        self._began = self.clock.seconds()
+        self.storage.commit(commit).addCallbacks(
             self._done, self._failed, callbackArgs=(commit,)
         ).addErrback(self._broken)
 
@@ -190,19 +179,19 @@ class Committer:
         # In a new turn of the reactor: the in-memory store commits at once, and would
         # otherwise fold all slices in this turn.
         if self.result.unfolded and self._folding is None and not self._dead:
-            self._folding = self._clock.callLater(0, self._fold)
+            self._folding = self.clock.callLater(0, self._fold)
 
     def _fold(self) -> None:
         self._folding = None
-        self._replica.fold(self._settings.fold_versions)
+        self.replica.fold(self.settings.fold_versions)
         self.kick()
 
     def drained(self) -> Deferred[None]:
         """Wait until all changes made so far are durable or rolled back."""
         self.kick()
-        if self._replica.idle or self._dead:
+        if self.replica.idle or self._dead:
             return succeed(None)
-        waiter = self.durable(self._replica.last_commit)
+        waiter = self.durable(self.replica.last_commit)
         return waiter.addErrback(lambda failure: failure.trap(DiskFull) and None)
 
     def stop(self) -> None:
@@ -214,17 +203,17 @@ class Committer:
 
     def _done(self, result: CommitResult, commit: Commit) -> None:
         self._flying = False
-        self._stored = commit.state
+        self.stored = commit.state
         self.result = result
         self.commits += 1
-        took_s = self._clock.seconds() - self._began
+        took_s = self.clock.seconds() - self._began
         self._count(commit, took_s)
-        self._replica.committed(commit)
+        self.replica.committed(commit)
         sizes = [len(v.value or b"") for v in commit.minted if not v.is_seal]
         crowd, written = self.waiting, len(sizes)
         self.waiting -= written
         self.waiting_bytes -= sum(sizes)
-        self._on_commit(commit)
+        self.on_commit(commit)
         self.fold_soon()
         for waiter in self._waiters.pop(commit.number, ()):
             waiter.callback(None)
@@ -256,29 +245,29 @@ class Committer:
         waiters = [w for _, waiting in sorted(self._waiters.items()) for w in waiting]
         self._waiters.clear()
         self.waiting = self.waiting_bytes = 0
-        durable = self._replica.durable_commit
-        self._replica.reload(self._stored, self._rng)
-        self._on_rollback(durable)
+        durable = self.replica.durable_commit
+        self.replica.reload(self.stored, self.rng)
+        self.on_rollback(durable)
         for waiter in waiters:
             waiter.errback(type(error)(error.means))
         if self._retry is None or not self._retry.active():
-            self._retry = self._clock.callLater(
-                self._settings.full_disk_retry_s, self._try_space
+            self._retry = self.clock.callLater(
+                self.settings.full_disk_retry_s, self._try_space
             )
 
     def _broken(self, failure: Failure) -> None:
         self._dead = True
-        self._fatal(failure)
+        self.fatal(failure)
 
     def _try_space(self) -> None:
         if self._dead:
             return
-        replica, value_bytes = self._replica, self._settings.value_bytes_max
+        replica, value_bytes = self.replica, self.settings.value_bytes_max
         number = replica.staging.try_space(replica.actor, value_bytes)
         self.durable(number).addCallbacks(self._has_space, lambda _: None)
 
     def _has_space(self, _: None) -> None:
         self.prevented = None
-        self._replica.staging.drop_leftovers()
+        self.replica.staging.drop_leftovers()
         self.kick()
         self._log.info("commits succeed again, this node accepts writes")
