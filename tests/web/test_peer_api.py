@@ -157,7 +157,7 @@ class AnsweringTests(PeerApiCase):
             return held[-1]
 
         self.there.node.answer = hold
-        self.there.api._answering = PEER_REQUESTS_MAX - 1
+        self.there.api.answering = PEER_REQUESTS_MAX - 1
         self.send(CODEC.encode(ASK))
         self.net.connections[-1][0].abortConnection()
         self.net.flush()

@@ -34,7 +34,6 @@ class CommitCollector:
         self._pending = pending
         self._close = close
         self.number = 1
-        """Number of the open commit."""
         self._ready: list[Commit] = []
         self._clear()
 
@@ -68,7 +67,6 @@ class CommitCollector:
         self._changed = True
 
     def touch(self, key: str) -> None:
-        """Note that the antichain of a key has changed."""
         self._touched[key] = None
 
     def minted(self, version: Version) -> None:

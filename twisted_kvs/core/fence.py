@@ -37,8 +37,6 @@ class Fence:
 
     def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:
         """
-        Add dots to the list.
-
         :param live: in ascending order for each actor, over all calls.
         :raises ValueError: if they are not.
         """

@@ -27,7 +27,6 @@ class Port:
         self.closing = False
         """Whether each connection closes after its next answer."""
         self._swept = reactor.seconds()
-        """When connections were last checked."""
         self._open: dict[Seated, None] = {}
         self._sending: list[Seated] = []
         self._sweep_call: IDelayedCall | None = None

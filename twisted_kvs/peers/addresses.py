@@ -46,7 +46,6 @@ class _Host:
     suspect: bool = False
     """Whether the last lookup failed, or an address failed since then."""
     looking: bool = False
-    """Whether a lookup is in progress."""
     failure: str = "no such host"
     waiting: list[Deferred[list[str]]] = field(default_factory=list)
 

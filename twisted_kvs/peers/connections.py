@@ -290,7 +290,6 @@ class PeerPool:
         self._waiting: dict[Deferred[PeerConnection], None] = {}
         """Requests that wait for a connection, the oldest first."""
         self._making: set[Deferred[PeerConnection]] = set()
-        """Connections that are being made."""
 
     def take(self) -> PeerConnection | None:
         """Return an idle connection; give it back with ``free``, or close it."""

@@ -104,11 +104,7 @@ class PeerGate:
         self.complaints.warn(peer, error)
 
     def sign(self, envelope: Envelope, message: PeerAnswer) -> tuple[bytes, bytes]:
-        """
-        Encode and sign the answer to a request.
-
-        :returns: the header ``KVS-Peer``, and the body.
-        """
+        """:returns: the header ``KVS-Peer``, and the body."""
         body = self.codec.encode(message)
         self.traffic.sent += len(body)
         return self._signer.sign_answer(envelope, body), body

@@ -80,7 +80,6 @@ class DeltaSender:
 
     @property
     def sending(self) -> int:
-        """How many deltas in parts are being sent."""
         return sum(not s.ended for s in self._sessions.values())
 
     def make(
@@ -431,7 +430,6 @@ class Pulls:
 
     @property
     def receiving(self) -> bool:
-        """Whether a delta in parts is under way."""
         return self.receiver.receiving is not None
 
     def pull(self, peer: Name, *, connect_s: float) -> Deferred[bool]:

@@ -85,7 +85,6 @@ class Exchanges:
         """When each repeated problem of a peer was last logged."""
         self.exchanges = 0
         self.outcomes = dict.fromkeys(Outcome, 0)
-        """How many exchanges had which outcome."""
         self.pushed = 0
         """Versions applied from pushes."""
         self.standing.wanted.get().addCallback(self._start_wanted)
@@ -285,7 +284,6 @@ class Exchanges:
             self.group.learn_report(peer, vectors)
 
     def answer_pull(self, peer: Name, request: Pull) -> PullAnswer:
-        """Answer with the versions that the asker lacks."""
         self.group.notice_clash(peer, request.base)
         delta = self.sender.make(
             peer, request.base, one_part=request.one_part, staged=request.staged

@@ -71,7 +71,6 @@ class LostWrites:
         self._copied: _Copied | None = None
         """What it has written again, until it takes over the cuts."""
         self.given_up = 0
-        """How many writes this node has given up."""
 
     def wanted(self, vector: VersionVector) -> None:
         """Note the payload of a read that has waited in vain; it is closed."""

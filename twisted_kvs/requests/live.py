@@ -84,11 +84,7 @@ class Live:
         self._waiting.pop(waiting, None)
 
     def changed(self, keys: Iterable[str] | None) -> None:
-        """
-        Note that keys have changed in the durable state.
-
-        :param keys: None: maybe any key.
-        """
+        """:param keys: None: maybe any key."""
         if not self._waiting:
             return
         if keys is None or self._keys is None:

@@ -36,8 +36,6 @@ class ClientTokens:
 
     def read_checkpoint(self, token: str, *, prefix: str) -> Checkpoint:
         """
-        Return a client's checkpoint for a feed.
-
         :raises BadCheckpoint: if it is none, or not for all keys with this prefix.
         """
         found = self._payloads.decode_checkpoint(token, prefix=prefix)

@@ -60,7 +60,6 @@ SHARED_S = 1.0
 SHARED_BYTES_MAX = 4 * PIECE_BYTES
 """Larger pages are not kept for others."""
 PAGES_BYTES_MAX = 8 * 1024 * 1024
-"""Limit for all pages that are kept."""
 PAGE_BYTES, ENTRY_BYTES = 4096, 250
 """About what a kept page takes beside its entries, and an entry beside its value."""
 

@@ -93,7 +93,6 @@ class MemoryStorage(Storage):
 
     @property
     def waiting(self) -> Commit | None:
-        """The commit that waits for ``flush``."""
         return None if self._waiting is None else self._waiting[0]
 
     def flush(self) -> bool:

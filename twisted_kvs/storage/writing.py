@@ -283,7 +283,6 @@ class CommitWriter:
         return record
 
     def _count_removed(self, commit: Commit) -> list[int]:
-        """Return the rows that a small commit removes."""
         dots = self._stored_dots(commit.remove)
         known = commit.removed
         if not known or DAMAGED in [version.value for version in known]:

@@ -410,7 +410,6 @@ def _operation(method: str, path: str, route: Route) -> Schema:
 
 
 def _content(types: Mapping[str, type[msgspec.Struct] | None]) -> Schema:
-    """Return the schema of a body for each of its media types."""
     content = {}
     for media_type, body in types.items():
         schema = BYTES if media_type == BINARY else {}

@@ -85,6 +85,5 @@ def _read(name: str) -> str:
 
 
 def _hash(text: str, element: str) -> str:
-    """Return the source expression that allows an element's content."""
     [content] = re.findall(rf"<{element}>(.*?)</{element}>", text, re.DOTALL)
     return f"'sha256-{b64encode(sha256(content.encode()).digest()).decode()}'"

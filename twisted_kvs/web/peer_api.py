@@ -39,12 +39,8 @@ class PeerApi:
         """Answer for ``node``; ``gate`` is the one that the port uses, too."""
         self._node = node
         self._gate = gate
-        self._answering = 0
-
-    @property
-    def answering(self) -> int:
+        self.answering = 0
         """Requests being answered, including those of peers that have disconnected."""
-        return self._answering
 
     def answer(self, request: HttpRequest) -> Answer | Deferred[Answer]:
         """:raises KVSError: for the port to answer with a signed refusal."""
@@ -76,13 +72,13 @@ class PeerApi:
             version=envelope.version,
             asker_left=request.connection.asker_left,
         )
-        self._answering += 1
+        self.answering += 1
         return answered.addBoth(self._answered, request)
 
     def _answered(
         self, answer: PeerAnswer | Failure, request: HttpRequest
     ) -> Answer | Failure:
-        self._answering -= 1
+        self.answering -= 1
         return answer if isinstance(answer, Failure) else signed_answer(request, answer)
 
     def _check(self, envelope: Envelope) -> None:
@@ -91,7 +87,7 @@ class PeerApi:
                 f"the message is for {envelope.receiver}, but this node is "
                 f"{self._gate.me}"
             )
-        if self._answering >= PEER_REQUESTS_MAX:
+        if self.answering >= PEER_REQUESTS_MAX:
             raise Overloaded(
                 f"overloaded: the limit of {PEER_REQUESTS_MAX} messages from peers at "
                 "once is reached"

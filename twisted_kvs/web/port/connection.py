@@ -183,7 +183,6 @@ class Connection(Protocol):
         self._reads = False
 
     def _go_on(self) -> None:
-        """Read the input that has waited."""
         if self._input and not self._reads:
             self.transport.resumeProducing()
             self._read_on()

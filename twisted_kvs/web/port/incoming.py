@@ -27,7 +27,6 @@ class IncomingBody:
         self._awaited: Deferred[None] | None = None
         self._since = clock.seconds()
         self.complete = False
-        """Whether the end of the body has arrived."""
         self.error: KVSError | None = None
         """Why no more of it will be read."""
 

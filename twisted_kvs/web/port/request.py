@@ -145,7 +145,6 @@ class HttpRequest(Struct, eq=False):
 
     @property
     def uri(self) -> bytes:
-        """Path and query."""
         return b"%b?%b" % (self.path, self.query) if self.query else self.path
 
     def enter(self) -> None:
