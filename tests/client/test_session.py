@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.pages import PROJECT
 from twisted_kvs import client
-from twisted_kvs.client import BadAnswer, NoNodeReached
+from twisted_kvs.client import BadAnswer, NoNodeReached, calls
 from twisted_kvs.client.batch import put
 from twisted_kvs.client.http1 import Response
 from twisted_kvs.client.nodes import Nodes, parse_nodes
@@ -106,10 +106,10 @@ class PayloadTests(SessionCase):
 
     def test_calls_in_parallel(self) -> None:
         """Parallel calls do not wait for each other; the next one has all payloads."""
-        calls = [self.begin(self.session.read("k"))[0] for _ in range(3)]
-        for number, call in enumerate(calls):
+        begun = [self.begin(calls.read(self.session, "k"))[0] for _ in range(3)]
+        for number, call in enumerate(begun):
             self.end(call, found(f"v1.{number}"))
-        last, request = self.begin(self.session.read("k"))
+        last, request = self.begin(calls.read(self.session, "k"))
         self.assertEqual(self.payloads(request), {"v1.0", "v1.1", "v1.2"})
         self.end(last, found("v1.all"))
         self.assertEqual(self.session.payload, "v1.all")
@@ -122,7 +122,7 @@ class PayloadTests(SessionCase):
         answered: set[int] = set()
         for number in range(3000):
             if len(running) < CALLS_MAX and rng.random() < 0.6:
-                call, request = self.begin(self.session.read("k"))
+                call, request = self.begin(calls.read(self.session, "k"))
                 sent = self.payloads(request)
                 self.assertLessEqual(len(sent), 16)
                 known = set[int]().union(*(covered[payload] for payload in sent))
@@ -136,7 +136,7 @@ class PayloadTests(SessionCase):
 
     def test_a_404_is_a_read(self) -> None:
         """The session keeps the payload of a 404, because a missing value was read."""
-        call, _ = self.begin(self.session.read("k"))
+        call, _ = self.begin(calls.read(self.session, "k"))
         missing = {"result": "error", "msg": "no such key"}
         answer = response(404, missing, "KVS-Causal-Payload: v1.a")
         self.assertIsNone(self.end(call, answer))
@@ -145,7 +145,7 @@ class PayloadTests(SessionCase):
     def test_a_long_payload(self) -> None:
         """A payload that is too long for a header is sent in the body."""
         long = "v1." + "a" * 10_000
-        _, request = self.begin(self.make(payload=long).read("k"))
+        _, request = self.begin(calls.read(self.make(payload=long), "k"))
         head, _, body = request.partition("\r\n\r\n")
         self.assertNotIn("KVS-Causal-Payload", head)
         self.assertEqual(json.loads(body), {"causal_payload": long})
@@ -157,7 +157,9 @@ class PayloadTests(SessionCase):
             [f"v1.{number}" for number in range(40)],
         ):
             self.session = self.make(payload=",".join(given))
-            call, request = self.begin(self.session.put({"key": "a/b", "value": 1}, 1))
+            call, request = self.begin(
+                calls.put(self.session, {"key": "a/b", "value": 1}, 1)
+            )
             held = set(given)
             for number in count():
                 sent = set(re.findall(r"v1\.\w+", request))
@@ -187,7 +189,7 @@ class RetryTests(SessionCase):
 
     def put(self) -> tuple[Call, str]:
         """Begin to write."""
-        return self.begin(self.session.put({"key": "k", "value": 1}, 1))
+        return self.begin(calls.put(self.session, {"key": "k", "value": 1}, 1))
 
     def ids(self, *requests: str) -> set[str]:
         """Return the ids of requests."""
@@ -216,7 +218,7 @@ class RetryTests(SessionCase):
     def test_a_full_disk(self) -> None:
         """If the disks of all nodes are full, the call raises ``StorageFull``."""
         full = {"result": "error", "msg": "the disk is full", "code": "storage_full"}
-        write = self.session.put({"key": "k", "value": 1}, 1)
+        write = calls.put(self.session, {"key": "k", "value": 1}, 1)
         error = self.fail_until_the_end(write, response(507, full))
         self.assertIs(type(error), StorageFull)
         self.assertIsInstance(error, Unanswered)
@@ -232,23 +234,23 @@ class RetryTests(SessionCase):
             (503, errors.Overloaded),
         ):
             refusal = response(status, {"result": "error", "msg": "not I"})
-            write = self.session.put({"key": "k", "value": 1}, 1)
+            write = calls.put(self.session, {"key": "k", "value": 1}, 1)
             error = self.fail_until_the_end(write, refusal)
             self.assertEqual((type(error), str(error)), (kind, "not I"))
 
     def test_no_node_from_the_beginning(self) -> None:
         """If no node has ever answered, each is tried only once."""
         error = self.fail_until_the_end(
-            self.session.read("k"), NoResponse("refused", False)
+            calls.read(self.session, "k"), NoResponse("refused", False)
         )
         self.assertIs(type(error), NoNodeReached)
         self.assertLess(self.now, 0.1)
 
     def test_all_nodes_restart(self) -> None:
         """If nodes have answered before, a call retries until its time limit."""
-        self.end(self.begin(self.session.read("k"))[0], found("v1.a"))
+        self.end(self.begin(calls.read(self.session, "k"))[0], found("v1.a"))
         error = self.fail_until_the_end(
-            self.session.read("k"), NoResponse("refused", False)
+            calls.read(self.session, "k"), NoResponse("refused", False)
         )
         self.assertIs(type(error), NoNodeReached)
         self.assertApproximates(self.now, 3.0, 0.1)
@@ -261,20 +263,22 @@ class RetryTests(SessionCase):
             (200, b"[]"),
             (404, b""),
         ):
-            call, _ = self.begin(self.session.read("k"))
+            call, _ = self.begin(calls.read(self.session, "k"))
             call.send(response(status, body))
             self.assertEqual(self.end(call, found("v1.a")).value, 1)
         self.session = self.make()
-        error = self.fail_until_the_end(self.session.read("k"), response(200, b""))
+        error = self.fail_until_the_end(
+            calls.read(self.session, "k"), response(200, b"")
+        )
         self.assertIn("is not a node of this store", str(error))
 
     def test_a_gateway_without_nodes(self) -> None:
         """The error is a ``BadAnswer``, and for a write also ``Unanswered``."""
         failed = response(502, b"<html>")
-        error = self.fail_until_the_end(self.session.read("k"), failed)
+        error = self.fail_until_the_end(calls.read(self.session, "k"), failed)
         self.assertIsInstance(error, BadAnswer)
         self.assertIsInstance(error, NoNodeReached)
-        write = self.session.put({"key": "k", "value": 1}, 1)
+        write = calls.put(self.session, {"key": "k", "value": 1}, 1)
         error = self.fail_until_the_end(write, failed)
         self.assertIsInstance(error, BadAnswer)
         self.assertIsInstance(error, Unanswered)
@@ -284,7 +288,7 @@ class RetryTests(SessionCase):
         self.session = self.make(payload="v1." + "a" * 65_000)
         for value in (b"x" * 12_500_000, "x" * 16_500_000):
             step = next(
-                self.session.put(put("k" * 200, value, "0" * 16, False, None), 1)
+                calls.put(self.session, put("k" * 200, value, "0" * 16, False, None), 1)
             )
             assert isinstance(step, Send)
             body = step.request.partition(b"\r\n\r\n")[2]
@@ -293,7 +297,7 @@ class RetryTests(SessionCase):
     def test_time_for_long_requests(self) -> None:
         """A node gets more time to answer a long request."""
         short, long = (
-            next(self.session.put({"key": "k", "value": "x" * size}, 1))
+            next(calls.put(self.session, {"key": "k", "value": "x" * size}, 1))
             for size in (1, 2**20)
         )
         assert isinstance(short, Send) and isinstance(long, Send)
@@ -317,19 +321,19 @@ class StaleTests(SessionCase):
 
     def test_another_node_has_the_value(self) -> None:
         """After a stale answer, the next node is tried, and later calls begin there."""
-        call, _ = self.begin(self.session.read("k"))
+        call, _ = self.begin(calls.read(self.session, "k"))
         request = self.sent(call.send(self.missing()))
         # With that payload, the node would have to fetch the writes of the first one.
         self.assertNotIn("v1.x", request)
         self.assertEqual(self.end(call, found("v1.a")).value, 1)
         self.assertEqual((self.session.payload, self.session.stale), ("v1.a", False))
-        self.assertIn("Host: 10.0.0.2", self.begin(self.session.read("k"))[1])
+        self.assertIn("Host: 10.0.0.2", self.begin(calls.read(self.session, "k"))[1])
 
     def test_the_best_stale_answer(self) -> None:
         """If all answers are stale, the call returns the latest value at once."""
         for answers in ((5, 7, None), (7, None, 5), (None, 5, 7)):
             self.session = self.make()
-            call, _ = self.begin(self.session.read("k"))
+            call, _ = self.begin(calls.read(self.session, "k"))
             *first, last = [self.old(n) if n else self.missing() for n in answers]
             for answer in first:
                 self.sent(call.send(answer))
@@ -338,27 +342,29 @@ class StaleTests(SessionCase):
 
     def test_nodes_that_are_cut_off(self) -> None:
         """With a stale answer, a read does not wait for nodes that were just silent."""
-        call, _ = self.begin(self.session.read("k"))
+        call, _ = self.begin(calls.read(self.session, "k"))
         call.send(NoResponse(LATE))
         call.send(self.missing())
         self.assertIsNone(self.end(call, NoResponse(LATE)))
-        call, request = self.begin(self.session.read("k"))
+        call, request = self.begin(calls.read(self.session, "k"))
         self.assertIn("Host: 10.0.0.2", request)
         self.assertEqual(self.end(call, self.old(5)).value, 5)
         self.now += LOST_S + 1
-        call, _ = self.begin(self.session.read("k"))
+        call, _ = self.begin(calls.read(self.session, "k"))
         self.assertNotIn("Host: 10.0.0.2", self.sent(call.send(self.old(5))))
 
     def test_time_is_over(self) -> None:
         """At its time limit, a read returns the stale answer that it has."""
-        call, _ = self.begin(self.session.read("k"))
+        call, _ = self.begin(calls.read(self.session, "k"))
         call.send(self.old(5))
         self.now += 3
         self.assertEqual(self.end(call, NoResponse(LATE)).value, 5)
 
     def test_writes(self) -> None:
         """A write is not repeated after a stale answer, because it was made."""
-        call, _ = self.begin(self.session.delete({"key": "k", "deleted": True}, 1))
+        call, _ = self.begin(
+            calls.delete(self.session, {"key": "k", "deleted": True}, 1)
+        )
         fields = {"result": "success", "writes": [{"status": 404}]}
         answer = response(200, fields, "KVS-Stale: true")
         self.assertFalse(self.end(call, answer))
@@ -377,7 +383,7 @@ class ErrorTests(SessionCase):
             refusal = response(
                 int(status), {"result": "error", "msg": "why", "code": code}
             )
-            call = self.make().versions("k", None)
+            call = calls.versions(self.make(), "k", None)
             kind = type(self.fail_until_the_end(call, refusal))
             self.assertEqual((kind.code, kind.status), (code, int(status)))
             kinds.add(kind)
@@ -387,11 +393,13 @@ class ErrorTests(SessionCase):
 
     def test_a_value_that_python_refuses(self) -> None:
         """The error says why, and no other node is tried."""
-        call, _ = self.begin(self.session.read("k"))
+        call, _ = self.begin(calls.read(self.session, "k"))
         with self.assertRaisesRegex(KVSError, "refuses a value.*4300 digits"):
             call.send(response(200, b'{"result":"success","value":%b}' % (b"7" * 5000)))
 
     def test_token(self) -> None:
         """An access token goes with every request, without the newline of its file."""
-        _, request = self.begin(self.make(" v1.a\n", token="kvs.abc\r\n").read("k"))
+        _, request = self.begin(
+            calls.read(self.make(" v1.a\n", token="kvs.abc\r\n"), "k")
+        )
         self.assertIn("\r\nAuthorization: Bearer kvs.abc\r\n", request)

@@ -8,7 +8,7 @@ from socket import SOCK_STREAM
 from typing import TypeVar, cast
 
 from . import batch as writes
-from . import listing
+from . import calls, listing
 from .awaiting import AsyncWatchStream, PendingResponse, all_pages, run
 from .base import _BaseClient
 from .http1 import Response
@@ -46,11 +46,11 @@ class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
 
     async def get(self, key: str, default: Value = None) -> Value:
         """Return the value of a key, or ``default`` if it has none."""
-        return await self._run(self._session.get(key, default))
+        return await self._run(calls.get(self._session, key, default))
 
     async def read(self, key: str) -> Found | None:
         """Return the value of a key with its ETag and more; None if it has none."""
-        return await self._run(self._session.read(key))
+        return await self._run(calls.read(self._session, key))
 
     async def put(
         self,
@@ -64,14 +64,14 @@ class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
     ) -> Written:
         """Write a key; see ``Client.put``."""
         write = writes.put(key, value, if_etag, if_new, ttl_s)
-        return await self._run(self._session.put(write, acks))
+        return await self._run(calls.put(self._session, write, acks))
 
     async def delete(
         self, key: str, *, if_etag: str | None = None, acks: int = 1
     ) -> bool:
         """Delete a key; return whether it had a value."""
         write = writes.delete(key, if_etag)
-        return await self._run(self._session.delete(write, acks))
+        return await self._run(calls.delete(self._session, write, acks))
 
     async def update(
         self, key: str, function: Merge, *, ttl_s: int | None = None, acks: int = 1
@@ -83,7 +83,7 @@ class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
     def batch(self, *, acks: int = 1) -> writes.AsyncBatch:
         """Write several keys, all or nothing, at the end of an ``async with`` block."""
         return writes.AsyncBatch(
-            lambda each: self._run(self._session.write(each, acks))
+            lambda each: self._run(calls.write_batch(self._session, each, acks))
         )
 
     def keys(self, prefix: str = "", *, delimiter: str = "") -> AsyncIterator[str]:
@@ -105,7 +105,7 @@ class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
 
     async def versions(self, key: str, *, dot: str | None = None) -> Versions:
         """Return all concurrent versions of a key, and why one of them won."""
-        return await self._run(self._session.versions(key, dot))
+        return await self._run(calls.versions(self._session, key, dot))
 
     def watch(
         self, prefix: str = "", *, since: str | None = None, values: bool = True
@@ -125,7 +125,7 @@ class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
         self, method: str, path: str, fields: dict[str, Value] | None = None
     ) -> dict[str, Value]:
         """Ask for something else; see ``Client.ask``."""
-        return await self._run(self._session.ask(method, path, fields))
+        return await self._run(calls.ask(self._session, method, path, fields))
 
     async def __aenter__(self) -> AsyncClient:
         return self

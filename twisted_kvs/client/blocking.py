@@ -12,7 +12,7 @@ from threading import BoundedSemaphore, Thread
 from typing import TypeVar
 
 from . import batch as writes
-from . import listing
+from . import calls, listing
 from .base import _BaseClient
 from .errors import NoNodeReached
 from .http1 import BadResponse, Response
@@ -60,11 +60,11 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
 
     def get(self, key: str, default: Value = None) -> Value:
         """Return the value of a key, or ``default`` if it has none."""
-        return self._run(self._session.get(key, default))
+        return self._run(calls.get(self._session, key, default))
 
     def read(self, key: str) -> Found | None:
         """Return the value of a key with its ETag and more; None if it has none."""
-        return self._run(self._session.read(key))
+        return self._run(calls.read(self._session, key))
 
     def put(
         self,
@@ -87,7 +87,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         :raises ConditionFailed: if the condition does not hold.
         """
         write = writes.put(key, value, if_etag, if_new, ttl_s)
-        return self._run(self._session.put(write, acks))
+        return self._run(calls.put(self._session, write, acks))
 
     def delete(self, key: str, *, if_etag: str | None = None, acks: int = 1) -> bool:
         """
@@ -96,7 +96,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         The parameters are those of ``put``.
         """
         write = writes.delete(key, if_etag)
-        return self._run(self._session.delete(write, acks))
+        return self._run(calls.delete(self._session, write, acks))
 
     def update(
         self, key: str, function: Merge, *, ttl_s: int | None = None, acks: int = 1
@@ -121,7 +121,9 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         :raises ConditionFailed: at the end of the block; ``at`` is the number of the
             write that is to blame, from 0.
         """
-        return writes.Batch(lambda each: self._run(self._session.write(each, acks)))
+        return writes.Batch(
+            lambda each: self._run(calls.write_batch(self._session, each, acks))
+        )
 
     def keys(self, prefix: str = "", *, delimiter: str = "") -> Iterator[str]:
         """
@@ -148,7 +150,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
 
         :param dot: of an earlier write to this key: also tell what became of it.
         """
-        return self._run(self._session.versions(key, dot))
+        return self._run(calls.versions(self._session, key, dot))
 
     def watch(
         self, prefix: str = "", *, since: str | None = None, values: bool = True
@@ -203,7 +205,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
 
         :param fields: of the body.  The request must be one that can be repeated.
         """
-        return self._run(self._session.ask(method, path, fields))
+        return self._run(calls.ask(self._session, method, path, fields))
 
     def __enter__(self) -> Client:
         return self

@@ -19,9 +19,8 @@ Invariants:
 
 from __future__ import annotations
 
-import os
 import re
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping
 from contextlib import suppress
 from threading import Lock
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -31,7 +30,6 @@ from twisted_kvs.core.errors import (
     BadPayload,
     BadRequest,
     KVSError,
-    NotFound,
     Overloaded,
     Removed,
     RequestTimedOut,
@@ -43,16 +41,8 @@ from .http1 import Response
 from .nodes import NodeAddress, Nodes
 from .pool import LATE
 from .results import (
-    Fate,
-    Found,
-    Results,
     Value,
-    Version,
-    Versions,
-    Write,
-    Written,
     decode_json,
-    decode_value,
     encode_fields,
 )
 
@@ -240,125 +230,6 @@ class Session:
         part._raise_unknown = False
         return part
 
-    # The calls.
-
-    def read(self, key: str) -> Steps[Found | None]:
-        """Read a key."""
-        if not key:
-            raise BadRequest("got an empty key, expected at least one character")
-        try:
-            answer = yield from self.request(
-                Call("GET", f"/kv-store/{quote(key)}", prefix=key)
-            )
-        except NotFound:
-            return None
-        fields, headers = answer.fields, answer.headers
-        if "value" not in fields:
-            raise BadRequest(f"{key!r} is a reserved name, not a key")
-        value = fields["value"]
-        if headers.get("kvs-encoding") == "base64":
-            value = decode_value({"base64": value})
-        return Found(
-            value=value,
-            etag=headers.get("etag", "").strip('"'),
-            timestamp=fields["timestamp"],
-            node_id=fields["node_id"],
-            expires=headers.get("kvs-expires"),
-            siblings=int(headers.get("kvs-siblings", 1)),
-            stale="kvs-stale" in headers,
-        )
-
-    def get(self, key: str, default: Value) -> Steps[Value]:
-        """Read only the value of a key."""
-        found = yield from self.read(key)
-        return default if found is None else found.value
-
-    def put(self, write: Write, acks: int) -> Steps[Written]:
-        """Write one key."""
-        written = yield from self.write_one(write, acks)
-        assert written is not None
-        return written
-
-    def delete(self, write: Write, acks: int) -> Steps[bool]:
-        """Delete one key."""
-        return (yield from self.write_one(write, acks)) is not None
-
-    def write_one(self, write: Write, acks: int) -> Steps[Written | None]:
-        """Write or delete one key; return None if there was nothing to delete."""
-        try:
-            [written] = yield from self.write([write], acks)
-        except KVSError as error:
-            if error.at is None:
-                raise
-            # Not "writes[0]: ...": the caller has not made a list.
-            raise type(error)(str(error).partition(": ")[2]) from None
-        return written
-
-    def write(self, writes: Sequence[Write], acks: int) -> Steps[Results]:
-        """
-        Write several keys, all or nothing.
-
-        :returns: the result of each; None if there was nothing to write.
-        """
-        if not writes:
-            return ()
-        # Random, not counted: a process may be forked at any time.
-        headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {acks:d}")
-        texts = b",".join([encode_fields(write) for write in writes])
-        call = Call(
-            "POST",
-            "/v1/batch",
-            writes=b"[%b]" % texts,
-            headers=headers,
-            prefix=writes[0]["key"],
-        )
-        answer = yield from self.request(call)
-        fields = answer.fields
-        copies = int(answer.headers.get("kvs-acks", "1").partition("/")[0])
-        return tuple(
-            Written(
-                created=one["status"] == 201,
-                etag=one.get("etag", ""),
-                dot=one["dot"],
-                timestamp=fields["timestamp"],
-                node_id=fields["node_id"],
-                acks=copies,
-            )
-            if "dot" in one
-            else None
-            for one in fields["writes"]
-        )
-
-    def versions(self, key: str, dot: str | None) -> Steps[Versions]:
-        """Read all versions of a key."""
-        query = "" if dot is None else f"?dot={quote(dot)}"
-        call = Call("GET", f"/v1/versions/{quote(key)}{query}", prefix=key)
-        fields = (yield from self.request(call)).fields
-        write = fields.get("write")
-        return Versions(
-            versions=tuple(
-                Version(
-                    dot=one["dot"],
-                    timestamp=one["timestamp"],
-                    node_id=one["node_id"],
-                    shown=one["shown"],
-                    deleted=one.get("deleted", False),
-                    value=decode_value(one),
-                )
-                for one in fields["versions"]
-            ),
-            decided_by=fields["decided_by"],
-            etag=fields.get("etag") or "",
-            write=write and Fate(write["fate"], tuple(write.get("held_by", ()))),
-        )
-
-    def ask(
-        self, method: str, path: str, fields: Mapping[str, Value] | None
-    ) -> Steps[dict[str, Value]]:
-        """Send a request that is not about keys, and that may be repeated."""
-        body = None if fields is None else encode_fields(fields)
-        return (yield from self.request(Call(method, path, body, plain=True))).fields
-
     def join(self, prefix: str) -> Steps[str]:
         """Return the payload; if it has several parts, a read joins them before."""
         if len(self._payloads) > 1:
@@ -366,8 +237,6 @@ class Session:
             with suppress(NoReplicaReached):
                 yield from self.request(Call("GET", path, prefix=prefix))
         return self.payload
-
-    # How a call is made.
 
     def request(self, call: Call) -> Steps[NodeAnswer]:
         """Ask one node after the other until one answers or time is over."""

@@ -31,7 +31,7 @@ from twisted.web.iweb import IResponse
 
 from twisted_kvs.core.errors import BadRequest, InternalError, NotFound, Unanswered
 
-from . import batch, results
+from . import batch, calls, results
 from .awaiting import run
 from .http1 import BODY_BYTES_MAX, Response
 from .nodes import NodeAddress, Nodes, parse_nodes
@@ -169,7 +169,7 @@ class KVSClient:
 
         :raises NotFound: if it has no value.
         """
-        found = await self._in_order(lambda session: session.read(key))
+        found = await self._in_order(lambda session: calls.read(session, key))
         if found is None:
             raise _not_found(key)
         return Found(
@@ -229,11 +229,13 @@ class KVSClient:
     async def _ask(
         self, method: str, path: str, fields: dict[str, Value] | None = None
     ) -> dict[str, Value]:
-        steps = self._session.ask(method, path, fields)
+        steps = calls.ask(self._session, method, path, fields)
         return await run(steps, self._carry_out, self._calls)
 
     async def _write(self, write: Write) -> Written:
-        written = await self._in_order(lambda session: session.write_one(write, 1))
+        written = await self._in_order(
+            lambda session: calls.write_one(session, write, 1)
+        )
         if written is None:
             raise _not_found(write["key"])
         return written

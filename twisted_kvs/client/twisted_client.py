@@ -28,7 +28,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from . import batch as writes
-from . import listing
+from . import calls, listing
 from .awaiting import AsyncWatchStream, PendingResponse, all_pages, run
 from .base import _BaseClient
 from .http1 import Response
@@ -93,11 +93,11 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
 
     def get(self, key: str, default: Value = None) -> Deferred[Value]:
         """Return the value of a key, or ``default`` if it has none."""
-        return self._run(self._session.get(key, default))
+        return self._run(calls.get(self._session, key, default))
 
     def read(self, key: str) -> Deferred[Found | None]:
         """Return the value of a key with its ETag and more; None if it has none."""
-        return self._run(self._session.read(key))
+        return self._run(calls.read(self._session, key))
 
     def put(
         self,
@@ -111,14 +111,14 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
     ) -> Deferred[Written]:
         """Write a key; see ``Client.put``."""
         write = writes.put(key, value, if_etag, if_new, ttl_s)
-        return self._run(self._session.put(write, acks))
+        return self._run(calls.put(self._session, write, acks))
 
     def delete(
         self, key: str, *, if_etag: str | None = None, acks: int = 1
     ) -> Deferred[bool]:
         """Delete a key; return whether it had a value."""
         write = writes.delete(key, if_etag)
-        return self._run(self._session.delete(write, acks))
+        return self._run(calls.delete(self._session, write, acks))
 
     def update(
         self, key: str, function: Merge, *, ttl_s: int | None = None, acks: int = 1
@@ -130,7 +130,7 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
     def batch(self, *, acks: int = 1) -> writes.AsyncBatch:
         """Write several keys, all or nothing, at the end of an ``async with`` block."""
         return writes.AsyncBatch(
-            lambda each: self._run(self._session.write(each, acks))
+            lambda each: self._run(calls.write_batch(self._session, each, acks))
         )
 
     def keys(self, prefix: str = "", *, delimiter: str = "") -> AsyncIterator[str]:
@@ -152,7 +152,7 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
 
     def versions(self, key: str, *, dot: str | None = None) -> Deferred[Versions]:
         """Return all concurrent versions of a key, and why one of them won."""
-        return self._run(self._session.versions(key, dot))
+        return self._run(calls.versions(self._session, key, dot))
 
     def watch(
         self, prefix: str = "", *, since: str | None = None, values: bool = True
@@ -171,7 +171,7 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
         self, method: str, path: str, fields: dict[str, Value] | None = None
     ) -> Deferred[dict[str, Value]]:
         """Ask for something else; see ``Client.ask``."""
-        return self._run(self._session.ask(method, path, fields))
+        return self._run(calls.ask(self._session, method, path, fields))
 
     async def __aenter__(self) -> TwistedClient:
         return self

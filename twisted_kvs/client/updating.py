@@ -14,6 +14,7 @@ from typing import TypeAlias
 from twisted_kvs.core.errors import ConditionFailed
 
 from . import batch as writes
+from . import calls
 from .nodes import Nodes
 from .results import Value, Versions
 from .session import Session, Steps
@@ -41,7 +42,7 @@ def update(
         etag = found.etag if checks and found.etag else None
         write = writes.put(key, value, etag, checks and not etag, ttl_s)
         try:
-            yield from part.write_one(write, acks)
+            yield from calls.write_one(part, write, acks)
         except ConditionFailed:
             if session.now() >= until:
                 raise
@@ -54,7 +55,7 @@ def _look(session: Session, key: str, until: float) -> Steps[tuple[Session, Vers
     """Read all versions; also return the session that can replace exactly these."""
     held = session.payload
     part = session.part(held, until)
-    found = yield from part.versions(key, None)
+    found = yield from calls.versions(part, key, None)
     session.learn(part.payload, instead_of=tuple(held.split(",")), stale=part.stale)
     if part.stale:
         # The payload names writes that no node has that answers.  They may be versions
@@ -62,5 +63,5 @@ def _look(session: Session, key: str, until: float) -> Steps[tuple[Session, Vers
         # have more of them, so this one must take the write, too.
         only = Nodes((session.nodes.first,))
         part = session.part("", until, only)
-        found = yield from part.versions(key, None)
+        found = yield from calls.versions(part, key, None)
     return part, found

@@ -1,0 +1,147 @@
+"""Read and write single keys and batches, without I/O."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+
+from twisted_kvs.core.errors import BadRequest, KVSError, NotFound
+
+from .results import (
+    Fate,
+    Found,
+    Results,
+    Value,
+    Version,
+    Versions,
+    Write,
+    Written,
+    decode_value,
+    encode_fields,
+)
+from .session import Call, Session, Steps, quote
+
+
+def read(session: Session, key: str) -> Steps[Found | None]:
+    """Read a key."""
+    if not key:
+        raise BadRequest("got an empty key, expected at least one character")
+    try:
+        answer = yield from session.request(
+            Call("GET", f"/kv-store/{quote(key)}", prefix=key)
+        )
+    except NotFound:
+        return None
+    fields, headers = answer.fields, answer.headers
+    if "value" not in fields:
+        raise BadRequest(f"{key!r} is a reserved name, not a key")
+    value = fields["value"]
+    if headers.get("kvs-encoding") == "base64":
+        value = decode_value({"base64": value})
+    return Found(
+        value=value,
+        etag=headers.get("etag", "").strip('"'),
+        timestamp=fields["timestamp"],
+        node_id=fields["node_id"],
+        expires=headers.get("kvs-expires"),
+        siblings=int(headers.get("kvs-siblings", 1)),
+        stale="kvs-stale" in headers,
+    )
+
+
+def get(session: Session, key: str, default: Value) -> Steps[Value]:
+    """Read only the value of a key."""
+    found = yield from read(session, key)
+    return default if found is None else found.value
+
+
+def put(session: Session, write: Write, acks: int) -> Steps[Written]:
+    """Write one key."""
+    written = yield from write_one(session, write, acks)
+    assert written is not None
+    return written
+
+
+def delete(session: Session, write: Write, acks: int) -> Steps[bool]:
+    """Delete one key."""
+    return (yield from write_one(session, write, acks)) is not None
+
+
+def write_one(session: Session, write: Write, acks: int) -> Steps[Written | None]:
+    """Write or delete one key; return None if there was nothing to delete."""
+    try:
+        [written] = yield from write_batch(session, [write], acks)
+    except KVSError as error:
+        if error.at is None:
+            raise
+        # Not "writes[0]: ...": the caller has not made a list.
+        raise type(error)(str(error).partition(": ")[2]) from None
+    return written
+
+
+def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[Results]:
+    """
+    Write several keys, all or nothing.
+
+    :returns: the result of each; None if there was nothing to write.
+    """
+    if not writes:
+        return ()
+    # Random, not counted: a process may be forked at any time.
+    headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {acks:d}")
+    texts = b",".join([encode_fields(write) for write in writes])
+    call = Call(
+        "POST",
+        "/v1/batch",
+        writes=b"[%b]" % texts,
+        headers=headers,
+        prefix=writes[0]["key"],
+    )
+    answer = yield from session.request(call)
+    fields = answer.fields
+    copies = int(answer.headers.get("kvs-acks", "1").partition("/")[0])
+    return tuple(
+        Written(
+            created=one["status"] == 201,
+            etag=one.get("etag", ""),
+            dot=one["dot"],
+            timestamp=fields["timestamp"],
+            node_id=fields["node_id"],
+            acks=copies,
+        )
+        if "dot" in one
+        else None
+        for one in fields["writes"]
+    )
+
+
+def versions(session: Session, key: str, dot: str | None) -> Steps[Versions]:
+    """Read all versions of a key."""
+    query = "" if dot is None else f"?dot={quote(dot)}"
+    call = Call("GET", f"/v1/versions/{quote(key)}{query}", prefix=key)
+    fields = (yield from session.request(call)).fields
+    write = fields.get("write")
+    return Versions(
+        versions=tuple(
+            Version(
+                dot=one["dot"],
+                timestamp=one["timestamp"],
+                node_id=one["node_id"],
+                shown=one["shown"],
+                deleted=one.get("deleted", False),
+                value=decode_value(one),
+            )
+            for one in fields["versions"]
+        ),
+        decided_by=fields["decided_by"],
+        etag=fields.get("etag") or "",
+        write=write and Fate(write["fate"], tuple(write.get("held_by", ()))),
+    )
+
+
+def ask(
+    session: Session, method: str, path: str, fields: Mapping[str, Value] | None
+) -> Steps[dict[str, Value]]:
+    """Send a request that is not about keys, and that may be repeated."""
+    body = None if fields is None else encode_fields(fields)
+    return (yield from session.request(Call(method, path, body, plain=True))).fields
