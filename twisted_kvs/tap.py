@@ -233,7 +233,9 @@ def node_service(
             port=port,
             node=NodeService(
                 node,
-                start_lines=start_lines(configuration, listen=listen),
+                start_lines=start_lines(
+                    configuration, listen=listen, redis_listen=redis_listen
+                ),
                 warnings=_warnings(configuration, listen, certificates),
             ),
             gossip=GossipService(

@@ -9,14 +9,17 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.service import listening, options
+from twisted_kvs.service.healthcheck import where
 from twisted_kvs.service.listening import (
     BACKLOG,
     default_interface,
     endpoint,
     find_endpoint,
+    find_redis_endpoint,
 )
-from twisted_kvs.service.options import Options
+from twisted_kvs.service.options import Configuration, Options
 
 
 class ListeningTests(SynchronousTestCase):
@@ -70,3 +73,70 @@ class ListeningTests(SynchronousTestCase):
         network.joinpath("eth0", "device").touch()
         self.patch(options, "ME_DEFAULT", "127.0.0.1:21985")
         self.assertEqual(container(), local.format(21985))
+
+
+class AddressTests(SynchronousTestCase):
+    """Addresses as operators write them for other servers."""
+
+    def configured(self, **environ: str) -> Configuration:
+        given = Options(environ)
+        given.parseOptions([])
+        return given.configuration
+
+    def redis(self, text: str, **environ: str) -> str | None:
+        configuration = self.configured(KVS_REDIS_LISTEN=text, **environ)
+        return find_redis_endpoint(configuration, MemoryReactorClock())
+
+    def test_both_ports(self) -> None:
+        """Both ports take the usual forms, and the health check finds the node."""
+        for text, interface, checked in (
+            ("81", "127.0.0.1", "localhost"),
+            (":81", "", "localhost"),
+            ("*:81", "", "localhost"),
+            ("0.0.0.0:81", "0.0.0.0", "localhost"),
+            ("LOCALHOST:81", "127.0.0.1", "localhost"),
+            ("10.0.0.1:81", "10.0.0.1", "10.0.0.1"),
+            ("tcp:10.0.0.1:81", "10.0.0.1", "10.0.0.1"),
+            ("[::]:81", "::", "localhost"),
+            ("[::1]:81", "::1", "::1"),
+            ("tcp://10.0.0.1:81", "10.0.0.1", "10.0.0.1"),
+            ("{}://localhost:81/", "127.0.0.1", "localhost"),
+        ):
+            wanted, http = endpoint(interface, 81), text.format("http")
+            self.assertEqual(self.redis(text.format("redis")), wanted)
+            configuration = self.configured(KVS_LISTEN=http)
+            self.assertEqual(find_endpoint(configuration, MemoryReactorClock()), wanted)
+            self.assertEqual(where({"KVS_LISTEN": http}), (checked, 81))
+
+    def test_a_port_alone(self) -> None:
+        """It opens no more addresses than the node does by default."""
+        self.assertEqual(self.redis("81", IPPORT="10.0.0.1:80"), endpoint("", 81))
+        local = self.redis("81", IPPORT="127.0.0.2:80")
+        self.assertEqual(local, endpoint("127.0.0.2", 81))
+
+    def test_redis_urls(self) -> None:
+        """The URL of a Redis client works; with TLS if the node has a certificate."""
+        self.assertEqual(self.redis("redis://[::1]/0"), endpoint("::1", 6379))
+        secure = self.redis("rediss://:81", KVS_TLS_CERT="crt", KVS_TLS_KEY="key")
+        self.assertEqual(secure, endpoint("", 81))
+
+    def test_causes(self) -> None:
+        """An address that cannot be used is refused with the cause."""
+        for text, cause in (
+            ("0", "1 to 65535"),
+            (":70000", "1 to 65535"),
+            ("localhost:redis", "1 to 65535"),
+            ("0.0.0.0", "port is missing"),
+            ("localhost", "port is missing"),
+            ("::1:6379", "brackets"),
+            ("kvs.example:6379", "neither an IP address"),
+            ("redis://kvs:6379", "neither an IP address"),
+            ("kvs:6379", "expected a port such as 6379, an IP address"),
+            ("http://localhost:6379", "speaks redis, not http"),
+            ("rediss://localhost", "KVS_TLS_CERT"),
+            ("redis://localhost/1", "database"),
+            ("redis://:sec/ret@localhost", "KVS_AUTH_FILE"),
+        ):
+            message = str(self.assertRaises(BadConfiguration, self.redis, text))
+            self.assertRegex(message, f"^KVS_REDIS_LISTEN .*{cause}")
+            self.assertNotIn("sec/ret", message)

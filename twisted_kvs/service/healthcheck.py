@@ -25,23 +25,34 @@ _AROUND = " \t\r\n\"'"
 """What a value from a file may have around it; the node ignores it, too."""
 _ALL = re.compile(r"[0.:]*")
 """Matches the addresses that stand for all interfaces."""
+_ADDRESS = re.compile(r"(?:(\w+)://|tcp:)?(\[.*\]|localhost|[\d.*]*)(?::(\d+))?/?")
+"""The forms of ``addresses.py``, which is too slow to import."""
 
 
 def where(environment: Mapping[str, str]) -> tuple[str, int]:
     """Return host and port at which a node with this environment can be reached."""
-    kind, *parts = _PARTS.split(environment.get("KVS_LISTEN", "").strip(_AROUND))
+    listen = environment.get("KVS_LISTEN", "").strip(_AROUND)
+    kind, *parts = _PARTS.split(listen)
     named = dict(part.split("=", 1) for part in parts if "=" in part)
     port = named.get("port") or next((part for part in parts if "=" not in part), "")
     if kind in ("tcp", "tcp6") and port.isdecimal():
-        interface = named.get("interface", "").replace("\\", "")
-        host = "localhost" if _ALL.fullmatch(interface) else interface
-        return host, int(port)
-    # Without KVS_LISTEN the port is that of IPPORT, on IPPORT's own address if that is
-    # a loopback address, else on all addresses.
+        return _reachable(named.get("interface", "").replace("\\", "")), int(port)
+    if found := _ADDRESS.fullmatch(listen.lower()):
+        scheme, host, port = found.groups()
+        if port or scheme:
+            usual = 443 if scheme == "https" else 80
+            return _reachable(host.strip("[]*")), int(port or usual)
+    # Else the node listens on IPPORT's own address if that is a loopback address, else
+    # on all addresses.
     host, _, port = environment.get("IPPORT", "").strip(_AROUND).rpartition(":")
     if not host.startswith("127."):
         host = "localhost"
+    port = listen if listen.isdecimal() else port
     return host, int(port) if port.isdecimal() else DEFAULT_PORT
+
+
+def _reachable(interface: str) -> str:
+    return "localhost" if _ALL.fullmatch(interface) else interface
 
 
 def is_live(host: str, port: int, *, tls: bool = False) -> bool:

@@ -395,11 +395,13 @@ def not_usable(directory_given: str, error: StoreRefused) -> str:
     return f"{directory_given} ({one_line(error)}), {expected}"
 
 
-def start_lines(configuration: Configuration, *, listen: str) -> tuple[str, str]:
+def start_lines(
+    configuration: Configuration, *, listen: str, redis_listen: str | None = None
+) -> tuple[str, str]:
     """Return the log lines that name a node's page, and show its configuration."""
     view = ",".join(configuration.first_view) or "not set"
-    if configuration.redis_listen:
-        listen += f", and for Redis clients on {configuration.redis_listen}"
+    if redis_listen:
+        listen += f", and for Redis clients on {redis_listen}"
     scheme = "https" if configuration.tls else "http"
     return (
         f"to see the cluster and its keys, open {scheme}://{configuration.me}/ui in a "

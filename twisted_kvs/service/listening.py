@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from twisted.application.service import IService, MultiService
 from twisted.internet.endpoints import serverFromString
@@ -12,9 +13,10 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IReactorCore
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.errors import BadConfiguration, BadName
 from twisted_kvs.core.names import is_ip, is_loopback, split_name
 
+from .addresses import REDIS_PORT, parse_address, without_password
 from .lifecycle import one_line
 from .options import IN_CONTAINER, Configuration
 
@@ -24,6 +26,18 @@ of 50, clients that connect all at once wait for seconds.  ``net.core.somaxconn`
 impose a lower limit."""
 REDIS_LISTEN = "KVS_REDIS_LISTEN (--redis-listen)"
 NETWORK = Path("/sys/class/net")
+
+
+class _Kind(NamedTuple):
+    """One of the two ports of a node."""
+
+    setting: str
+    scheme: str
+    example: int
+
+
+_HTTP = _Kind("KVS_LISTEN (--listen)", "http", 8080)
+_REDIS = _Kind(REDIS_LISTEN, "redis", REDIS_PORT)
 
 
 class PortService(MultiService):
@@ -64,12 +78,12 @@ def find_endpoint(configuration: Configuration, reactor: IReactorCore) -> str:
     :raises BadConfiguration: with one line, if it cannot be used.
     """
     listen, (_, port) = configuration.listen, split_name(configuration.me)
-    if listen == IN_CONTAINER:
-        if not configuration.is_named and not _has_network_card():
-            return endpoint("", port)
-    elif listen is not None:
-        return _checked(listen, reactor, "KVS_LISTEN (--listen)")
-    interface = default_interface(configuration.me, has_ipv6=_has_ipv6())
+    if listen is not None and listen != IN_CONTAINER:
+        return _checked(configuration, listen, reactor, _HTTP)
+    interface = _usual_interface(configuration)
+    if not interface and not configuration.is_named:
+        # Only in a container, where no other process has the port.
+        return endpoint(interface, port)
     family = socket.AF_INET6 if ":" in interface else socket.AF_INET
     try:
         with closing(socket.socket(family, socket.SOCK_STREAM)) as probe:
@@ -98,13 +112,34 @@ def find_redis_endpoint(
     listen = configuration.redis_listen
     if listen is None:
         return None
-    return _checked(listen, reactor, REDIS_LISTEN)
+    return _checked(configuration, listen, reactor, _REDIS)
 
 
-def _checked(listen: str, reactor: IReactorCore, setting: str) -> str:
+def _usual_interface(configuration: Configuration) -> str:
+    """Return the address to listen on if the operator has named none."""
+    unnamed = configuration.listen == IN_CONTAINER and not configuration.is_named
+    if unnamed and not _has_network_card():
+        return ""
+    return default_interface(configuration.me, has_ipv6=_has_ipv6())
+
+
+def _checked(
+    configuration: Configuration, listen: str, reactor: IReactorCore, kind: _Kind
+) -> str:
+    """Return the endpoint for an address, a URL or a Twisted endpoint."""
+    has_tls = configuration.tls is not None
+    try:
+        address = parse_address(listen, scheme=kind.scheme, has_tls=has_tls)
+    except BadName as error:
+        raise _refusal(kind, listen, str(error)) from None
+    if address is not None:
+        interface, port = address
+        if interface is None:
+            interface = _usual_interface(configuration)
+        return endpoint(interface, port)
     if listen.startswith("ssl:"):
         raise BadConfiguration(
-            f"{setting}: got {listen!r}, expected an endpoint without "
+            f"{kind.setting}: got {listen!r}, expected an endpoint without "
             "TLS; set KVS_TLS_CERT to turn it on"
         )
     if listen.startswith(("tcp:", "tcp6:", "unix:")) and "backlog=" not in listen:
@@ -116,11 +151,17 @@ def _checked(listen: str, reactor: IReactorCore, setting: str) -> str:
     try:
         serverFromString(reactor, listen)
     except Exception as error:
-        raise BadConfiguration(
-            f"{setting}: got {listen!r} ({one_line(error)}), expected "
-            "a Twisted server endpoint such as tcp:8080"
-        ) from None
+        raise _refusal(kind, listen, one_line(error)) from None
     return listen
+
+
+def _refusal(kind: _Kind, listen: str, cause: str) -> BadConfiguration:
+    port = kind.example
+    return BadConfiguration(
+        f"{kind.setting}: got {without_password(listen)!r} ({cause}), expected a port "
+        f"such as {port}, an IP address with a port such as 0.0.0.0:{port} or "
+        f"[::]:{port}, or a Twisted server endpoint such as tcp:{port}"
+    )
 
 
 def _has_network_card() -> bool:

@@ -70,8 +70,8 @@ class Configuration:
     first_view: tuple[Name, ...]
     """In the order of VIEW; empty for a node that waits to be added."""
     listen: str | None
-    """A Twisted server endpoint, or ``IN_CONTAINER``; None: ``default_interface`` and
-    the port of ``me``."""
+    """An address, a Twisted server endpoint, or ``IN_CONTAINER``; None:
+    ``default_interface`` and the port of ``me``."""
     redis_listen: str | None
     """The same for Redis clients; None: they are not served."""
     directory: str | None
@@ -108,14 +108,16 @@ _IPPORT = Variable(
 _LISTEN = Variable(
     "listen",
     "KVS_LISTEN",
-    "Twisted server endpoint (default: the port of IPPORT, on loopback if IPPORT is a "
-    f"loopback address, else on all addresses); {IN_CONTAINER}: the same, but on all "
-    "addresses of a container if IPPORT is not set",
+    "port, ip:port or Twisted server endpoint (default: the port of IPPORT, on "
+    "loopback if IPPORT is a loopback address, else on all addresses); "
+    f"{IN_CONTAINER}: the same, but on all addresses of a container if IPPORT is not "
+    "set",
 )
 _REDIS_LISTEN = Variable(
     "redis-listen",
     "KVS_REDIS_LISTEN",
-    "Twisted server endpoint for Redis clients, such as tcp:6379 (default: none)",
+    "port, ip:port or Twisted server endpoint for Redis clients, such as 6379 "
+    "(default: none)",
 )
 _DATA_DIR = Variable(
     "data-dir",
