@@ -28,6 +28,7 @@ from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.payload import checkpoint_prefix
 
 from .asking import asks
+from .terminal import echo
 
 PIECE_BYTES = 2**17
 _RESET = re.compile(rb'(?:\xef\xbb\xbf)?\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
@@ -83,7 +84,7 @@ def export(client: Client, prefix: str, since: str | None, as_json: bool) -> Non
         line = {"type": "checkpoint", "checkpoint": checkpoint, "live": False}
         click.echo(json.dumps(line).encode())
     for piece in backup.export(client, prefix, since=checkpoint):
-        click.echo(piece, nl=False)
+        echo(piece, nl=False)
 
 
 @click.command("import")
@@ -109,7 +110,7 @@ def import_(client: Client, files: Sequence[str], keep: bool, as_json: bool) -> 
     if "-" not in files:
         backups = choose([read_backup(path) for path in files])
         if not backups[0].lines_before:
-            click.echo(f"kvs: {backups[0].path} has only changes", err=True)
+            echo(f"kvs: {backups[0].path} has only changes", err=True)
         pieces = _pieces(backups)
     elif len(files) > 1:
         raise click.UsageError("standard input cannot be combined with files")

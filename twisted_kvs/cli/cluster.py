@@ -9,6 +9,7 @@ import click
 from twisted_kvs.client import Client, Value
 
 from .asking import asks
+from .terminal import echo
 
 
 @click.command()
@@ -17,11 +18,11 @@ def status(client: Client, as_json: bool) -> None:
     """Show a node, its view, and how far its peers are behind."""
     answer = client.ask("GET", "/kvs/status")
     if as_json:
-        click.echo(json.dumps(answer, indent=2))
+        echo(json.dumps(answer, indent=2))
         return
     from .status_table import status_table
 
-    click.echo(status_table(answer))
+    echo(status_table(answer))
 
 
 @click.command()
@@ -32,7 +33,7 @@ def add(client: Client, node: str, as_json: bool) -> None:
     answer = _update_view(client, "add", node)
     number, alive = answer["node_id"], answer["number_of_nodes"]
     shown = f"added {node} as node {number}; {alive} nodes are alive"
-    click.echo(json.dumps(answer) if as_json else shown)
+    echo(json.dumps(answer) if as_json else shown)
 
 
 @click.command()
@@ -42,7 +43,7 @@ def remove(client: Client, node: str, as_json: bool) -> None:
     """Remove NODE, an IP:PORT, from the cluster for good."""
     answer = _update_view(client, "remove", node)
     shown = f"removed {node}; {answer['number_of_nodes']} nodes are alive"
-    click.echo(json.dumps(answer) if as_json else shown)
+    echo(json.dumps(answer) if as_json else shown)
 
 
 def _update_view(client: Client, kind: str, node: str) -> dict[str, Value]:

@@ -14,6 +14,7 @@ from twisted_kvs.client.session import quote
 
 from .asking import NoValue, asks
 from .exact_json import to_json
+from .terminal import echo
 from .values import ValueCommand, json_option, parse_value, raw_option
 
 SHOWN_CHARACTERS = 60
@@ -41,12 +42,12 @@ def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
     if not answer["versions"] and dot is None:
         raise NoValue(f"no value for {key!r}")
     if as_json:
-        click.echo(to_json(answer))
+        echo(to_json(answer))
         return
-    click.echo(explain(answer))
+    echo(explain(answer))
     if len(answer["versions"]) > 1:
         command = f"kvs resolve {shlex.quote(key)} VALUE"
-        click.echo(f"kvs: replace them all with: {command}", err=True)
+        echo(f"kvs: replace them all with: {command}", err=True)
 
 
 @click.command(cls=ValueCommand)
@@ -66,7 +67,7 @@ def resolve(
         raise NoValue(f"no value for {key!r}")
     written = client.put(key, given)
     shown = "replaced 1 version" if count == 1 else f"replaced {count} versions"
-    click.echo(json.dumps(written._asdict()) if as_json else shown)
+    echo(json.dumps(written._asdict()) if as_json else shown)
 
 
 def explain(answer: dict[str, Value]) -> str:

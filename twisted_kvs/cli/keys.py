@@ -13,6 +13,7 @@ from twisted_kvs.client.session import quote
 
 from .asking import BadInput, NoValue, asks
 from .exact_json import to_json
+from .terminal import echo
 from .values import ValueCommand, json_option, parse_value, raw_option
 
 BATCH_WRITES = 500
@@ -42,10 +43,7 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
         value = to_json(state(key, found))
     elif not isinstance(value, str | bytes):
         value = to_json(value)
-    # As bytes: of texts click takes away what colours them, when no terminal reads it,
-    # and a value is printed as it was written.
-    printed = value if isinstance(value, bytes) else value.encode()
-    click.echo(printed, nl=as_json or not (raw or is_bytes))
+    echo(value, nl=as_json or not (raw or is_bytes))
 
 
 @click.command(cls=ValueCommand)
@@ -103,9 +101,9 @@ def put(
         acks=acks,
     )
     if written.acks < acks:
-        click.echo(f"kvs: on disk at {written.acks} of {acks} replicas", err=True)
+        echo(f"kvs: on disk at {written.acks} of {acks} replicas", err=True)
     shown = "created" if written.created else "replaced"
-    click.echo(json.dumps(written._asdict()) if as_json else shown)
+    echo(json.dumps(written._asdict()) if as_json else shown)
 
 
 @click.command()
@@ -122,13 +120,13 @@ def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
         if not count:
             raise NoValue(f"no key begins with {key!r}")
         shown = f"deleted {count} keys" if count > 1 else "deleted 1 key"
-        click.echo(json.dumps({"deleted": count}) if as_json else shown)
+        echo(json.dumps({"deleted": count}) if as_json else shown)
         return
     written = _delete_one(client, key)
     if written is None:
         raise NoValue(f"no value for {key!r}")
     fields = {"node_id": written.node_id, "timestamp": written.timestamp}
-    click.echo(json.dumps({"deleted": True, **fields}) if as_json else "deleted")
+    echo(json.dumps({"deleted": True, **fields}) if as_json else "deleted")
 
 
 def _delete_one(client: Client, key: str) -> Written | None:
@@ -181,8 +179,8 @@ def ls(
         if conflicts:
             page["keys"] = [state for state in page["keys"] if "siblings" in state]
         if as_json:
-            click.echo(json.dumps(page, ensure_ascii=False))
+            echo(json.dumps(page, ensure_ascii=False))
             continue
         names = [state["key"] for state in page["keys"]] + page["prefixes"]
         for name in sorted(names, key=str.encode):
-            click.echo(name)
+            echo(name)

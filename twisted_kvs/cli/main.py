@@ -12,6 +12,8 @@ import click
 
 from twisted_kvs.client import Client
 
+from .terminal import error_message
+
 COMMANDS = {
     "get": "keys",
     "put": "keys",
@@ -48,12 +50,17 @@ class _Commands(click.Group):
     def invoke(self, ctx: click.Context) -> object:
         try:
             return super().invoke(ctx)
-        except click.NoSuchOption as error:
-            if not error.option_name[1:2].isdigit():
-                raise
-            raise click.UsageError(
-                f"put -- before a value such as {error.option_name}", error.ctx
-            ) from None
+        except click.ClickException as error:
+            if (
+                isinstance(error, click.NoSuchOption)
+                and error.option_name[1:2].isdigit()
+            ):
+                raise click.UsageError(
+                    f"put -- before a value such as {error.option_name}", error.ctx
+                ) from None
+            # It may quote a node, a key or a file.
+            error.message = error_message(error.message)
+            raise
 
 
 def _show_version(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:

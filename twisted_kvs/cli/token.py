@@ -11,6 +11,7 @@ from twisted_kvs.core.access_tokens import RIGHTS, AccessToken, encode_token
 from twisted_kvs.core.errors import BadConfiguration
 
 from .asking import GivenPath, one_line_errors
+from .terminal import echo
 
 DAYS_DEFAULT = 90
 DAYS_MAX = 3650
@@ -96,5 +97,5 @@ def token(
     allowed = " and ".join(right for right in RIGHTS if right in rights)
     until = datetime.fromtimestamp(expires_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
     keys = f"keys that begin with {prefix!r}" if prefix else "all keys"
-    click.echo(f"{name}: {allowed}, {keys}, until {until}", err=True)
-    click.echo(text)
+    echo(f"{name}: {allowed}, {keys}, until {until}", err=True)
+    echo(text)

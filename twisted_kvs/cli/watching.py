@@ -16,6 +16,7 @@ from twisted_kvs.client import Changes, Client
 from .asking import asks
 from .exact_json import to_json
 from .keys import state
+from .terminal import echo
 
 AGAIN = (
     "kvs: all keys again: the nodes no longer know which ones were deleted in the "
@@ -43,12 +44,11 @@ def watch(client: Client, prefix: str, since: str | None, as_json: bool) -> None
     try:
         for changes in client.watch(prefix, since=since):
             if changes.reset and not expected:
-                click.echo(AGAIN, err=True)
+                echo(AGAIN, err=True)
             expected = False
             lines = list(_as_json(changes) if as_json else _as_text(changes))
             if lines:
-                # As bytes: of texts click takes away what colours them.
-                click.echo("\n".join(lines).encode())
+                echo("\n".join(lines))
             elif is_abandoned(sys.stdout):
                 return
     except KeyboardInterrupt:
@@ -64,8 +64,8 @@ def is_abandoned(output: IO[str]) -> bool:
     try:
         ready = select.poll()
         ready.register(output, 0)
-    except (OSError, ValueError):
-        # It is no file.
+    except (AttributeError, OSError, ValueError):
+        # This system has no poll, or the output is not a file.
         return False
     return bool(ready.poll(0))
 

@@ -1,0 +1,78 @@
+"""What commands print to a terminal, and to a pipe."""
+
+from __future__ import annotations
+
+import json
+from contextlib import redirect_stderr, redirect_stdout
+from io import BytesIO, TextIOWrapper
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.client.memory import MemoryClient, World
+from twisted_kvs.cli.main import main
+from twisted_kvs.client import Client
+
+HOSTILE = "ü\x1b]0;title\x07\x9b2J\x7f\u202e\r."
+
+
+class Terminal(BytesIO):
+    """Collects what a terminal would receive."""
+
+    def isatty(self) -> bool:
+        return True
+
+
+class TerminalTests(SynchronousTestCase):
+    """Another client has written control characters."""
+
+    def setUp(self) -> None:
+        self.world = World()
+        self.world.start(1)
+        self.client = MemoryClient(self.world, self.world.names)
+        self.addCleanup(self.client.close)
+        self.client.put("text", HOSTILE)
+
+    def printed(
+        self, output: BytesIO, *arguments: str, encoding: str = "utf-8"
+    ) -> bytes:
+        """Run a command; return its output and its errors."""
+
+        def connect(nodes: str, **options: str | None) -> Client:
+            return MemoryClient(self.world, nodes, **options)
+
+        given = [*arguments, "--node", self.world.names[0]]
+        stream = TextIOWrapper(output, encoding, write_through=True)
+        with redirect_stdout(stream), redirect_stderr(stream):
+            self.assertRaises(SystemExit, main, given, obj=connect)
+        return output.getvalue()
+
+    def test_a_terminal_gets_text(self) -> None:
+        """No command lets a value, a key or a message control the terminal."""
+        self.client.put("key\u202e", 1)
+        for arguments in (
+            ("get", "text"),
+            ("get", "--json", "text"),
+            ("why", "text"),
+            ("ls",),
+            ("export",),
+            ("get", "text", "--payload", "/\x1b[2J/missing"),
+            ("get", "text", HOSTILE),
+        ):
+            shown = self.printed(Terminal(), *arguments).decode()
+            self.assertIn("\\", shown, arguments)
+            self.assertTrue(shown.replace("\n", "").isprintable(), repr(shown))
+
+    def test_escapes(self) -> None:
+        """Lines, tabs and letters stay, as does the meaning of JSON."""
+        self.client.put("mixed", "ü\ta\r\n\x1b".encode() + b"\xff")
+        shown = self.printed(Terminal(), "get", "mixed")
+        self.assertEqual(shown.decode(), "ü\ta\r\n\\u001b\\xff")
+        shown = self.printed(Terminal(), "get", "mixed", encoding="latin-1")
+        self.assertEqual(shown[:2], b"\xfc\t")
+        state = json.loads(self.printed(Terminal(), "get", "--json", "text"))
+        self.assertEqual(state["value"], HOSTILE)
+
+    def test_a_pipe_gets_the_bytes(self) -> None:
+        """Scripts get exactly what was written."""
+        piped = self.printed(BytesIO(), "get", "--raw", "text")
+        self.assertEqual(piped, HOSTILE.encode())

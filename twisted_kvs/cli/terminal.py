@@ -1,0 +1,53 @@
+"""
+Print what other clients have written, without letting it control a terminal.
+
+Invariant: a terminal shows control characters as escapes; a pipe or a file gets the
+exact bytes.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from typing import TextIO
+
+import click
+
+_CONTROL = re.compile(
+    # All but tabs and line ends.  A lone carriage return would overwrite its line.
+    r"(?!\r\n)[\x00-\x08\x0b-\x1f\x7f-\x9f"
+    # These reorder the text that follows.
+    r"\u202a-\u202e\u2066-\u2069]"
+)
+
+
+def echo(output: str | bytes, *, nl: bool = True, err: bool = False) -> None:
+    """Print to standard output, or with ``err`` to standard error."""
+    stream = sys.stderr if err else sys.stdout
+    if _is_terminal(stream):
+        click.echo(_escaped(output, stream.encoding), nl=nl, err=err)
+        return
+    # As bytes, because click removes colour codes from a text.
+    if isinstance(output, str):
+        output = output.encode(errors="backslashreplace")
+    click.echo(output, nl=nl, err=err)
+
+
+def error_message(message: str) -> str:
+    """Return a message that click can safely print to standard error."""
+    if _is_terminal(sys.stderr):
+        return _escaped(message, sys.stderr.encoding)
+    return message
+
+
+def _is_terminal(stream: TextIO | None) -> bool:
+    # None if the process was started with this stream closed.
+    return stream is not None and stream.isatty()
+
+
+def _escaped(output: str | bytes, encoding: str) -> str:
+    if isinstance(output, bytes):
+        output = output.decode(errors="backslashreplace")
+    # In the notation of JSON, so that JSON stays valid.
+    output = _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", output)
+    return output.encode(encoding, "backslashreplace").decode(encoding)
