@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any, Protocol
+from datetime import date, timedelta
+from pathlib import Path
+from typing import Any, Protocol, cast
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.client import NoNodeReached
+from twisted_kvs.client import BadName, NoNodeReached
 from twisted_kvs.client.batch import AsyncBatch, Batch
 from twisted_kvs.core.errors import BadRequest, ConditionFailed, TooLarge, Unanswered
 
@@ -39,7 +41,7 @@ async def _fill(batch: AsyncBatch, fill: Callable[[Any], None]) -> None:
 
 
 def listed(
-    kind: Kind, kvs: Any, *prefix: str, method: str = "keys", **options: str
+    kind: Kind, kvs: Any, *prefix: object, method: str = "keys", **options: object
 ) -> list[Any]:
     """Return all keys with a prefix, or all items."""
     found = getattr(kvs, method)(*prefix, **options)
@@ -233,6 +235,61 @@ class Promises(SynchronousTestCase):
         ):
             with self.assertRaises(error):
                 self.wait(call())
+
+    def test_arguments_of_other_types(self) -> None:
+        """Bytes do for a text, and a timedelta or a float for a time to live."""
+        kvs, key = self.connect(timeout_s=timedelta(seconds=3)), "a/ü".encode()
+        for ttl, whole in ((timedelta(minutes=5), 300), (60.0, 60), (99.2, 100)):
+            etag = self.wait(kvs.put(key, bytearray(b"1"), ttl_s=ttl)).etag
+            found = self.wait(kvs.read("a/ü"))
+            self.assertEqual(
+                round(float(found.expires) - float(found.timestamp)), whole
+            )
+        self.wait(kvs.put(bytearray(key), 1, if_etag=etag.encode()))
+        self.assertEqual(self.wait(kvs.update(key, sum, ttl_s=timedelta(1))), 1)
+        self.assertEqual(self.wait(kvs.session(kvs.payload.encode()).get(key)), 1)
+        self.assertEqual(kvs.session(None).payload, "")
+        many = kvs.get_many([bytearray(key), "a/ü", b"none"])
+        self.assertEqual(self.wait(many), {key: 1, "a/ü": 1})
+        self.assertEqual(listed(self.kind, kvs, b"a", delimiter=b"/"), ["a/"])
+        write_together(self.kind, kvs, lambda batch: batch.delete(key))
+        self.assertIs(self.wait(kvs.delete(key)), False)
+
+    def test_wrong_arguments_are_named(self) -> None:
+        """The error names the parameter and the type; nothing is written."""
+        kvs = self.connect()
+        for call, message in (
+            (lambda: kvs.get(7), "got int as key"),
+            (lambda: kvs.get(None), "got None as key"),
+            (lambda: kvs.put(Path("k"), 1), "Path as key"),
+            (lambda: kvs.delete(b"\xff"), "key is not valid UTF-8"),
+            (lambda: kvs.put("\ud800", 1), "key is not valid UTF-8"),
+            (lambda: kvs.versions("k", dot=1), "got int as dot"),
+            (lambda: kvs.get_many("key"), "got str as keys"),
+            (lambda: kvs.get_many([1.5]), "got float as key"),
+            (lambda: listed(self.kind, kvs, 7), "got int as prefix"),
+            (lambda: kvs.mirror(7), "got int as prefix"),
+            (lambda: kvs.put("k", date.max), "value .* date"),
+            (lambda: kvs.put("k", 1, ttl_s=date.max), "got date as ttl_s"),
+            (lambda: kvs.put("k", 1, ttl_s=True), "got bool as ttl_s"),
+            (lambda: kvs.put("k", 1, ttl_s="60"), "got str as ttl_s"),
+            (lambda: kvs.put("k", 1, ttl_s=float("inf")), "got inf s as ttl_s"),
+            (lambda: kvs.put("k", 1, ttl_s=timedelta(-1)), "-86400 s as ttl_s"),
+            (lambda: kvs.put("k", 1, ttl_s=timedelta.max), "ttl"),
+            (lambda: kvs.put("k", 1, acks=None), "got None as acks"),
+            (lambda: self.connect(timeout_s=None), "got None as timeout_s"),
+            (lambda: self.connect(token=7), "got int as token"),
+        ):
+            with self.assertRaisesRegex(BadRequest, message):
+                self.wait(call())
+        for nodes, message in (
+            (8080, "got int as a node"),
+            (b"localhost:8080", "got bytes as a node"),
+            ("redis://:secret@localhost", "^got a Redis URL as a node[^@]*$"),
+        ):
+            with self.assertRaisesRegex(BadName, message):
+                self.kind.connect(cast(Any, nodes))
+        self.assertIs(self.wait(kvs.read("k")), None)
 
     def test_other_requests(self) -> None:
         """``ask`` sends any other request to a node."""

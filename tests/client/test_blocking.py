@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import select
 from threading import Event
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.client.memory import MemoryClient, World
 from twisted_kvs.client import Client, NoNodeReached
 
 
@@ -27,3 +29,22 @@ class LookUpTests(SynchronousTestCase):
         with Hanging("kvs:8080", timeout_s=0.01) as kvs:
             self.assertRaises(NoNodeReached, kvs.get, "k")
         self.assertEqual(ended, [], "the call has waited for the name server")
+
+
+class WithoutPollTests(SynchronousTestCase):
+    """Windows and eventlet have no ``select.poll``."""
+
+    def test_connections_are_reused(self) -> None:
+        """The client reuses an open connection, and replaces one that was closed."""
+        self.addCleanup(setattr, select, "poll", select.poll)
+        del select.poll
+        world = World()
+        world.start(1)
+        with MemoryClient(world, world.names) as kvs:
+            kvs.put("k", 1)
+            self.assertEqual(kvs.get("k"), 1)
+            [first] = world.connections
+            world.cut(world.names[0])
+            world.flush()
+            self.assertEqual(kvs.get("k"), 1)
+            self.assertIsNot(world.connections[-1], first)

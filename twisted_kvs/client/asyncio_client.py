@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from socket import SOCK_STREAM
-from typing import TypeVar, cast
+from typing import AnyStr, TypeVar, cast
 
 from . import batch as writes
 from . import calls, listing
+from .arguments import Duration, Text
 from .awaiting import AsyncWatchStream, PendingResponse, all_pages, run
 from .base import _BaseClient
 from .http1 import Response
@@ -44,22 +45,22 @@ class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
     _semaphore = asyncio.Semaphore
     _loop: asyncio.AbstractEventLoop | None = None
 
-    async def get(self, key: str, default: Value = None) -> Value:
+    async def get(self, key: Text, default: Value = None) -> Value:
         """Return the value of a key, or ``default`` if it has none."""
         return await self._run(calls.get(self._session, key, default))
 
-    async def read(self, key: str) -> Found | None:
+    async def read(self, key: Text) -> Found | None:
         """Return the value of a key with its ETag and more; None if it has none."""
         return await self._run(calls.read(self._session, key))
 
     async def put(
         self,
-        key: str,
+        key: Text,
         value: Value,
         *,
         if_etag: str | None = None,
         if_new: bool = False,
-        ttl_s: int | None = None,
+        ttl_s: Duration | None = None,
         acks: int = 1,
     ) -> Written:
         """Write a key; see ``Client.put``."""
@@ -67,14 +68,19 @@ class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
         return await self._run(calls.put(self._session, write, acks))
 
     async def delete(
-        self, key: str, *, if_etag: str | None = None, acks: int = 1
+        self, key: Text, *, if_etag: str | None = None, acks: int = 1
     ) -> bool:
         """Delete a key; return whether it had a value."""
         write = writes.delete(key, if_etag)
         return await self._run(calls.delete(self._session, write, acks))
 
     async def update(
-        self, key: str, function: Merge, *, ttl_s: int | None = None, acks: int = 1
+        self,
+        key: Text,
+        function: Merge,
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
     ) -> Value:
         """Replace a value by one that is made from it; see ``Client.update``."""
         steps = update(self._session, key, function, ttl_s=ttl_s, acks=acks)
@@ -86,35 +92,35 @@ class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
             lambda each: self._run(calls.write_batch(self._session, each, acks))
         )
 
-    def keys(self, prefix: str = "", *, delimiter: str = "") -> AsyncIterator[str]:
+    def keys(self, prefix: Text = "", *, delimiter: str = "") -> AsyncIterator[str]:
         """Yield the keys with this prefix; see ``Client.keys``."""
         return all_pages(
             lambda after: listing.names(self._session, prefix, delimiter, after),
             self._run,
         )
 
-    def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Value]]:
+    def items(self, prefix: Text = "") -> AsyncIterator[tuple[str, Value]]:
         """Yield the keys with this prefix and their values, in the same order."""
         return all_pages(
             lambda after: listing.items(self._session, prefix, after), self._run
         )
 
-    async def get_many(self, keys: Iterable[str]) -> dict[str, Value]:
+    async def get_many(self, keys: Iterable[AnyStr]) -> dict[AnyStr, Value]:
         """Return the values of these keys, without the keys that have none."""
         return await self._run(listing.get_many(self._session, keys))
 
-    async def versions(self, key: str, *, dot: str | None = None) -> Versions:
+    async def versions(self, key: Text, *, dot: str | None = None) -> Versions:
         """Return all concurrent versions of a key, and why one of them won."""
         return await self._run(calls.versions(self._session, key, dot))
 
     def watch(
-        self, prefix: str = "", *, since: str | None = None, values: bool = True
+        self, prefix: Text = "", *, since: str | None = None, values: bool = True
     ) -> AsyncIterator[Changes]:
         """Yield the content of a prefix, then every change; see ``Client.watch``."""
         feed = ChangeFeed(self._session, prefix, since=since, values=values)
         return AsyncWatchStream(self._carry_out, self._listen).watch(feed)
 
-    async def mirror(self, prefix: str = "") -> Mirror:
+    async def mirror(self, prefix: Text = "") -> Mirror:
         """Return a copy that a task keeps up to date; see ``Client.mirror``."""
         stream = AsyncWatchStream(self._carry_out, self._listen)
         loop = asyncio.get_running_loop()

@@ -8,6 +8,7 @@ from typing import Generic, Self, TypeVar
 
 from twisted_kvs import clock
 
+from .arguments import Duration, seconds
 from .nodes import Nodes, parse_nodes
 from .pool import Idle, Pool
 from .results import Value
@@ -30,7 +31,7 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
         token: str | None = None,
         ca: str | None = None,
         payload: str = "",
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: Duration = TIMEOUT_S,
         parse_number: Callable[[str], Value] | None = None,
         raise_unknown: bool = False,
     ) -> None:
@@ -56,7 +57,7 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
             Nodes(given),
             token=token,
             payload=payload,
-            timeout_s=timeout_s,
+            timeout_s=seconds("timeout_s", timeout_s),
             now=self._now,
             parse_number=parse_number,
             raise_unknown=raise_unknown,

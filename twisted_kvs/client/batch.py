@@ -6,20 +6,21 @@ from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Generic, TypeVar
 
+from .arguments import Duration, Text
 from .results import Results, Value, Write, encode_value
 
 _T = TypeVar("_T")
 
 
 def put(
-    key: str, value: Value, if_etag: str | None, if_new: bool, ttl_s: int | None
+    key: Text, value: Value, if_etag: str | None, if_new: bool, ttl_s: Duration | None
 ) -> Write:
     """Return the write of a value."""
     ttl = {} if ttl_s is None else {"ttl": ttl_s}
     return {"key": key, **encode_value(value), **_condition(if_etag, if_new), **ttl}
 
 
-def delete(key: str, if_etag: str | None) -> Write:
+def delete(key: Text, if_etag: str | None) -> Write:
     """Return the write that deletes a key."""
     return {"key": key, "deleted": True, **_condition(if_etag, False)}
 
@@ -41,22 +42,22 @@ class _Writes(Generic[_T]):
 
     def put(
         self,
-        key: str,
+        key: Text,
         value: Value,
         *,
         if_etag: str | None = None,
         if_new: bool = False,
-        ttl_s: int | None = None,
+        ttl_s: Duration | None = None,
     ) -> None:
         """Write a key; see ``Client.put``."""
         self._writes.append(put(key, value, if_etag, if_new, ttl_s))
 
-    def delete(self, key: str, *, if_etag: str | None = None) -> None:
+    def delete(self, key: Text, *, if_etag: str | None = None) -> None:
         """Delete a key; see ``Client.delete``."""
         self._writes.append(delete(key, if_etag))
 
     def check(
-        self, key: str, *, if_etag: str | None = None, if_new: bool = False
+        self, key: Text, *, if_etag: str | None = None, if_new: bool = False
     ) -> None:
         """Write the others only if this condition holds."""
         self._writes.append({"key": key, **_condition(if_etag, if_new)})

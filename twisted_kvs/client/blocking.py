@@ -9,10 +9,11 @@ import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, suppress
 from threading import BoundedSemaphore, Thread
-from typing import TypeVar
+from typing import AnyStr, TypeVar
 
 from . import batch as writes
 from . import calls, listing
+from .arguments import Duration, Text
 from .base import _BaseClient
 from .errors import NoNodeReached
 from .http1 import BadResponse, Response
@@ -41,6 +42,8 @@ from .watching import (
 )
 
 PIECE_BYTES = 2**17
+WAIT_MAX_S = 86400.0
+"""Sockets refuse an infinite timeout, and those of many days."""
 _T = TypeVar("_T")
 _Step = TypeVar("_Step")
 _Outcome = TypeVar("_Outcome")
@@ -50,6 +53,8 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
     """
     A session with a cluster: reads its own writes, on whichever node.
 
+    Keys are ``str``, or ``bytes`` in UTF-8.  Durations are seconds, or a ``timedelta``.
+
     Threads may share it, and their calls run in parallel.  Every method raises a
     ``KVSError`` if it fails.  A write that raises ``Unanswered``, or a subclass, may
     have been made; after any other error it has not.
@@ -58,22 +63,22 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
     _semaphore = BoundedSemaphore
     _look_up = staticmethod(socket.getaddrinfo)
 
-    def get(self, key: str, default: Value = None) -> Value:
+    def get(self, key: Text, default: Value = None) -> Value:
         """Return the value of a key, or ``default`` if it has none."""
         return self._run(calls.get(self._session, key, default))
 
-    def read(self, key: str) -> Found | None:
+    def read(self, key: Text) -> Found | None:
         """Return the value of a key with its ETag and more; None if it has none."""
         return self._run(calls.read(self._session, key))
 
     def put(
         self,
-        key: str,
+        key: Text,
         value: Value,
         *,
         if_etag: str | None = None,
         if_new: bool = False,
-        ttl_s: int | None = None,
+        ttl_s: Duration | None = None,
         acks: int = 1,
     ) -> Written:
         """
@@ -82,14 +87,15 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         :param value: ``bytes``, or anything that JSON can express.
         :param if_etag: only if the key has this ETag, from a read; ``*``: any value.
         :param if_new: only if the key has no value.
-        :param ttl_s: the value expires after so many whole seconds; None: never.
+        :param ttl_s: the value expires after this time, rounded up to whole seconds;
+            None: never.
         :param acks: wait until so many replicas have it on disk, for 0.8 s at most.
         :raises ConditionFailed: if the condition does not hold.
         """
         write = writes.put(key, value, if_etag, if_new, ttl_s)
         return self._run(calls.put(self._session, write, acks))
 
-    def delete(self, key: str, *, if_etag: str | None = None, acks: int = 1) -> bool:
+    def delete(self, key: Text, *, if_etag: str | None = None, acks: int = 1) -> bool:
         """
         Delete a key; return whether it had a value.
 
@@ -99,7 +105,12 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         return self._run(calls.delete(self._session, write, acks))
 
     def update(
-        self, key: str, function: Merge, *, ttl_s: int | None = None, acks: int = 1
+        self,
+        key: Text,
+        function: Merge,
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
     ) -> Value:
         """
         Replace the value of a key by one that is made from it, and return the new one.
@@ -125,7 +136,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
             lambda each: self._run(calls.write_batch(self._session, each, acks))
         )
 
-    def keys(self, prefix: str = "", *, delimiter: str = "") -> Iterator[str]:
+    def keys(self, prefix: Text = "", *, delimiter: str = "") -> Iterator[str]:
         """
         Yield the keys with this prefix, in the order of their UTF-8 bytes.
 
@@ -136,15 +147,15 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
             lambda after: listing.names(self._session, prefix, delimiter, after)
         )
 
-    def items(self, prefix: str = "") -> Iterator[tuple[str, Value]]:
+    def items(self, prefix: Text = "") -> Iterator[tuple[str, Value]]:
         """Yield the keys with this prefix and their values, in the same order."""
         return self._pages(lambda after: listing.items(self._session, prefix, after))
 
-    def get_many(self, keys: Iterable[str]) -> dict[str, Value]:
+    def get_many(self, keys: Iterable[AnyStr]) -> dict[AnyStr, Value]:
         """Return the values of these keys, without the keys that have none."""
         return self._run(listing.get_many(self._session, keys))
 
-    def versions(self, key: str, *, dot: str | None = None) -> Versions:
+    def versions(self, key: Text, *, dot: str | None = None) -> Versions:
         """
         Return all concurrent versions of a key, and why one of them won.
 
@@ -153,7 +164,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         return self._run(calls.versions(self._session, key, dot))
 
     def watch(
-        self, prefix: str = "", *, since: str | None = None, values: bool = True
+        self, prefix: Text = "", *, since: str | None = None, values: bool = True
     ) -> Iterator[Changes]:
         """
         Yield the content of a prefix, then every change, in groups; it never ends.
@@ -173,7 +184,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         finally:
             stream.close()
 
-    def mirror(self, prefix: str = "") -> Mirror:
+    def mirror(self, prefix: Text = "") -> Mirror:
         """
         Return a copy of a prefix that keeps itself up to date, once it is complete.
 
@@ -337,7 +348,7 @@ class BlockingConnection:
                 raise ConnectionError(CLOSED)
             if response.feed(piece):
                 return response
-            self._socket.settimeout(max(until - self._now(), 0.001))
+            self._socket.settimeout(min(max(until - self._now(), 0.001), WAIT_MAX_S))
 
     def send(self, request: bytes, limit_s: float | None = None) -> None:
         """Send the request of a stream, or a part of it."""
@@ -355,6 +366,9 @@ class BlockingConnection:
         if self._process != os.getpid():
             # A child has the same connection; together they would mix up answers.
             return False
+        if not hasattr(select, "poll"):
+            # Windows and eventlet.  Elsewhere, select fails for descriptors above 1023.
+            return not select.select([self._socket], [], [], 0)[0]
         ready = select.poll()
         ready.register(self._socket, select.POLLIN)
         return not ready.poll(0)

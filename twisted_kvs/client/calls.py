@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Mapping, Sequence
 
 from twisted_kvs.core.errors import BadRequest, KVSError, NotFound
 
+from .arguments import Text, seconds, text, whole_number
 from .results import (
     Fate,
     Found,
@@ -22,8 +24,9 @@ from .results import (
 from .session import Call, Session, Steps, quote
 
 
-def read(session: Session, key: str) -> Steps[Found | None]:
+def read(session: Session, key: Text) -> Steps[Found | None]:
     """Read a key."""
+    key = text("key", key)
     if not key:
         raise BadRequest("got an empty key, expected at least one character")
     try:
@@ -49,7 +52,7 @@ def read(session: Session, key: str) -> Steps[Found | None]:
     )
 
 
-def get(session: Session, key: str, default: Value) -> Steps[Value]:
+def get(session: Session, key: Text, default: Value) -> Steps[Value]:
     """Read only the value of a key."""
     found = yield from read(session, key)
     return default if found is None else found.value
@@ -87,6 +90,8 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
     """
     if not writes:
         return ()
+    writes = [_converted(write) for write in writes]
+    acks = whole_number("acks", acks)
     # Random, not counted: a process may be forked at any time.
     headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {acks:d}")
     texts = b",".join([encode_fields(write) for write in writes])
@@ -115,9 +120,10 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
     )
 
 
-def versions(session: Session, key: str, dot: str | None) -> Steps[Versions]:
+def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
     """Read all versions of a key."""
-    query = "" if dot is None else f"?dot={quote(dot)}"
+    key = text("key", key)
+    query = "" if dot is None else f"?dot={quote(text('dot', dot))}"
     call = Call("GET", f"/v1/versions/{quote(key)}{query}", prefix=key)
     fields = (yield from session.request(call)).fields
     write = fields.get("write")
@@ -145,3 +151,19 @@ def ask(
     """Send a request that is not about keys, and that may be repeated."""
     body = None if fields is None else encode_fields(fields)
     return (yield from session.request(Call(method, path, body, plain=True))).fields
+
+
+def _converted(write: Write) -> Write:
+    """Return a write with the types that nodes expect."""
+    fields = {**write, "key": text("key", write["key"])}
+    if "if_match" in write:
+        fields["if_match"] = text("if_etag", write["if_match"])
+    if "ttl" in write:
+        # Nodes take whole seconds.  Rounded down, a value would expire too early.
+        ttl_s = seconds("ttl_s", write["ttl"])
+        if not 0 < ttl_s < math.inf:
+            raise BadRequest(
+                f"got {ttl_s:g} s as ttl_s, expected a finite time above 0, or None"
+            )
+        fields["ttl"] = math.ceil(ttl_s)
+    return fields

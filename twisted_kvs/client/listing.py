@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TypeAlias, TypeVar
+from typing import AnyStr, TypeAlias, TypeVar
 
 from twisted_kvs.core.errors import TooLarge
 
+from .arguments import Text, optional_text, text, wrong_type
 from .results import Value, decode_value
 from .session import Call, Session, Steps, quote
 
@@ -23,29 +24,31 @@ Pages: TypeAlias = Steps[tuple[list[_T], str | None]]
 """The steps to one page, and to where the next one begins; None after the last one."""
 
 
-def names(session: Session, prefix: str, delimiter: str, after: str) -> Pages[str]:
+def names(session: Session, prefix: Text, delimiter: str, after: str) -> Pages[str]:
     """
     List keys and folders, in the order of their UTF-8 bytes.
 
     :param after: where the previous page ended.
     """
-    query = {"delimiter": delimiter, "values": "false"}
+    query = {"delimiter": optional_text("delimiter", delimiter), "values": "false"}
     fields = yield from _page(session, prefix, after, query)
     keys = [state["key"] for state in fields["keys"]]
     listed = sorted([*keys, *fields.get("prefixes", ())], key=str.encode)
     return listed, fields["next"]
 
 
-def items(session: Session, prefix: str, after: str) -> Pages[tuple[str, Value]]:
+def items(session: Session, prefix: Text, after: str) -> Pages[tuple[str, Value]]:
     """List keys with their values, in the same order."""
     fields = yield from _page(session, prefix, after, {})
     return list(_values(fields)), fields["next"]
 
 
-def get_many(session: Session, keys: Iterable[str]) -> Steps[dict[str, Value]]:
+def get_many(session: Session, keys: Iterable[AnyStr]) -> Steps[dict[AnyStr, Value]]:
     """Return the values of these keys; those without one are left out."""
-    wanted = list(dict.fromkeys(keys))
-    waiting = list(_groups(wanted))
+    if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+        raise wrong_type("keys", keys, "a list of keys")
+    wanted = [(key, text("key", key)) for key in keys]
+    waiting = list(_groups(dict.fromkeys(name for _, name in wanted)))
     found: dict[str, Value] = {}
     while waiting:
         group = waiting.pop()
@@ -59,14 +62,20 @@ def get_many(session: Session, keys: Iterable[str]) -> Steps[dict[str, Value]]:
             # Their values are too large together.
             half = len(group) // 2
             waiting += [group[:half], group[half:]]
-    return {key: found[key] for key in wanted if key in found}
+    # Under the keys as the caller wrote them: texts or bytes.
+    return {
+        key if isinstance(key, str) else bytes(key): found[name]
+        for key, name in wanted
+        if name in found
+    }
 
 
 def _page(
-    session: Session, prefix: str, after: str, query: Mapping[str, str]
+    session: Session, prefix: Text, after: str, query: Mapping[str, str]
 ) -> Steps[Mapping[str, Value]]:
+    prefix = optional_text("prefix", prefix)
     query = {"prefix": prefix, "after": after, **query}
-    given = "".join(f"&{name}={quote(text)}" for name, text in query.items() if text)
+    given = "".join(f"&{name}={quote(one)}" for name, one in query.items() if one)
     call = Call("GET", f"/v1/keys?limit={PAGE_KEYS}{given}", prefix=prefix)
     return (yield from session.request(call)).fields
 

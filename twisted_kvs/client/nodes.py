@@ -16,6 +16,7 @@ _NODE = re.compile(
 )
 _IPV4 = re.compile(r"[0-9.]+")
 _PORTS = {"http": 80, "https": 443}
+_FORMS = "host:port, as in 10.0.0.21:8080, or a URL with http or https"
 DEMO_NODES = 4
 DEMO_PORT = 8081
 NODES_DEFAULT = ",".join(
@@ -54,14 +55,22 @@ def parse_nodes(
     if given is None:
         # Quotes around the value of a variable do not count.
         given = os.environ.get("KVS_NODE", "").strip(" \t\r\n'\"") or NODES_DEFAULT
-    texts = given.split(",") if isinstance(given, str) else given
-    nodes = tuple(_parse_node(text.strip(), tls=tls) for text in texts)
+    texts: object = given.split(",") if isinstance(given, str) else given
+    if isinstance(texts, bytes) or not isinstance(texts, Iterable):
+        texts = [texts]
+    nodes = tuple(_parse_node(text, tls=tls) for text in texts)
     if not nodes:
         raise BadName("got no node to ask, expected one at least")
     return nodes
 
 
-def _parse_node(text: str, *, tls: bool) -> NodeAddress:
+def _parse_node(given: object, *, tls: bool) -> NodeAddress:
+    if not isinstance(given, str):
+        raise BadName(f"got {type(given).__name__} as a node, expected a str: {_FORMS}")
+    text = given.strip()
+    if text.startswith(("redis://", "rediss://")):
+        # Without the URL, which may contain a password.
+        raise BadName(f"got a Redis URL as a node, expected its HTTP port: {_FORMS}")
     found = _NODE.fullmatch(text)
     if found and (found[1] or found[4]):
         scheme = found[1] or ("https" if tls else "http")
@@ -72,10 +81,7 @@ def _parse_node(text: str, *, tls: bool) -> NodeAddress:
             is_address = found[2] or _IPV4.fullmatch(host)
             url = f"{scheme}://{name}:{port}"
             return NodeAddress(url, host, port, host if is_address else "")
-    raise BadName(
-        f"got {text[:100]!r} as a node, expected host:port, as in 10.0.0.21:8080, or "
-        "a URL with http or https"
-    )
+    raise BadName(f"got {text[:100]!r} as a node, expected {_FORMS}")
 
 
 class Nodes:

@@ -36,6 +36,7 @@ from twisted_kvs.core.errors import (
     Unanswered,
 )
 
+from .arguments import optional_text, text
 from .errors import GatewayFailed, NoNode, NoNodeReached, NoReplicaReached
 from .http1 import Response
 from .nodes import NodeAddress, Nodes
@@ -182,7 +183,8 @@ class Session:
         :raises BadRequest: if the token is not one.
         """
         # What was read from a file ends with a newline.
-        payload, token = payload.strip(), None if token is None else token.strip()
+        payload = optional_text("payload", payload).strip()
+        token = None if token is None else text("token", token).strip()
         if not _PAYLOAD.fullmatch(payload):
             raise BadPayload("this is not a causal payload")
         if token is not None and not re.fullmatch(r"[!-~]+", token):
@@ -425,7 +427,7 @@ def _count_fitting(payloads: tuple[str, ...]) -> int:
     return min(len(payloads), PAYLOADS_MAX)
 
 
-def quote(text: str) -> str:
+def quote(part: str) -> str:
     """
     Write a text as one segment of a path, or a value in a query.
 
@@ -435,9 +437,9 @@ def quote(text: str) -> str:
     :raises BadRequest: if it has no UTF-8.
     """
     try:
-        return _UNSAFE.sub(lambda one: b"%%%02X" % one[0][0], text.encode()).decode()
+        return _UNSAFE.sub(lambda one: b"%%%02X" % one[0][0], part.encode()).decode()
     except UnicodeEncodeError:
-        raise BadRequest(f"{text[:100]!a} cannot be written in UTF-8") from None
+        raise BadRequest(f"{part[:100]!a} cannot be written in UTF-8") from None
 
 
 def _error(status: int, fields: Mapping[str, Value]) -> KVSError:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, AnyStr, TypeVar, cast
 
 from twisted.internet.defer import (
     CancelledError,
@@ -29,6 +29,7 @@ from zope.interface import implementer
 
 from . import batch as writes
 from . import calls, listing
+from .arguments import Duration, Text
 from .awaiting import AsyncWatchStream, PendingResponse, all_pages, run
 from .base import _BaseClient
 from .http1 import Response
@@ -70,7 +71,7 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
         token: str | None = None,
         ca: str | None = None,
         payload: str = "",
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: Duration = TIMEOUT_S,
         parse_number: Callable[[str], Value] | None = None,
         raise_unknown: bool = False,
     ) -> None:
@@ -91,22 +92,22 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
             raise_unknown=raise_unknown,
         )
 
-    def get(self, key: str, default: Value = None) -> Deferred[Value]:
+    def get(self, key: Text, default: Value = None) -> Deferred[Value]:
         """Return the value of a key, or ``default`` if it has none."""
         return self._run(calls.get(self._session, key, default))
 
-    def read(self, key: str) -> Deferred[Found | None]:
+    def read(self, key: Text) -> Deferred[Found | None]:
         """Return the value of a key with its ETag and more; None if it has none."""
         return self._run(calls.read(self._session, key))
 
     def put(
         self,
-        key: str,
+        key: Text,
         value: Value,
         *,
         if_etag: str | None = None,
         if_new: bool = False,
-        ttl_s: int | None = None,
+        ttl_s: Duration | None = None,
         acks: int = 1,
     ) -> Deferred[Written]:
         """Write a key; see ``Client.put``."""
@@ -114,14 +115,19 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
         return self._run(calls.put(self._session, write, acks))
 
     def delete(
-        self, key: str, *, if_etag: str | None = None, acks: int = 1
+        self, key: Text, *, if_etag: str | None = None, acks: int = 1
     ) -> Deferred[bool]:
         """Delete a key; return whether it had a value."""
         write = writes.delete(key, if_etag)
         return self._run(calls.delete(self._session, write, acks))
 
     def update(
-        self, key: str, function: Merge, *, ttl_s: int | None = None, acks: int = 1
+        self,
+        key: Text,
+        function: Merge,
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
     ) -> Deferred[Value]:
         """Replace a value by one that is made from it; see ``Client.update``."""
         steps = update(self._session, key, function, ttl_s=ttl_s, acks=acks)
@@ -133,39 +139,43 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
             lambda each: self._run(calls.write_batch(self._session, each, acks))
         )
 
-    def keys(self, prefix: str = "", *, delimiter: str = "") -> AsyncIterator[str]:
+    def keys(self, prefix: Text = "", *, delimiter: str = "") -> AsyncIterator[str]:
         """Yield the keys with this prefix; see ``Client.keys``."""
         return all_pages(
             lambda after: listing.names(self._session, prefix, delimiter, after),
             self._run,
         )
 
-    def items(self, prefix: str = "") -> AsyncIterator[tuple[str, Value]]:
+    def items(self, prefix: Text = "") -> AsyncIterator[tuple[str, Value]]:
         """Yield the keys with this prefix and their values, in the same order."""
         return all_pages(
             lambda after: listing.items(self._session, prefix, after), self._run
         )
 
-    def get_many(self, keys: Iterable[str]) -> Deferred[dict[str, Value]]:
+    def get_many(self, keys: Iterable[AnyStr]) -> Deferred[dict[AnyStr, Value]]:
         """Return the values of these keys, without the keys that have none."""
         return self._run(listing.get_many(self._session, keys))
 
-    def versions(self, key: str, *, dot: str | None = None) -> Deferred[Versions]:
+    def versions(self, key: Text, *, dot: str | None = None) -> Deferred[Versions]:
         """Return all concurrent versions of a key, and why one of them won."""
         return self._run(calls.versions(self._session, key, dot))
 
     def watch(
-        self, prefix: str = "", *, since: str | None = None, values: bool = True
+        self, prefix: Text = "", *, since: str | None = None, values: bool = True
     ) -> AsyncIterator[Changes]:
         """Yield the content of a prefix, then every change; see ``Client.watch``."""
         feed = ChangeFeed(self._session, prefix, since=since, values=values)
         return AsyncWatchStream(self._carry_out, self._listen).watch(feed)
 
-    def mirror(self, prefix: str = "") -> Deferred[Mirror]:
+    def mirror(self, prefix: Text = "") -> Deferred[Mirror]:
         """Return a copy that keeps itself up to date; see ``Client.mirror``."""
         stream = AsyncWatchStream(self._carry_out, self._listen)
-        mirror = Mirror(self._session, prefix, now=self._now, close=stream.stop)
-        return ensureDeferred(stream.fill(mirror, _begin))
+
+        async def fill() -> Mirror:
+            mirror = Mirror(self._session, prefix, now=self._now, close=stream.stop)
+            return await stream.fill(mirror, _begin)
+
+        return ensureDeferred(fill())
 
     def ask(
         self, method: str, path: str, fields: dict[str, Value] | None = None

@@ -15,6 +15,7 @@ from twisted_kvs.core.errors import ConditionFailed
 
 from . import batch as writes
 from . import calls
+from .arguments import Duration, Text
 from .nodes import Nodes
 from .results import Value, Versions
 from .session import Session, Steps
@@ -24,7 +25,7 @@ Merge: TypeAlias = Callable[[list[Value]], Value]
 
 
 def update(
-    session: Session, key: str, function: Merge, *, ttl_s: int | None, acks: int
+    session: Session, key: Text, function: Merge, *, ttl_s: Duration | None, acks: int
 ) -> Steps[Value]:
     """
     Read all versions of a key, and replace them; repeat both if the key has changed.
@@ -51,7 +52,7 @@ def update(
         return value
 
 
-def _look(session: Session, key: str, until: float) -> Steps[tuple[Session, Versions]]:
+def _look(session: Session, key: Text, until: float) -> Steps[tuple[Session, Versions]]:
     """Read all versions; also return the session that can replace exactly these."""
     held = session.payload
     part = session.part(held, until)

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from twisted_kvs.core.errors import KVSError, Unanswered
 
+from .arguments import Text, optional_text
 from .errors import NoNodeReached
 from .http1 import BODY_BYTES_MAX, BadResponse, Response
 from .nodes import NodeAddress
@@ -74,7 +75,7 @@ class ChangeFeed:
     def __init__(
         self,
         session: Session,
-        prefix: str,
+        prefix: Text,
         *,
         since: str | None,
         values: bool,
@@ -93,8 +94,8 @@ class ChangeFeed:
         # convert long integers.
         self._parse_number = session.parse_number if read is None else str
         self._session = session
-        self._prefix = prefix
-        self._since = since or ""
+        self._prefix = optional_text("prefix", prefix)
+        self._since = optional_text("since", since)
         self._values = values
         self._begun = False
         """Whether a checkpoint has ever arrived."""

@@ -1,0 +1,64 @@
+"""
+Convert the arguments that callers pass, such as those that redis-py takes.
+
+An argument with one obvious meaning is converted.  Any other raises ``BadRequest`` with
+the name of the parameter and the type it got, never the content: it may be a secret.
+"""
+
+from __future__ import annotations
+
+import math
+import operator
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any, TypeAlias
+
+from twisted_kvs.core.errors import BadRequest
+
+Text: TypeAlias = str | bytes
+"""Bytes stand for the text that they encode in UTF-8."""
+Duration: TypeAlias = float | timedelta
+"""A number is in seconds."""
+
+
+def text(name: str, given: object) -> str:
+    """Return a text that UTF-8 can express."""
+    try:
+        if isinstance(given, str):
+            given.encode()
+            return given
+        if isinstance(given, bytes | bytearray | memoryview):
+            return bytes(given).decode()
+    except UnicodeError:
+        raise BadRequest(f"{name} is not valid UTF-8") from None
+    raise wrong_type(name, given, "str, or bytes in UTF-8")
+
+
+def optional_text(name: str, given: object) -> str:
+    """Return a text; the empty one for None."""
+    return "" if given is None else text(name, given)
+
+
+def seconds(name: str, given: Any) -> float:
+    """Return a duration in seconds."""
+    if isinstance(given, timedelta):
+        return given.total_seconds()
+    # Unlike float, isnan refuses texts.
+    with suppress(TypeError, OverflowError):
+        if not math.isnan(given) and not isinstance(given, bool):
+            return float(given)
+    raise wrong_type(name, given, "a number of seconds, or a timedelta")
+
+
+def whole_number(name: str, given: Any) -> int:
+    """Return an ``int``."""
+    try:
+        return operator.index(given)
+    except TypeError:
+        raise wrong_type(name, given, "int") from None
+
+
+def wrong_type(name: str, given: object, expected: str) -> BadRequest:
+    """Return the error for an argument of the wrong type."""
+    kind = "None" if given is None else type(given).__name__
+    return BadRequest(f"got {kind} as {name}, expected {expected}")
