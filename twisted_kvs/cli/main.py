@@ -59,7 +59,7 @@ class _Commands(click.Group):
                     f"put -- before a value such as {error.option_name}", error.ctx
                 ) from None
             # It may quote a node, a key or a file.
-            error.message = error_message(error.message)
+            error.message = error_message(error.message)  # type: ignore[misc] # final in click, but a copy would lose its kind
             raise
 
 
