@@ -11,12 +11,14 @@ import copy
 
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.simulation.disk import SimulatedDisk
 from twisted_kvs.simulation.looking import still_kept
 
 AFTER_S = 5.0
 HEALED_S = 15.0
+DAY_S = 86_400
 
 
 class LostWriteCase(ClusterCase):
@@ -222,6 +224,98 @@ class ReturnTests(LostWriteCase):
         self.client().put(self.names[0], "mail", "sent")
         self.cluster.advance(HEALED_S)
         self.storm.clients.readers.read_all()
+
+
+class DeletedMeanwhileTests(LostWriteCase):
+    """H27: a client deletes a value that is then given up, and returns."""
+
+    def delete_and_remove(self, client: Client) -> None:
+        """Delete the key where its value is missing; let the value be given up."""
+        self.assertEqual(client.delete(self.names[1], "key").status, 200)
+        self.remove(self.names[2])
+        self.assertGreater(sum(node.lost_writes.given_up for node in self.nodes()), 0)
+
+    def stored(self, key: str) -> tuple[Version, ...]:
+        """Return the versions that the first node has on its disk."""
+        return self.cluster.disks[self.names[0]].versions(key)
+
+    def test_h27_the_value_stays_deleted(self) -> None:
+        """For the session that has deleted it, and for all others."""
+        client = self.lose()
+        self.delete_and_remove(client)
+        self.come_back(self.names[2])
+        self.assertIsNone(client.get(self.names[1], "key"))
+        self.assertEqual(self.shown("key"), {None})
+
+    def test_h27_also_if_it_was_overwritten_first(self) -> None:
+        """The delete finds a value then, and does not wait for the missing one."""
+        client = self.lose()
+        client.put(self.names[1], "key", "newer")
+        self.delete_and_remove(client)
+        self.come_back(self.names[2])
+        self.assertEqual(self.shown("key"), {None})
+
+    def test_h27_also_after_a_restart_and_weeks(self) -> None:
+        """The tombstone itself says how long it is kept."""
+        self.delete_and_remove(self.lose())
+        for index in range(3):
+            self.storm.weather.skew(index, 89 * DAY_S)
+            self.storm.weather.restart(index)
+        self.cluster.advance(HEALED_S)
+        self.come_back(self.names[2])
+        self.assertEqual(self.shown("key"), {None})
+
+    def test_the_delete_is_compacted_after_90_days(self) -> None:
+        """By the clocks of all members."""
+        self.delete_and_remove(self.lose())
+        self.storm.weather.skew(0, 90 * DAY_S)
+        self.cluster.advance(HEALED_S)
+        self.assertEqual([version.value for version in self.stored("key")], [None])
+        self.storm.weather.skew(1, 90 * DAY_S)
+        self.cluster.advance(HEALED_S)
+        self.assertEqual(self.stored("key"), ())
+
+    def test_other_deletes_are_compacted_at_once(self) -> None:
+        """Their clients have named no missing write."""
+        client = self.lose()
+        self.client().delete(self.names[0], "gone")
+        self.delete_and_remove(client)
+        client.delete(self.names[0], "other")
+        self.cluster.advance(HEALED_S)
+        self.assertEqual(self.stored("gone") + self.stored("other"), ())
+
+    def test_the_delete_is_compacted_if_the_value_arrives(self) -> None:
+        """Nothing was given up, so nothing can return."""
+        self.lose().delete(self.names[1], "key")
+        self.storm.weather.heal()
+        self.cluster.advance(HEALED_S)
+        self.assertEqual(self.stored("key"), ())
+
+    def test_a_later_delete_does_not_hide_what_returns(self) -> None:
+        """The limit in the guarantees: the value was given up before the delete."""
+        client = self.lose()
+        client.put(self.names[0], "mail", "sent")
+        self.remove(self.names[2])
+        client.delete(self.names[1], "key")
+        self.cluster.advance(HEALED_S)
+        self.come_back(self.names[2])
+        self.assertEqual(self.shown("key"), {"new"})
+
+    def test_a_deleted_sibling_returns_with_a_lost_write(self) -> None:
+        """The limit in the guarantees: its node writes the whole key again."""
+        self.start(3, lost_after_s=AFTER_S, leaving_s=AFTER_S)
+        for other in (0, 1):
+            self.storm.weather.mute(2, other)
+        client = self.client()
+        client.put(self.names[2], "key", "lost")
+        self.client().put(self.names[0], "key", "sibling")
+        self.cluster.advance(1)
+        self.storm.weather.partition(0b100)
+        self.client().delete(self.names[0], "key")
+        client.put(self.names[0], "mail", "sent")
+        self.remove(self.names[2])
+        self.come_back(self.names[2])
+        self.assertEqual(self.shown("key"), {"sibling"})
 
 
 class ClonedMachineTests(ClusterCase):

@@ -78,12 +78,23 @@ def dropped_seals(before: Antichain, after: Antichain) -> list[Version]:
     return [v for v in before if v.is_seal and all(v is not left for left in after)]
 
 
-def awaits_seal(chain: Antichain, stable: VersionVector, *, passed_us: int = 0) -> bool:
+def awaits_seal(
+    chain: Antichain,
+    stable: VersionVector,
+    *,
+    passed_us: int = 0,
+    cuts: VersionVector = EMPTY,
+) -> bool:
     """
     Return whether a key has no value any more and its antichain is stable (R9, R27).
 
     :param passed_us: a time that the wall clocks of all members have passed.
+    :param cuts: where writes were given up (R28).
     """
+    if cuts and any(v.value is None and v.expires > passed_us for v in chain):
+        # The tombstone may be stable only because what it replaces was given up.  That
+        # returns under a new dot, and would win against a seal (hole H27).
+        return False
     won = winner(chain)
     return (
         won is not None

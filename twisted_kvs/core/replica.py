@@ -339,7 +339,7 @@ class Replica(AppliedState):
                     self._graveyard.bury(compaction.dropped_seals(before, chain))
                 self._floor = join(self._floor, floor)
             sealed = seal and compaction.awaits_seal(
-                before, stable, passed_us=passed_us
+                before, stable, passed_us=passed_us, cuts=self.cuts.heard
             )
             if sealed:
                 writer = self.writers.first

@@ -69,7 +69,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     come after each other, so it may cover the version's own dot.  Also empty after the
     past was forgotten: the floor covers it then (R11)."""
     expires: Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)] = 0
-    """When the value expires, microseconds since the epoch; 0: never."""
+    """When the value expires, microseconds since the epoch; 0: never.  A tombstone has
+    this only if it replaces missing writes: it may be kept until then (R28)."""
 
     @property
     def dot(self) -> Dot:

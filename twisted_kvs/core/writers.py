@@ -13,6 +13,7 @@ import random
 from dataclasses import dataclass, field
 
 from .causality import (
+    COUNTER_MAX,
     INCARNATION_BITS,
     Actor,
     Name,
@@ -25,6 +26,10 @@ from .causality import (
 )
 from .versions import Version
 
+DELETE_KEPT_US = 90 * 86_400 * 1_000_000
+"""How long a delete of missing writes hides them, if they are given up and return
+(R28).  A node may be away for weeks; the limit frees the space if it never returns."""
+
 
 @dataclass(slots=True)
 class Writer:
@@ -36,6 +41,8 @@ class Writer:
     """The dot and the past of the last write."""
     known: int = 0
     """The last write that a peer has."""
+    after_missing: bool = False
+    """Whether its writes come after ones that are missing here."""
 
     def mint(
         self,
@@ -51,6 +58,8 @@ class Writer:
         :param past: covers ``upto``.
         """
         key, value, expires = write
+        if value is None and self.after_missing:
+            expires = min(ts + DELETE_KEPT_US, COUNTER_MAX)
         actor, counter = self.actor, self.counter + 1
         known = past if isinstance(past, dict) else dict(past)
         self.counter = counter
@@ -68,7 +77,8 @@ class Writers:
     def __init__(self, name: Name, rng: random.Random) -> None:
         """Draw the incarnation of the node ``name``."""
         drawn = make_actor(name, rng.getrandbits(INCARNATION_BITS))
-        self.first, self.second = map(Writer, both_actors(drawn))
+        first, second = both_actors(drawn)
+        self.first, self.second = Writer(first), Writer(second, after_missing=True)
 
     def begin(
         self, past: VersionVector, vv: VersionVector, *, writes: int

@@ -281,7 +281,12 @@ _ROWS = (
         "exile",
         "a removed member returns after the others have compacted deletes",
         "exiled",
-        {"exile": (NODE, NODE), "relic": (NODE, NODE), "divorce": (NODE, NODE)},
+        {
+            "exile": (NODE, NODE),
+            "relic": (NODE, NODE),
+            "divorce": (NODE, NODE),
+            "revenant": (NODE, NODE),
+        },
         (*_MEMBERS, ("advance", 3000), ("exile", 0, 0)),
     ),
     Fault(

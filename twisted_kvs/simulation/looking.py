@@ -41,7 +41,12 @@ def still_kept(cluster: SimulatedCluster, keys: Iterable[str]) -> str | None:
         for key in keys:
             chain = cluster.disks[node.me].versions(key)
             won = winner(chain)
-            if won is not None and (won.value is None or any(v.past for v in chain)):
+            # A delete of missing writes stays, because these may return (R28).
+            stays = node.replica.cuts.known and any(
+                v.value is None and v.expires > cluster.wall_us(node.me) for v in chain
+            )
+            deleted = won is not None and won.value is None and not stays
+            if deleted or any(v.past for v in chain):
                 return f"{chain} at {node.me}"
     return None
 

@@ -33,6 +33,7 @@ from .faults import FAULTS, Fault, Op
 from .looking import at_ease, still_kept
 from .oracle import Write
 from .reconnecting import Reconnecting
+from .returns import Returns
 from .scene import OPERATIONS, Scene, spell
 from .sessions import stamp_of
 from .stories import Stories
@@ -84,6 +85,7 @@ class Storm:
         self.reconnecting = Reconnecting(scene, self.clients)
         self.weather = Weather(scene, self.clients)
         self.stories = Stories(scene, self.clients, self.weather)
+        self.returns = Returns(scene, self.clients, self.weather)
         self.operations = 0
         self.converged_s = 0.0
         """Time until the cluster had converged after the end of all faults."""
@@ -122,7 +124,7 @@ class Storm:
         self.operations += 1
         method = OPERATIONS[str(name)]
         clients = (self.clients, self.reconnecting)
-        parts = (*clients, self.weather, self.stories)
+        parts = (*clients, self.weather, self.stories, self.returns)
         part = next(one for one in parts if method in vars(type(one)).values())
         self.clients.healthy = self.clients.healthy and part in clients
         if self.clients.observe is not None:
