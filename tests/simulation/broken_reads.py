@@ -245,6 +245,11 @@ READS = (
         (("if any(actor in replica.cuts.heard for", "if any(not actor for"),),
     ),
     Mutation(
+        "R28",
+        "the delete of a write that was given up is sealed (H27)",
+        (("if value is None and self.after_missing:", "if not self.actor:"),),
+    ),
+    Mutation(
         "R29",
         "a protocol version is used as soon as all live members speak it",
         (

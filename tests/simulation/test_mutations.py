@@ -26,6 +26,7 @@ STORIES = {
     "freeze": "virtual machine",
     "divorce": "had deleted",
     "funeral": "(H26)",
+    "revenant": "(H27)",
 }
 CHECKERS = {
     "R13": "unseen",

@@ -48,7 +48,7 @@ from .cluster import SimulatedCluster
 from .disk import SimulatedDisk
 from .given_up import GivenUp
 from .invariants import Invariants, minted
-from .oracle import Oracle, Write, covered, joined
+from .oracle import Oracle, Write, covered, joined, shown_of
 from .queues import check_queues
 from .races import Races
 from .repeats import Repeats
@@ -115,7 +115,10 @@ class Witness:
         self.oracle = Oracle()
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
-        self.stability = Stability(cluster, self.oracle, self._exists)
+        self.given_up = GivenUp(cluster, self.oracle, events)
+        self.stability = Stability(
+            cluster, self.oracle, self._exists, given_up=self.given_up
+        )
         self.skewed: set[Name] = set()
         """Nodes whose wall clock was set."""
         self.slowest_s = 0.0
@@ -128,8 +131,9 @@ class Witness:
         """By boot id, as of the end of the last step."""
         self.repeats = Repeats(cluster, events)
         self.unseen = UnseenChecks(self.oracle, events)
-        self.given_up = GivenUp(cluster, self.oracle, events)
-        self.reads = ReadChecks(cluster, self.oracle, events, on_disk=self.on_disk)
+        self.reads = ReadChecks(
+            cluster, self.oracle, events, on_disk=self.on_disk, given_up=self.given_up
+        )
         self.races = Races(cluster, events, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
         """Of conditional writes, by their values."""
@@ -195,13 +199,10 @@ class Witness:
         """
         Check that a condition held at the node of its write (R23).
 
-        Only if that node had no other news of the key in this step, and no write of the
-        key was ever given up.
+        Only if that node had no other news of the key in this step.
         """
         assert version.value is not None
         expects = self.conditions[version.value]
-        if any(w.dot in self.oracle.given_up for w in self.oracle.by_key[version.key]):
-            return
         for process in self.cluster.processes:
             if not _writes_as(process.node, version.actor):
                 continue
@@ -215,11 +216,12 @@ class Witness:
             ]
             if len(news) > 1:
                 continue
-            live = [w.dot for w in self.oracle.live(key, before) if w.ts >= 0]
-            won = self.oracle.winner(key, before)
-            shows = won is not None and not 0 < won.expires <= version.ts
-            found = (etag(live),) if shows else ()
-            assert found == expects, f"{version.dot} expected {expects}, not {found}"
+            cuts = self.given_up.cuts_at(process)
+            found = [
+                _etags(live, version.ts)
+                for live in self.oracle.live_under(key, before, cuts)
+            ]
+            assert expects in found, f"{version.dot} expected {expects}, not {found}"
             self.events["condition held"] += 1
 
     def _exists(self, dot: Dot) -> bool:
@@ -462,6 +464,14 @@ class Witness:
             wanted = joined(own, asking.given.vector)
         assert payload.vector == wanted, "a write's payload must be its past and dot"
         self.reads.tokens[dot] = Payload(own, payload.lamport)
+
+
+def _etags(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
+    """Return the condition that these live versions meet."""
+    won = shown_of(live)
+    if won is None or 0 < won.expires <= wall_us:
+        return ()
+    return (etag(w.dot for w in live if w.ts >= 0),)
 
 
 def _writes_as(node: Node, actor: Actor) -> bool:

@@ -271,6 +271,7 @@ class Clients:
             operation=operation,
             writes=writes,
             options=options,
+            sent=self.cluster.clock.seconds(),
             since=self.cluster.clock.seconds(),
             given=session.payload,
             token=session.token,

@@ -131,6 +131,8 @@ class SimulatedCluster:
         """Second processes under a name that is in use."""
         self.disk_s = disk_s
         self.skew_us: dict[Name, int] = {}
+        self.set_back: dict[Name, list[tuple[float, float]]] = {}
+        """When the wall clock of each node was set back, and by how many seconds."""
         self.latest_us: dict[Name, int] = {}
         """The latest time that the wall clock of each node has shown."""
         self.k_given: dict[Name, int] = {}
@@ -246,6 +248,13 @@ class SimulatedCluster:
         self.latest_us[name] = max(now, self.latest_us.get(name, 0))
         return now
 
+    def set_skew(self, name: Name, skew_us: int) -> None:
+        """Set a node's wall clock to differ by so much from virtual time."""
+        back_s = (self.skew_us.get(name, 0) - skew_us) / 1_000_000
+        if back_s > 0:
+            self.set_back.setdefault(name, []).append((self.clock.seconds(), back_s))
+        self.skew_us[name] = skew_us
+
     def process(self, node: Node) -> Process | None:
         """Return the process of a node; None if it does not run."""
         return next((p for p in self.processes if p.node is node), None)
@@ -303,7 +312,7 @@ class SimulatedCluster:
         assert process.paused_at is not None
         if process.frozen:
             passed_s = self.clock.seconds() - process.paused_at
-            process.clock.behind_s += passed_s
+            process.clock.has_stood(passed_s)
             process.beat += passed_s
         process.paused_at = None
         missed = process.clock.due() or process.beat <= self.clock.seconds()

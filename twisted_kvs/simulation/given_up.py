@@ -4,6 +4,7 @@ Which writes nodes have given up, and which of these have returned (R28).
 * No node gives up a write that a member has.
 * A write that was given up and not lost returns with its node: ``Storm`` checks that at
   the end, when all nodes are members again.
+* A delete that was made while the write was missing is not sealed for 90 days.
 """
 
 from __future__ import annotations
@@ -17,8 +18,11 @@ from twisted_kvs.node import Node
 
 from .cluster import Process, SimulatedCluster
 from .disk import SimulatedDisk
-from .oracle import Oracle, after, covered
+from .oracle import Oracle, Write, above, after, covered
 from .violation import checking
+
+KEPT_US = 90 * 86_400 * 1_000_000
+"""For so long a delete hides the missing writes that it has replaced."""
 
 
 class GivenUp:
@@ -42,10 +46,48 @@ class GivenUp:
         it made then.  A disk that has that one has the copies, too."""
         self._cuts: dict[Dot, VersionVector] = {}
         """What the node of each write knew; not of copies."""
+        self._missing: dict[Dot, list[Write]] = {}
+        """For each write, those that it replaces and that its node lacked."""
+        self._cuts_seen: dict[frozenset[Dot], float] = {}
+        """When a process was last seen with these cuts."""
 
     def minted(self, node: Node, version: Version) -> None:
         """Record what the node of a new write knows."""
         self._cuts[version.dot] = node.replica.cuts.known
+        self._missing[version.dot] = [
+            write
+            for write in self._oracle.by_key.get(version.key, ())
+            if covered(write, version.past)
+            and not covered(write, node.replica.applied.vv)
+        ]
+
+    def cuts_at(self, process: Process) -> list[VersionVector]:
+        """Return the cuts of a process before this step, and now."""
+        cuts = process.node.replica.cuts.known
+        knew = self._known.get(process.boot_id, (EMPTY, cuts))[1]
+        return [cuts] if knew == cuts else [knew, cuts]
+
+    def cuts_since(self, moment: float) -> list[VersionVector]:
+        """Return all cuts that the durable state of a process has had since then."""
+        self._see_cuts()
+        return [dict(cuts) for cuts, at in self._cuts_seen.items() if at >= moment]
+
+    def _see_cuts(self) -> None:
+        now = self._cluster.clock.seconds()
+        for process in self._cluster.processes:
+            self._cuts_seen[frozenset(process.node.replica.durable.cuts.items())] = now
+
+    def hides(
+        self, delete: Write, cuts: VersionVector, *, passed_us: int
+    ) -> list[Write]:
+        """
+        Return the writes above the cuts that a delete must hide if they return.
+
+        :param passed_us: a time that the wall clocks of all members have passed.
+        """
+        if delete.value is not None or delete.ts + KEPT_US <= passed_us:
+            return []
+        return [w for w in self._missing.get(delete.dot, ()) if above(w.dot, cuts)]
 
     def is_copy(self, version: Version) -> bool:
         """Return whether a node writes something again that was given up."""
@@ -58,6 +100,7 @@ class GivenUp:
 
     def look(self) -> None:
         """Record what nodes have given up in this step, or have written again."""
+        self._see_cuts()
         covered_now = []
         for process in self._cluster.processes:
             replica = process.node.replica
@@ -67,9 +110,9 @@ class GivenUp:
             if not cuts or (vv is had and cuts is knew):
                 continue
             for dot in self._oracle.writes:
-                if not (_above(dot, cuts) and vv.get(dot[0], 0) >= dot[1]):
+                if not (above(dot, cuts) and vv.get(dot[0], 0) >= dot[1]):
                     continue
-                if had.get(dot[0], 0) >= dot[1] and not _above(dot, knew):
+                if had.get(dot[0], 0) >= dot[1] and not above(dot, knew):
                     self._events["returned"] += dot in self._oracle.gone
                     self._oracle.gone.discard(dot)
                     new = [one for one in vv.items() if one[0] not in had]
@@ -101,14 +144,14 @@ class GivenUp:
         if state is None or state.vv.get(dot[0], 0) < dot[1]:
             return False
         copied = any(self.has(disk, last) for last in self._copied.get(dot, ()))
-        if copied or not _above(dot, state.cuts):
+        if copied or not above(dot, state.cuts):
             return True
         write = self._oracle.writes[dot]
         return any(
             after(later, write)
             and covered(later, state.vv)
-            and not _above(later.dot, state.cuts)
-            and not _above(dot, self._cuts.get(later.dot, EMPTY))
+            and not above(later.dot, state.cuts)
+            and not above(dot, self._cuts.get(later.dot, EMPTY))
             for later in self._oracle.by_key[write.key]
         )
 
@@ -120,9 +163,5 @@ class GivenUp:
         """Let writes count again if every node that had given them up is gone."""
         cuts = [node.replica.durable.cuts for node in nodes]
         for dot in list(self._oracle.gone):
-            if not any(_above(dot, cut) for cut in cuts):
+            if not any(above(dot, cut) for cut in cuts):
                 self._oracle.gone.discard(dot)
-
-
-def _above(dot: Dot, cuts: VersionVector) -> bool:
-    return dot[0] in cuts and dot[1] > cuts[dot[0]]

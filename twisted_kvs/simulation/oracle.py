@@ -7,8 +7,9 @@ in the core is not repeated here.  The tests compare it with an even simpler def
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import combinations
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 
@@ -60,6 +61,21 @@ def after(later: Write, earlier: Write) -> bool:
 def covered(write: Write, vector: VersionVector) -> bool:
     """Return whether a vector covers a write."""
     return vector.get(write.actor, 0) >= write.counter
+
+
+def above(dot: Dot, cuts: VersionVector) -> bool:
+    """Return whether a node that knows these cuts has given up a write (R28)."""
+    return dot[0] in cuts and dot[1] > cuts[dot[0]]
+
+
+def shown_of(live: Iterable[Write]) -> Write | None:
+    """Return the winner among live versions; None if that is no value."""
+    won = max(live, key=lambda w: w.rank, default=None)
+    return None if won is None or won.value is None else won
+
+
+def _not_replaced(writes: Sequence[Write]) -> list[Write]:
+    return [w for w in writes if not any(after(other, w) for other in writes)]
 
 
 def joined(*vectors: VersionVector) -> dict[Actor, int]:
@@ -135,7 +151,31 @@ class Oracle:
             for w in self.by_key.get(key, ())
             if covered(w, vector) and (seals or w.ts >= 0) and w.dot not in self.gone
         ]
-        return [w for w in known if not any(after(other, w) for other in known)]
+        return _not_replaced(known)
+
+    def live_under(
+        self, key: str, vector: VersionVector, cuts: Iterable[VersionVector]
+    ) -> Iterator[list[Write]]:
+        """
+        Yield the live versions that a node with this VV may have of a key (R28).
+
+        Writes above its cuts do not count there; those that return have copies.  Only
+        a seal that was dropped has none.  Its effect comes with a full join, which the
+        node may have taken or not.
+
+        :param cuts: the node knows one of these.
+        """
+        known = [w for w in self.by_key.get(key, ()) if covered(w, vector)]
+        for cut in cuts:
+            kept = [w for w in known if not above(w.dot, cut)]
+            seals = [
+                w
+                for w in known
+                if w.ts < 0 and above(w.dot, cut) and w.dot not in self.gone
+            ]
+            for count in range(len(seals) + 1):
+                for joined_in in combinations(seals, count):
+                    yield _not_replaced([*kept, *joined_in])
 
     def winner(
         self, key: str, vector: VersionVector, *, seals: bool = True
@@ -145,9 +185,7 @@ class Oracle:
 
         :param seals: False: as if no deletion had been sealed.
         """
-        live = self.live(key, vector, seals=seals)
-        won = max(live, key=lambda w: w.rank, default=None)
-        return None if won is None or won.value is None else won
+        return shown_of(self.live(key, vector, seals=seals))
 
     def may_hide(self, write: Write) -> bool:
         """Return whether a write may show nothing: a delete, or an expired value."""

@@ -67,6 +67,25 @@ class ProcessClock(SimulatedClock):
     def __init__(self, time: Clock) -> None:
         super().__init__()
         self._time = time
+        self._stops: list[tuple[float, float]] = []
+        """When each one ended, and how long it was."""
+
+    def has_stood(self, seconds: float) -> None:
+        """Fall behind the common time: this clock has stood still until now."""
+        self.behind_s += seconds
+        self._stops.append((self._time.rightNow, seconds))
+
+    def stood_s(self, since: float) -> float:
+        """
+        Return the pauses that this clock leaves out of the time since some moment.
+
+        :param since: the common time, less the seconds that this clock has counted.
+        """
+        stood_s = 0.0
+        for ended, seconds in reversed(self._stops):
+            if ended >= since - stood_s:
+                stood_s += seconds
+        return stood_s
 
     def seconds(self) -> float:
         return float(self._time.rightNow) - self.behind_s

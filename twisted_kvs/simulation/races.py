@@ -2,13 +2,14 @@
 Checks that one replica decides about conditional writes (R23).
 
 Two conditional writes of a key come after each other, wherever clients send them.  Only
-these excuse two winners: messages that were lost or late, processes that died or stood
-still, replicas that lost or changed their place, two processes under one name, and
-the restarts of an update.
+what ``docs/guarantees.md`` names excuses two winners: lost messages, a message or a
+process that stalls for more than a second, a process that dies, a change of the
+replicas, and two processes under one name.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable
 
@@ -21,16 +22,17 @@ from .cluster import SimulatedCluster
 EXCUSES = (
     "K changed",
     "crashed",
-    "disk damaged",
     "disk lost",
     "put back",
     "recruited",
     "restored",
-    "stood still",
     "twin",
     "updated",
     "view change asked",
 )
+STOOD_S = 1.0
+"""A replica that is silent for longer may be believed dead: it was last heard of some
+time before."""
 SETTLED_S = 5.0
 """For how long after an excuse two replicas may still decide: until dead members are
 noticed, and those that return are known."""
@@ -55,21 +57,22 @@ class Races:
         self._events = events
         self._exists = exists
         self._excuses = 0
-        self._quiet_since = 0.0
+        self._quiet_since = -math.inf
         self._granted: dict[str, list[tuple[float, Version]]] = {}
         """By key, each with its time."""
 
     def look(self) -> None:
         """Note whether something excuses two winners."""
-        seen = self._cluster.network.traffic
-        excuses = (
-            sum(self._events[event] for event in EXCUSES)
-            + (seen.lost + seen.cut + seen.unplugged + seen.garbage)
-            + (seen.delayed + seen.reordered + seen.held + seen.refused)
+        cluster, seen = self._cluster, self._cluster.network.traffic
+        now = cluster.clock.seconds()
+        lost = seen.lost + seen.cut + seen.unplugged + seen.garbage + seen.refused
+        excuses = lost + sum(self._events[event] for event in EXCUSES)
+        stands = cluster.network.faults.delay_s[1] > STOOD_S or any(
+            process.paused_at is not None and now - process.paused_at > STOOD_S
+            for process in cluster.processes
         )
-        if excuses != self._excuses or self._cluster.twins:
-            self._excuses = excuses
-            self._quiet_since = self._cluster.clock.seconds()
+        if excuses != self._excuses or stands or cluster.twins:
+            self._excuses, self._quiet_since = excuses, now
 
     def minted(self, node: Node, version: Version) -> None:
         """Check that a node which grants a write knows all that were granted before."""

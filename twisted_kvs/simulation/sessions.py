@@ -15,8 +15,9 @@ from twisted_kvs.core.requests import Write as RequestedWrite
 from twisted_kvs.node import Node
 from twisted_kvs.web.api import Answer
 
-from .cluster import SimulatedCluster
-from .oracle import Oracle, covered, joined
+from .cluster import Process, SimulatedCluster
+from .given_up import GivenUp
+from .oracle import Oracle, covered, joined, shown_of
 from .violation import Violation, checking
 
 
@@ -48,7 +49,9 @@ class Asking:
     operation: Operation
     writes: tuple[RequestedWrite, ...]
     options: RequestOptions
+    sent: float
     since: float
+    """The same, but later by the time for which its node was suspended."""
     given: Payload
     token: str
     """The same, as the client sends it."""
@@ -76,6 +79,7 @@ class ReadChecks:
         events: Counter[str],
         *,
         on_disk: Callable[[Dot], bool],
+        given_up: GivenUp,
     ) -> None:
         """
         Know all writes from ``oracle``.
@@ -87,6 +91,7 @@ class ReadChecks:
         self._oracle = oracle
         self._events = events
         self._on_disk = on_disk
+        self._given_up = given_up
         self.lost: set[Dot] = set()
         """Writes that were only on disks that are gone."""
         self.forgotten: set[Dot] = set()
@@ -109,29 +114,37 @@ class ReadChecks:
                 assert later or (wrote and before(wrote, session.payload)), (
                     "a read's payload must not be before that of the write it shows"
                 )
-        # Only if the node answers by itself; its role may have changed meanwhile.
-        if asking.forwards == self._cluster.network.forwards[asking.node.me]:
+        if self._answers_itself(asking):
             self._check_siblings(asking, shown)
         sure = {key: dots for key, dots in shown.items() if len(dots) < 2}
         if asking.options.max_staleness_s is not None:
-            self._check_recent(sure, float(dict(answer.headers)["KVS-Staleness"]))
+            late_s = float(dict(answer.headers)["KVS-Staleness"])
+            self._check_recent(asking, sure, late_s)
         if stale or len(sure) < len(shown):
             return
         if asking.operation is Operation.DELETE:
-            left = self._oracle.winner(asking.key, session.payload.vector)
-            # Other nodes may have given up what this one has, or have it again (R28).
-            writes = self._oracle.by_key.get(asking.key, ())
-            agreed = not any(w.dot in self._oracle.given_up for w in writes)
-            if left is not None and agreed:
-                raise Violation(
-                    "sessions", f"a delete has found nothing, and leaves {left}"
-                )
+            self._check_nothing_left(asking)
         # All keys of a list are shown at one moment.
         knows = joined(session.knows, *map(self._oracle.upto, shown.values()))
         with checking("sessions"):
             for key, dots in shown.items():
                 self._oracle.demand_shown(key, knows, dots[0] if dots else None)
         session.knows = knows
+
+    def _answers_itself(self, asking: Asking) -> bool:
+        """Return whether the node has not forwarded a read; its role may change."""
+        return asking.forwards == self._cluster.network.forwards[asking.node.me]
+
+    def _check_nothing_left(self, asking: Asking) -> None:
+        """Check that a delete which has found nothing leaves no value (R9)."""
+        # Any replica may have answered, and each has its own cuts (R28).
+        cuts = self._given_up.cuts_since(asking.sent)
+        found = self._oracle.live_under(asking.key, asking.session.payload.vector, cuts)
+        left = [shown_of(live) for live in found]
+        if all(left):
+            raise Violation(
+                "sessions", f"a delete has found nothing, and leaves {left[0]}"
+            )
 
     def _check_siblings(self, asking: Asking, keys: Mapping[str, object]) -> None:
         """
@@ -146,7 +159,9 @@ class ReadChecks:
                     f"the payload of a read at {asking.node.me} lacks {write}"
                 )
 
-    def _check_recent(self, shown: Mapping[str, Sequence[Dot]], late_s: float) -> None:
+    def _check_recent(
+        self, asking: Asking, shown: Mapping[str, Sequence[Dot]], late_s: float
+    ) -> None:
         """
         Check that an answer is not more stale than it says (R25).
 
@@ -155,10 +170,7 @@ class ReadChecks:
         processes under one name: a node that asks one of them has not asked the other.
         """
         self._events["read with a limit"] += 1
-        until = self._cluster.clock.seconds() - late_s
-        if self._cluster.skew_us:
-            # A wall clock that was set back hides pauses of its virtual machine.
-            until -= sum(process.clock.behind_s for process in self._cluster.processes)
+        until = self._earliest(asking, self._cluster.clock.seconds() - late_s)
         views = [node.members for node in self._cluster.nodes.values()]
         if not views:
             return  # The one that has answered was a twin.
@@ -176,6 +188,31 @@ class ReadChecks:
             for key, dots in shown.items():
                 dot = dots[0] if dots else None
                 self._oracle.demand_shown(key, joined(*due), dot)
+
+    def _earliest(self, asking: Asking, said: float) -> float:
+        """
+        Return the earliest moment that the clocks behind an answer take for ``said``.
+
+        These are the clocks of the asked node, and of one replica if it has forwarded.
+        """
+        processes = self._cluster.processes
+        for process in processes:
+            if process.node is asking.node:
+                said -= self._hidden_s(process, said)
+        if self._answers_itself(asking):
+            return said
+        others = [process for process in processes if process.node is not asking.node]
+        return said - max((self._hidden_s(one, said) for one in others), default=0.0)
+
+    def _hidden_s(self, process: Process, since: float) -> float:
+        """
+        Return how much time neither clock of a process shows (R25).
+
+        A wall clock that was set back hides as much of a pause of its machine.
+        """
+        stood_s = process.clock.stood_s(since)
+        steps = self._cluster.set_back.get(process.name, ())
+        return min(stood_s, sum(by_s for at, by_s in steps if at >= since - stood_s))
 
     def _shown(self, asking: Asking, answer: Answer) -> dict[str, list[Dot]]:
         """

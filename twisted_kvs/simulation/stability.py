@@ -5,7 +5,8 @@ Checks of what is stable, sealed and served, with a view of all nodes (R9, R12, 
   replica lacks.  This is what makes it safe to forget history.  It is checked when it
   is claimed, so that a report which promises too much is found at once, and not only if
   it leads to a wrong winner.
-* A seal comes after what its node has and nothing else, and hides no value.
+* A seal comes after what its node has and nothing else, and hides no value.  It
+  replaces no delete that still has to hide a write that was given up (R28).
 * A node that begins to serve has everything that all serving replicas had when it
   became a replica.
 
@@ -23,14 +24,20 @@ from twisted_kvs.core.messages import Standing
 from twisted_kvs.core.versions import Version
 
 from .cluster import Process, SimulatedCluster
-from .oracle import Oracle, Write, covered, joined
+from .given_up import GivenUp
+from .oracle import Oracle, Write, covered, joined, shown_of
 
 
 class Stability:
     """Checks all processes of a cluster, after every step."""
 
     def __init__(
-        self, cluster: SimulatedCluster, oracle: Oracle, exists: Callable[[Dot], bool]
+        self,
+        cluster: SimulatedCluster,
+        oracle: Oracle,
+        exists: Callable[[Dot], bool],
+        *,
+        given_up: GivenUp,
     ) -> None:
         """
         Watch ``cluster``.
@@ -40,6 +47,7 @@ class Stability:
         self._cluster = cluster
         self._oracle = oracle
         self._exists = exists
+        self._given_up = given_up
         self._stable_at: dict[int, VersionVector] = {}
         """By boot id: what was stable there at the last check."""
         self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
@@ -59,20 +67,29 @@ class Stability:
             for process in self._cluster.processes
             if (process.name, process.node.replica.actor) == (name, seal.actor)
         ]
-        if any(w.dot in self._oracle.given_up for w in self._oracle.by_key[seal.key]):
-            return  # Other nodes may have given up the delete.
-        won = self._oracle.winner(seal.key, seal.past)
         for process in writers:
-            assert won is None or won.expires, f"{seal} hides {won}"
             assert leq(seal.past, process.node.replica.applied.vv), (
                 f"seal {seal.dot} comes after writes that {name} lacks"
             )
-            clocks = self._cluster.latest_us
             # A node without a view is alone.
             members = process.node.members.view.members or (name,)
-            assert won is None or won.expires <= min(clocks[m] for m in members), (
-                f"{seal} hides {won}, which has not expired everywhere: {clocks}"
-            )
+            passed_us = min(self._cluster.latest_us.get(m, 0) for m in members)
+            objections = [
+                self._objection(live, cuts, passed_us)
+                for cuts in self._given_up.cuts_at(process)
+                for live in self._oracle.live_under(seal.key, seal.past, [cuts])
+            ]
+            assert not all(objections), f"{seal} {objections[0]}"
+
+    def _objection(self, live: list[Write], cuts: VersionVector, passed_us: int) -> str:
+        """Return why these versions must not be sealed; empty if they may."""
+        won = shown_of(live)
+        if won is not None and not 0 < won.expires <= passed_us:
+            return f"hides {won}, which has not expired everywhere by {passed_us}"
+        for write in live:
+            if hidden := self._given_up.hides(write, cuts, passed_us=passed_us):
+                return f"replaces {write}, the delete of {hidden}, which may return"
+        return ""
 
     def look(self) -> None:
         """Check what has become stable at any replica."""

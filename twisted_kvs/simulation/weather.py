@@ -337,7 +337,7 @@ class Weather:
     def skew(self, node: int, seconds: int) -> None:
         """A wall clock is set, perhaps back."""
         self.witness.note()
-        self.cluster.skew_us[self.at(node)] = seconds * 1_000_000
+        self.cluster.set_skew(self.at(node), seconds * 1_000_000)
         self.witness.skewed.add(self.at(node))
 
     @operation
@@ -354,7 +354,7 @@ class Weather:
         self.witness.note()
         self.witness.skewed.add(self.at(node))
         now = self.cluster.skew_us.get(self.at(node), 0)
-        self.cluster.skew_us[self.at(node)] = now - seconds * 1_000_000
+        self.cluster.set_skew(self.at(node), now - seconds * 1_000_000)
 
     # Disks.
 

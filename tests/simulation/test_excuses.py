@@ -1,0 +1,109 @@
+"""The checkers excuse what the guarantees excuse, and notice a fault beside it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.cluster.runtime import Moment, Runtime
+from twisted_kvs.core import compaction, replica
+from twisted_kvs.core.replica import Replica
+from twisted_kvs.replication.deciders import Deciders
+from twisted_kvs.simulation.violation import Violation
+
+
+class ExcuseCase(ClusterCase):
+    """Breaks a rule in running nodes."""
+
+    @contextmanager
+    def caught(self, checker: str, words: str) -> Iterator[None]:
+        """Expect a violation in this block, or shortly after it."""
+        with self.assertRaises(Violation) as raised:
+            yield
+            self.cluster.advance(5)
+        self.assertEqual(raised.exception.checker, checker)
+        self.assertIn(words, str(raised.exception))
+
+
+class GivenUpKeyTests(ExcuseCase):
+    """A key is still checked after one of its writes was given up."""
+
+    def setUp(self) -> None:
+        """Lose a write of the first key, and give that key a new value."""
+        self.clients = self.start(3, lost_after_s=1.0).clients
+        self.storm.stories.funeral(2, 0)
+        self.assertEqual(len(self.storm.oracle.gone), 1)
+        self.clients.put(0, 0, 0)
+        self.cluster.advance(1)
+
+    def test_a_delete_must_find_its_value(self) -> None:
+        """Here the node has it, and says that it has not."""
+        self.patch(replica, "visible", lambda *_, **__: None)
+        with self.caught("sessions", "a delete has found nothing"):
+            self.clients.delete(0, 0, 0)
+
+    def test_a_condition_must_hold(self) -> None:
+        """Here the client wants a key without a value."""
+        self.patch(Replica, "etag", lambda *_, **__: "")
+        with self.caught("conditions", "expected ()"):
+            self.clients.swap(1, 0, 0)
+
+    def test_a_seal_must_hide_no_value(self) -> None:
+        """Here every key is sealed."""
+        self.patch(compaction, "awaits_seal", lambda chain, *_, **__: bool(chain))
+        with self.caught("stability", "k0"):
+            self.clients.put(0, 0, 0)
+
+
+class PausedMachineTests(ExcuseCase):
+    """Only its own wall clock, if set back, hides the pause of a machine (R25)."""
+
+    def setUp(self) -> None:
+        """Start a cluster whose replicas have heard of each other."""
+        self.start(3).clients.healthy = False
+        self.cluster.advance(3)
+
+    def freeze(self, *, back_s: int = 0) -> None:
+        """Pause the first machine; it misses a write, and is asked for it."""
+        weather, clients = self.storm.weather, self.storm.clients
+        weather.partition(0b001)
+        weather.back(0, back_s)
+        weather.suspend(0, 4000, frozen=True)
+        clients.put(0, 1, 0)
+        self.cluster.advance(4.01)
+        clients.recent(1, 0, 2)
+
+    def test_a_clock_that_was_set_back_is_excused(self) -> None:
+        """No clock of the machine shows the pause."""
+        self.freeze(back_s=60)
+        self.cluster.advance(1)
+        self.assertEqual(self.storm.events["read with a limit"], 1)
+
+    def test_other_wrong_clocks_are_not(self) -> None:
+        """One that was set forward, one of another node, one set back long before."""
+        self.storm.weather.back(0, 60)
+        self.cluster.advance(10)
+        self.storm.weather.skew(0, 1)
+        self.storm.weather.back(1, 60)
+        self.patch(Runtime, "passed_s", _by_steady_clock)
+        with self.caught("staleness", "k0"):
+            self.freeze()
+
+
+def _by_steady_clock(runtime: Runtime, since: Moment) -> float:
+    return runtime.now() - since.steady_s
+
+
+class TwoWinnersTests(ExcuseCase):
+    """Small troubles excuse no second winner of a condition (R23)."""
+
+    def test_a_new_cluster_with_a_short_pause_and_slow_messages(self) -> None:
+        """Here every replica decides."""
+        self.start(3)
+        self.storm.weather.delay(150)
+        self.storm.weather.pause(2, 300)
+        self.cluster.advance(1)
+        self.patch(Deciders, "queue", lambda self, *_: [self._members.me])
+        with self.caught("conditions", "both won"):
+            self.storm.clients.contest(0, 0)
