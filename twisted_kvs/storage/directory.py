@@ -223,6 +223,8 @@ class StoreDirectory:
             place = place.parent
         if not place.is_dir():
             raise StoreRefused(f"{place}: not a directory")
+        if os.statvfs(place).f_flag & os.ST_RDONLY:
+            raise StoreRefused(f"{place}: on a read-only file system")
         if not os.access(place, os.R_OK | os.W_OK | os.X_OK):
             raise StoreRefused(f"{place}: not writable for user {os.geteuid()}")
 

@@ -152,6 +152,14 @@ class FullDiskTests(WorstCase):
         wait_until("room", lambda: self.try_write().status in (200, 201))
         self.restart_and_check(own)
 
+    def test_read_only(self) -> None:
+        """A node whose disk is mounted read-only names that as the cause."""
+        self.full.stop()
+        subprocess.run(["mount", "-o", "remount,ro", str(self.disk)], check=True)
+        self.full.start()
+        self.assertNotEqual(self.full.ended(), 0)
+        self.assertIn("on a read-only file system", self.full.tail())
+
     def try_write(self) -> Answer:
         """Write at the node whose disk is full."""
         return put(self.full.name, "probe", "x" * 9000)
