@@ -98,7 +98,9 @@ class Node:
         self.runtime, self.me = runtime, runtime.me
         self.payloads = payloads
         self.running = Running(runtime)
-        fresh = fresh_state(first_view, ReplicaCount.given(replica_count))
+        fresh = fresh_state(
+            first_view, ReplicaCount.given(replica_count), assumed=runtime.speaks
+        )
         self.replica = replica = Replica(
             name=self.me,
             reader=storage,

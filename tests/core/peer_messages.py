@@ -66,6 +66,7 @@ def headers() -> SearchStrategy[Header]:
         ages_ms=st.dictionaries(kvs.KNOWN_NAMES, NATURALS, max_size=3),
         retired=st.sampled_from(["", "0123456789abcdef"]),
         wall_us=NATURALS,
+        uses=NATURALS,
     )
 
 

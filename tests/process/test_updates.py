@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
@@ -10,7 +11,7 @@ from threading import Event, Thread
 from twisted_kvs.client import Client
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 
-from .asking import ask, get, status
+from .asking import ask, get, put, status
 from .harness import TWISTD, NodeProcess, free_names, wait_serving, wait_until
 from .released import ReleasedCase
 
@@ -129,10 +130,55 @@ class UpdateTests(ReleasedCase):
             lambda: not status(first.name)["peers"][second.name]["alive"],
         )
 
+    def test_a_new_cluster_with_the_last_release(self) -> None:
+        """It uses the newest version until a member starts with the older program."""
+        *new, older = self.nodes
+        self.start_current(*new)
+        for node in new:
+            self.assertEqual(status(node.name)["protocol"]["version"], PROTOCOL_VERSION)
+        self.assertEqual(put(new[0].name, "k", "v").status, 201)
+        self.start_released(older)
+        wait_until("all use the older version", lambda: self.uses(PROTOCOL_MIN))
+        self.wait_for_value("v")
+        self.replace_disk(new[0])
+        wait_until("the new disk follows", lambda: self.uses(PROTOCOL_MIN))
+        self.wait_for_value("v")
+
+    def test_a_new_node_that_was_cut_off(self) -> None:
+        """Its writes reach the last release, which can still open all stores."""
+        first, *older = self.nodes
+        self.begin(self.start_released)
+        wait_until("the cluster is complete", lambda: self.uses(PROTOCOL_MIN))
+        for node in older:
+            node.stop()
+        self.replace_disk(first)
+        self.assertEqual(status(first.name)["protocol"]["version"], PROTOCOL_VERSION)
+        self.assertEqual(put(first.name, "k", "v").status, 201)
+        self.start_released(*older)
+        wait_until("it falls back", lambda: self.uses(PROTOCOL_MIN))
+        self.wait_for_value("v")
+        first.stop()
+        self.start_released(first)
+        self.wait_for_value("v")
+
+    def replace_disk(self, node: NodeProcess) -> None:
+        """Start a node with today's program and an empty data directory."""
+        node.stop()
+        shutil.rmtree(node.data)
+        self.start_current(node)
+
+    def wait_for_value(self, value: str) -> None:
+        """Wait until all nodes show this value under the key ``k``."""
+        wait_until(
+            "all nodes show the value",
+            lambda: all(get(n, "k").fields.get("value") == value for n in self.names),
+        )
+
     def test_to_a_release_with_a_new_message(self) -> None:
         """It is sent when the last node is updated, and never to an older one."""
         self.begin(self.start_current)
-        wait_until("the cluster is new", lambda: self.uses(PROTOCOL_VERSION))
+        agreed = f"now uses protocol version {PROTOCOL_VERSION}"
+        wait_until("all agree", lambda: all(agreed in n.log_text for n in self.nodes))
         with self.load.running():
             for node in self.nodes:
                 self.assertNotIn("greeted by", "".join(n.log_text for n in self.nodes))

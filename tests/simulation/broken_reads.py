@@ -259,4 +259,9 @@ READS = (
             ),
         ),
     ),
+    Mutation(
+        "R29",
+        "members follow a protocol version that a new node only assumes",
+        (("protocol=self._protocol.agreed,", "protocol=self._protocol.version,"),),
+    ),
 )

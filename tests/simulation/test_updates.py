@@ -1,15 +1,16 @@
-"""Clusters of two releases, and how they go over to a new protocol version (R29)."""
+"""Clusters of two releases, and how they switch to a new protocol version (R29)."""
 
 from __future__ import annotations
 
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.simulation.cluster import SimulatedCluster
 from twisted_kvs.simulation.storm import Storm
 
 FRESH = parse_name("10.0.0.99:8080")
+NAMES = [parse_name(f"10.0.0.{number}:8080") for number in range(1, 6)]
 
 
 class UpdateTests(ClusterCase):
@@ -22,6 +23,12 @@ class UpdateTests(ClusterCase):
     def versions(self) -> set[int]:
         """Return the protocol versions that nodes use."""
         return {node.protocol.version for node in self.nodes()}
+
+    def replace_cut_off(self, index: int) -> None:
+        """Start a node with an empty disk, when no message is on its way to it."""
+        self.storm.weather.partition(1 << index)
+        self.cluster.advance(0.1)
+        self.storm.weather.replace(index)
 
     def test_the_last_update_raises_the_version(self) -> None:
         """Until then all nodes talk as before, and name those that are older."""
@@ -95,19 +102,138 @@ class UpdateTests(ClusterCase):
         self.client().put(self.names[0], "k", "v")
         self.assertEqual(self.client().get(FRESH, "k"), "v")
 
-
-class AloneTests(ClusterCase):
-    """Nodes without others."""
-
-    def test_a_single_node_uses_the_newest_version(self) -> None:
-        """With a view at once, else when it has data: then it waits for no cluster."""
-        name: Name = self.start(1).names[0]
+    def test_an_empty_disk_raises_no_version(self) -> None:
+        """A replaced node uses what the others use, also after its next restart."""
+        weather = self.storm.weather
+        for index in (0, 1):
+            weather.update(index)
+        weather.replace(0)
         self.cluster.advance(1)
-        self.assertEqual(self.cluster.nodes[name].protocol.version, PROTOCOL_VERSION)
+        self.assertEqual(self.versions(), {PROTOCOL_MIN})
+        weather.partition(0b0001)
+        weather.restart(0)
+        self.assertEqual(self.versions(), {PROTOCOL_MIN})
+
+    def test_an_updated_member_speaks_for_the_older_ones(self) -> None:
+        """A new node that reaches no older process learns of them all the same."""
+        for index in (0, 1):
+            self.storm.weather.update(index)
+        self.storm.weather.partition(0b0011)
+        self.storm.weather.replace(0)
+        self.cluster.advance(1)
+        self.assertEqual(self.versions(), {PROTOCOL_MIN})
+
+    def test_a_new_node_that_was_cut_off(self) -> None:
+        """It takes its cluster for a new one until it returns; its writes stay."""
+        weather = self.storm.weather
+        for index in (0, 1):
+            weather.update(index)
+        self.replace_cut_off(0)
+        self.cluster.advance(10)
+        self.client().put(self.names[0], "k", "v")
+        self.assertEqual(self.node(0).protocol.version, PROTOCOL_VERSION)
+        weather.heal()
+        self.cluster.advance(10)
+        self.assertEqual(self.versions(), {PROTOCOL_MIN})
+        for name in self.names:
+            self.assertEqual(self.client().get(name, "k"), "v")
+
+    def test_a_new_proxy_forwards_to_older_replicas(self) -> None:
+        """Its first write succeeds, although it has heard none of them yet."""
+        self.storm.weather.update(3)
+        self.replace_cut_off(3)
+        self.cluster.advance(self.cluster.settings.start_hold_s)
+        self.assertEqual(self.node(3).protocol.version, PROTOCOL_VERSION)
+        self.storm.weather.heal()
+        self.client().put(self.names[3], "k", "v")
+        self.cluster.advance(4)
+        self.assertEqual(self.client().get(self.names[0], "k"), "v")
+
+    def test_a_node_with_data_is_added(self) -> None:
+        """That it has run alone does not lock out the older members."""
+        self.storm.weather.update(0)
         self.cluster.start_alone(FRESH)
-        self.cluster.advance(1)
-        fresh = self.cluster.nodes[FRESH].protocol
-        self.assertEqual(fresh.version, PROTOCOL_MIN)
         self.client().put(FRESH, "k", "v")
-        self.cluster.advance(1)
-        self.assertEqual(fresh.version, PROTOCOL_VERSION)
+        self.cluster.advance(2)
+        self.change_view(0, "add", FRESH)
+        self.cluster.advance(4)
+        self.assertEqual(self.versions(), {PROTOCOL_MIN})
+        self.assertEqual(self.client().get(self.names[1], "k"), "v")
+
+    def test_a_view_that_lacks_the_older_members(self) -> None:
+        """A new node agrees on nothing before it has the views of those it knows."""
+        weather = self.storm.weather
+        for index in (0, 1):
+            weather.update(index)
+        weather.end(0, keep_disk=False)
+        self.cluster.start(self.names[:1], view=self.names[:2])
+        node, updated = self.node(0), self.node(1)
+        node.messenger.learn_header(updated.me, 1, updated.messenger.header())
+        node.beat()
+        self.cluster.advance(4)
+        self.assertEqual(self.versions(), {PROTOCOL_MIN})
+
+
+class NewClusterTests(ClusterCase):
+    """Nodes that start with empty disks."""
+
+    def setUp(self) -> None:
+        self.cluster = SimulatedCluster(1)
+
+    def assert_use(self, version: int, *, agreed: int) -> None:
+        """All nodes that run offer this version to their clients."""
+        for node in self.nodes():
+            self.assertEqual(node.messenger.version, version)
+            self.assertEqual(node.protocol.agreed, agreed)
+
+    def test_a_member_has_never_started(self) -> None:
+        """Replicas and proxy use the newest version at once, and after a restart."""
+        for _ in range(2):
+            self.cluster.start(NAMES[:4], view=NAMES)
+            self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_MIN)
+            self.client().put(NAMES[3], "k", "v")
+            self.cluster.advance(10)
+            self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_MIN)
+            for name in NAMES[:4]:
+                self.cluster.kill(name)
+        self.cluster.start(NAMES)
+        self.cluster.advance(4)
+        self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_VERSION)
+
+    def test_a_member_starts_with_the_last_release(self) -> None:
+        """The others fall back to its version, until it is updated."""
+        *first, older = NAMES
+        self.cluster.start(first, view=NAMES)
+        self.client().put(first[0], "k", "v")
+        self.cluster.speaks[older] = PROTOCOL_MIN
+        self.cluster.start([older], view=NAMES)
+        self.cluster.advance(4)
+        self.assert_use(PROTOCOL_MIN, agreed=PROTOCOL_MIN)
+        self.assertEqual(self.client().get(older, "k"), "v")
+        self.cluster.kill(older)
+        del self.cluster.speaks[older]
+        self.cluster.start([older], view=NAMES)
+        self.cluster.advance(4)
+        self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_VERSION)
+
+    def test_nodes_without_a_view(self) -> None:
+        """They use the newest version at once, and while they found a cluster."""
+        for name in NAMES[:2]:
+            self.cluster.start_alone(name)
+        self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_MIN)
+        self.cluster.wait(self.nodes()[0].update_view("add", NAMES[1]))
+        self.assertEqual(
+            {n.messenger.version for n in self.nodes()}, {PROTOCOL_VERSION}
+        )
+        self.cluster.advance(4)
+        self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_VERSION)
+
+    def test_a_lone_node_is_updated(self) -> None:
+        """Without a view it has no member to wait for."""
+        self.cluster.speaks[FRESH] = PROTOCOL_MIN
+        self.cluster.start_alone(FRESH)
+        self.client().put(FRESH, "k", "v")
+        self.cluster.kill(FRESH)
+        del self.cluster.speaks[FRESH]
+        self.cluster.start_alone(FRESH)
+        self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_MIN)

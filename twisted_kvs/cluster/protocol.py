@@ -1,8 +1,8 @@
 """
-The protocol version that all members speak (R29).
+The protocol version that a node uses: the agreed one, or an assumed one (R29).
 
-Invariants: the version only grows.  It is on this node's disk before the first message
-that uses it.
+Invariants: the agreed version only grows, and is on this node's disk before a header
+names it.  An assumed version raises no other node, and refuses no message.
 """
 
 from __future__ import annotations
@@ -32,11 +32,20 @@ class CommonProtocol:
         self.speaks = runtime.speaks
         self._members = members
         self._replica = replica
+        # Not read from the record each time: a full disk would bring it back.
+        self._assumed = min(self.speaks, replica.membership.record.assumed)
+
+    @property
+    def agreed(self) -> int:
+        """The version that all members are known to speak."""
+        return self._replica.membership.durable.protocol
 
     @property
     def version(self) -> int:
-        """The version of the messages that this node sends."""
-        return self._replica.membership.durable.protocol
+        """The version whose features this node offers; it may fall to ``agreed``."""
+        if not self._members.view.entries:
+            return self.speaks
+        return max(self.agreed, self._assumed)
 
     @property
     def held_back_by(self) -> list[Name]:
@@ -48,30 +57,46 @@ class CommonProtocol:
 
     def settle(self) -> None:
         """
-        Go over to a newer version if the present process of every member speaks it.
+        Agree on a newer version if the present process of every member speaks it.
 
         Members that are believed dead count, too: they may come back.  A node without a
-        view waits until it has data, as it may still be added to an older cluster.
+        view agrees on nothing, as it may still be added to an older cluster.
         """
         members = self._members
-        if members.view or self._replica.applied.vv:
-            spoken = [members.peer(name).speaks for name in members.peers]
-            self._use(min([self.speaks, *spoken]))
+        peers = [members.peer(name) for name in members.peers]
+        # The view of a peer may name older members that this node's VIEW lacks.
+        if members.view.entries and all(peer.view is not None for peer in peers):
+            self._agree(min([self.speaks, *(peer.speaks for peer in peers)]))
 
     def heard(self, peer: Name, header: Header) -> None:
-        """Learn which version a peer speaks, and which one its cluster uses."""
+        """Learn which version a peer speaks, and which one it uses."""
         members = self._members
         if peer in members.view.entries:
             members.peer(peer).speaks = header.speaks
         # Not from a node of another cluster.
         if peer in members.peers:
-            self._use(min(self.speaks, header.protocol))
+            self._agree(min(self.speaks, header.protocol))
+        # A node without a view is about to share one with this peer.
+        if peer in members.peers or not members.view.entries:
+            self._compare(peer, max(header.protocol, header.uses))
+
+    def _compare(self, peer: Name, used: int) -> None:
+        """Stop assuming a version if a peer uses an older one."""
+        if max(used, self.agreed) < self._assumed:
+            self._log.info(
+                "{peer} does not use protocol version {version} yet; this node waits "
+                "with it until all members run a release that speaks it",
+                peer=peer,
+                version=self._assumed,
+            )
+            self._assumed = 0
+            self._replica.membership.drop_assumption()
 
     def check(
         self, peer: Name, boot_id: int, version: int, header: Header | None
     ) -> None:
         """
-        Check that a process speaks the version in use.
+        Check that a process speaks the agreed version.
 
         :param version: of its message.
         :param header: of its message; None if there is none.
@@ -83,13 +108,13 @@ class CommonProtocol:
             header.speaks if header else 0,
             known.speaks if known.boot_id == boot_id else 0,
         )
-        if spoken < self.version:
+        if spoken < self.agreed:
             raise BadPeerMessage(
                 f"{peer} speaks protocol version {spoken}, but this cluster already "
-                f"uses version {self.version}: update that node"
+                f"uses version {self.agreed}: update that node"
             )
 
-    def _use(self, version: int) -> None:
+    def _agree(self, version: int) -> None:
         membership = self._replica.membership
         if version > membership.record.protocol:
             membership.use_protocol(version)

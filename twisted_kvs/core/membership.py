@@ -10,14 +10,22 @@ from .state import ReplicaState
 from .view import ReplicaCount, View, ViewRecord
 
 
-def fresh_state(view: View, replica_count: ReplicaCount) -> ReplicaState:
-    """Return the state record of a node with an empty store."""
+def fresh_state(
+    view: View, replica_count: ReplicaCount, *, assumed: int = 0
+) -> ReplicaState:
+    """
+    Return the state record of a node with an empty store.
+
+    :param assumed: the protocol version that it expects of its cluster (R29).
+    """
     return ReplicaState(
         vv={},
         clock={},
         lamport=0,
         holds_all=False,
-        membership=ViewRecord(entries=view.entries, replica_count=replica_count),
+        membership=ViewRecord(
+            entries=view.entries, replica_count=replica_count, assumed=assumed
+        ),
     )
 
 
@@ -58,6 +66,10 @@ class Membership:
         """Use a newer protocol version from the next commit on (R29)."""
         if version > self.record.protocol:
             self._change(protocol=version)
+
+    def drop_assumption(self) -> None:
+        """Use no newer protocol version than the agreed one after a restart (R29)."""
+        self._change(assumed=0)
 
     def _change(self, **changes: object) -> None:
         self.record = msgspec.structs.replace(self.record, **changes)

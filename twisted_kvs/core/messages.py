@@ -77,9 +77,11 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     speaks: Protocol = PROTOCOL_MIN
     """The newest protocol version that the sender knows (R29)."""
     protocol: Protocol = PROTOCOL_MIN
-    """The protocol version that the sender's cluster uses."""
+    """The protocol version that the sender's cluster has agreed on."""
     place: Natural = 0
     """The sender's place in the queue of those that decide conditions (R23)."""
+    uses: Natural = 0
+    """The protocol version that the sender uses, agreed or assumed (R29)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):

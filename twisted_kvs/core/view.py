@@ -236,7 +236,10 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     started_with_k: int | None = None
     """K as the operator set it at the last start; None if it was not set."""
     protocol: Protocol = PROTOCOL_MIN
-    """The protocol version that the cluster uses; it only grows (R29)."""
+    """The protocol version that all members have agreed on; it only grows (R29)."""
+    assumed: int = 0
+    """The version of the program that created the store; 0 once the node has heard of
+    a member that uses an older one."""
 
 
 NO_MEMBERSHIP = ViewRecord()

@@ -17,11 +17,16 @@ from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.messages import (
+    Exchange,
     Header,
+    Hello,
+    NextPart,
     PeerAnswer,
     PeerRequest,
+    Pull,
     Push,
     PushAnswer,
+    Tell,
     Vectors,
 )
 from twisted_kvs.core.retiring import NOTHING
@@ -35,6 +40,9 @@ from .standing import OwnStanding
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = Push, PushAnswer
 """Their vectors are complete: the pasts of new versions, and a few actors (R20)."""
+AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, Tell
+"""Requests that never have an assumed protocol version: they must reach older members,
+or this node would not learn of them (R29)."""
 
 
 class Messenger:
@@ -64,7 +72,7 @@ class Messenger:
 
     @property
     def version(self) -> int:
-        """The protocol version that the cluster uses (R29)."""
+        """The protocol version whose features this node offers (R29)."""
         return self._protocol.version
 
     async def ask(
@@ -75,12 +83,13 @@ class Messenger:
 
         :raises PeerError: as ``PeerTransport.ask`` does.
         """
+        protocol, for_all = self._protocol, isinstance(request, AGREED_ONLY)
         reply = await self._transport.ask(
             peer,
             self.written_for(peer, request),
             connect_s=connect_s,
             total_s=total_s,
-            version=self._protocol.version,
+            version=protocol.agreed if for_all else protocol.version,
         )
         self.heard(peer, reply.boot_id)
         self._members.answered(peer)
@@ -129,8 +138,9 @@ class Messenger:
             log=durable.retired.log,
             wall_us=self._runtime.wall_us(),
             speaks=self._protocol.speaks,
-            protocol=self._protocol.version,
+            protocol=self._protocol.agreed,
             place=self._deciders.place,
+            uses=self._protocol.version,
         )
 
     def vectors(self, peer: Name) -> Vectors:

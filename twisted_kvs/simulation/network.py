@@ -26,6 +26,7 @@ from twisted_kvs.core.messages import PeerAnswer, PeerRequest, Refused
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.peers.api import Reply
+from twisted_kvs.replication.messenger import AGREED_ONLY
 
 PROGRESS_S = Settings().gossip_progress_s
 """The sender of a lost message gives up after this time without progress."""
@@ -372,13 +373,14 @@ class _Asking:
         if network.spoils():
             self._back(Refused(BadPeerMessage.status, "bad signature"), port)
             return
+        request = network.codec.decode_request(packed)
         if self._version > port.speaks:
-            network.traffic.refused += 1
+            # Other requests may have a version that their sender only assumes (R29).
+            network.traffic.refused += isinstance(request, AGREED_ONLY)
             error = BadPeerMessage(f"{self._peer} speaks an older protocol version")
             if network.carries(self._peer, self._me):
                 self._return(lambda: self.fail(error))
             return
-        request = network.codec.decode_request(packed)
         network.heard.add(port.boot_id)
         answering = port.answer(self._me, self._boot_id, request, version=self._version)
         answering.addCallback(self._back, port)

@@ -226,7 +226,7 @@ class Storm:
             and node.members.replicas() == replicas
             and node.members.k == nodes[0].members.k
             and at_ease(node)
-            and node.protocol.version == PROTOCOL_VERSION
+            and node.protocol.agreed == PROTOCOL_VERSION
             and (node.me not in replicas or self._has_all(node, known))
             for node in nodes
         )
@@ -295,7 +295,7 @@ class Storm:
                 kept = dot not in self.oracle.gone or self.witness.on_disk(dot)
                 assert kept, f"{dot} was given up but not lost"
         for name, node in nodes.items():
-            used = node.protocol.version
+            used = node.protocol.agreed
             assert used == PROTOCOL_VERSION, f"{name} uses protocol version {used}"
         self._ask_all(shown)
         # A former replica may just have begun another pull.
