@@ -21,3 +21,23 @@ if sys.platform == "linux":
 elif sys.platform == "darwin":
     # There the clock that stands still is CLOCK_UPTIME_RAW.
     seconds = partial(time.clock_gettime, time.CLOCK_MONOTONIC_RAW)
+
+
+class Stalls:
+    """Notices when the process stands still, by a regular beat that comes late."""
+
+    LATE_S = 0.5
+
+    def __init__(self, now: Callable[[], float], interval_s: float) -> None:
+        """Expect a beat every ``interval_s``."""
+        self._now, self._gap_s = now, interval_s + self.LATE_S
+        self._beaten, self._ended = float("inf"), float("-inf")
+
+    def beat(self) -> None:
+        """Note that the process runs."""
+        self._ended, self._beaten = self.last(), self._now()
+
+    def last(self) -> float:
+        """Return when the last stall has ended."""
+        now = self._now()
+        return now if now - self._beaten > self._gap_s else self._ended

@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from .clock import Stalls
 from .cluster.members import Members
 from .cluster.protocol import CommonProtocol
 from .cluster.runtime import Runtime
@@ -97,6 +98,7 @@ class Node:
         """
         self.runtime, self.me = runtime, runtime.me
         self.payloads = payloads
+        self.stalls = Stalls(runtime.now, runtime.settings.gossip_interval_s)
         self.running = Running(runtime)
         fresh = fresh_state(
             first_view, ReplicaCount.given(replica_count), assumed=runtime.speaks
@@ -243,6 +245,7 @@ class Node:
         """
         Do the periodic work: roles, gossip, compaction.  Returns at once, never raises.
         """
+        self.stalls.beat()
         if self.running.stopping:
             return
         try:

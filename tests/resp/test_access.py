@@ -62,6 +62,38 @@ class AccessTests(OneNodeCase):
         self.cluster.advance(6)
         self.assert_refused(self.ask("SET", "a", "2"), "has expired")
 
+    def test_subscribers(self) -> None:
+        """A subscriber is disconnected when its token ends, with or without changes."""
+        self.ask("AUTH", self.token("write"))
+        for writes in (False, True):
+            line = self.connect()
+            line.ask("AUTH", self.token("read", seconds=5))
+            line.ask("SUBSCRIBE", "__keyevent@0__:set")
+            self.cluster.advance(5)
+            if writes:
+                self.ask("SET", "secret", "1")
+            self.cluster.advance(2)
+            (error,) = line.received()
+            self.assert_refused(error, "has expired")
+            self.assertTrue(line.closed)
+
+    def test_channels(self) -> None:
+        """The token must allow the keys of all channels, also a token sent later."""
+        self.ask("HELLO", 3, "AUTH", "default", self.token("read", prefix="cart/"))
+        self.assert_refused(self.ask("SUBSCRIBE", r"__keyspace@0__:\cart/1"), "NOPERM")
+        self.assertIsInstance(self.ask("PSUBSCRIBE", "__keyspace@0__:cart/*"), list)
+        for token in (self.token("write"), self.token("read", prefix="cart/1")):
+            self.assert_refused(self.ask("AUTH", token), "NOPERM")
+        self.assertEqual(self.ask("AUTH", self.token("read")), "OK")
+
+    def test_a_prefix_with_a_star(self) -> None:
+        """FLUSHDB deletes the keys that begin with it."""
+        self.ask("AUTH", self.token("read", "write"))
+        self.ask("MSET", "a*1", "x", "ab", "x")
+        line = self.connect()
+        line.ask("AUTH", self.token("read", "write", prefix="a*"))
+        self.assertEqual((line.ask("FLUSHDB"), self.ask("KEYS", "*")), ("OK", [b"ab"]))
+
 
 class RequestLogTests(OneNodeCase):
     """Operators may log all commands."""

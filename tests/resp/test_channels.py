@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.resp import connection
+from twisted_kvs.resp import channels, connection
 from twisted_kvs.resp.channels import CHANNELS_MAX
 from twisted_kvs.simulation.redis_client import RedisLine
 
@@ -55,7 +55,7 @@ class ChannelTests(RedisCase):
         name = f"{KEYS}cart/1".encode()
         pattern = f"{KEYS}cart/*".encode()
         self.assertEqual(line.received(), [[b"pmessage", pattern, name, b"set"]])
-        self.assert_refused(line.ask("GET", "a"), "only (P)SUBSCRIBE")
+        self.assert_refused(line.ask("GET", "a"), "only (P|S)SUBSCRIBE")
         self.assertEqual(line.ask("PING"), [b"pong", b""])
         self.assertEqual(line.ask("PUNSUBSCRIBE"), [b"punsubscribe", pattern, 0])
         self.assertEqual(line.ask("GET", "car"), b"b")
@@ -82,6 +82,12 @@ class ChannelTests(RedisCase):
         )
         names = [f"{KEYS}{number}" for number in range(CHANNELS_MAX + 1)]
         self.assert_refused(line.ask("SUBSCRIBE", *names), f"limit is {CHANNELS_MAX}")
+        self.assert_refused(line.ask("SUBSCRIBE", names[0], "news"), "cannot publish")
+        self.assertEqual(line.ask("PING"), "PONG")
+        self.patch(channels, "PATTERNS_MAX", 2)
+        self.subscribed(0, *names[:2], command="PSUBSCRIBE")
+        self.assert_refused(line.ask("PSUBSCRIBE", names[2]), "2 patterns for a node")
+        self.subscribed(0, names[1], command="PSUBSCRIBE")
 
     def test_a_subscriber_that_does_not_read(self) -> None:
         """It is disconnected before it costs much memory."""
@@ -96,6 +102,14 @@ class ChannelTests(RedisCase):
             if line.closed:
                 break
         self.assertTrue(line.closed)
+
+    def test_a_client_that_leaves_at_once(self) -> None:
+        """It leaves no subscription behind, although the proxy had to wait for it."""
+        line, port = self.connect(3), self.port_of(3)
+        line.send("SUBSCRIBE", f"{KEYS}k")
+        line.hang_up()
+        self.cluster.advance(1)
+        self.assertEqual((port.state.streams.used, len(port.shared.channels)), (0, 0))
 
     def test_streams(self) -> None:
         """Subscribers count as streams, and leave nothing behind."""

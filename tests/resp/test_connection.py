@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from twisted_kvs.commands import args
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.seats import SURPLUS_MAX
 from twisted_kvs.resp.connection import COMMAND_S, PATIENCE_S, RedisConnection
 from twisted_kvs.simulation.redis_client import (
+    RedisLine,
     RefusedCommand,
     encode_command,
 )
@@ -84,7 +86,7 @@ class BadInputTests(OneNodeCase):
         self.assert_ends(form, "does not speak HTTP")
         self.assert_ends(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "does not speak HTTP")
         self.assert_ends(b"\x16\x03\x01\x02\x00", "does not speak TLS")
-        self.assert_ends(b"*1000000000\r\n", "the limit is")
+        self.assert_ends(b"*3000000000\r\n", "invalid multibulk length")
 
     def test_a_command_that_never_ends(self) -> None:
         """It is given up after some time; an idle connection is not."""
@@ -93,6 +95,16 @@ class BadInputTests(OneNodeCase):
         self.cluster.advance(COMMAND_S + 2)
         self.assert_refused(line.received()[0], "too slowly")
         self.assertEqual(self.ask("PING"), "PONG")
+
+    def test_commands_in_pieces(self) -> None:
+        """The time limit begins with each command, wherever the input is cut."""
+        ping = encode_command("PING")
+        self.cluster.advance(2 * COMMAND_S)
+        self.line.write(ping[:5])
+        for _ in range(int(COMMAND_S) + 5):
+            self.cluster.advance(1)
+            self.line.write(ping[5:] + ping[:5])
+            self.assertEqual(self.line.received(), ["PONG"])
 
     def test_incomplete_commands_have_a_limit(self) -> None:
         """Memory for what clients have begun to send is limited."""
@@ -129,6 +141,15 @@ class LimitTests(OneNodeCase):
         requests.used -= 10**6
         self.assertEqual(self.ask("GET", "a"), b"1")
 
+    def test_overload_in_a_transaction(self) -> None:
+        """The commands of a transaction stay in it, and later ones outside."""
+        requests = self.port_of(0).state.clients.requests
+        requests.used += 10**6
+        self.assertEqual(self.ask("MULTI"), "OK")
+        self.assert_refused(self.ask("EXEC"), "EXECABORT")
+        requests.used -= 10**6
+        self.assertEqual(self.ask("SET", "a", "1"), "OK")
+
     def test_connections(self) -> None:
         """A new client replaces one that is idle; without any it is refused."""
         self.start(1, k=1, connections_max=16)
@@ -154,6 +175,42 @@ class LimitTests(OneNodeCase):
         self.protocol().resumeProducing()
         self.cluster.advance(1)
         self.assertEqual(len(self.line.received()), 100)
+
+    def test_a_pipeline_before_any_read(self) -> None:
+        """The node goes on reading, up to a limit that its last reply names."""
+        pipeline = encode_command("SET", "a", "x" * 2**20) * 40
+        for times, expected in ((1, "OK"), (3, "limit for a pipeline")):
+            self.protocol().pauseProducing()
+            for _ in range(times):
+                self.line.write(pipeline)
+                self.assertEqual(self.line.transport.producerState, "producing")
+            self.assertFalse(self.line.closed)
+            self.protocol().resumeProducing()
+            self.cluster.advance(2)
+            replies = self.line.received()
+            self.assertEqual(len(replies), 40 if times == 1 else 1)
+            self.assertIn(expected, str(replies[-1]))
+            self.assertEqual(self.port_of().state.clients.body_bytes.used, 0)
+        self.assertTrue(self.line.closed)
+
+    def test_values_that_are_named_again(self) -> None:
+        """Each use of a value counts for the limit, in a transaction too."""
+        self.ask("SET", "a", "x" * 2**20)
+        self.assert_refused(self.ask("MGET", *["a"] * 33), "the limit for what one")
+        self.assertEqual(self.ask("EXISTS", *["a"] * 33), 33)
+        for command in ("GET a", "STRLEN a", "COPY a b REPLACE"):
+            self.assert_replies(("MULTI", "OK"), *[(command, "QUEUED")] * 33)
+            self.assert_refused(self.ask("EXEC"), "the limit for what one")
+        self.assertEqual(self.ask("EXISTS", "b"), 0)
+
+    def test_reports_in_a_transaction(self) -> None:
+        """Their replies have a limit, too."""
+        self.patch(args, "QUOTA_BYTES", 10_000)
+        self.assert_replies(("MULTI", "OK"), *[("COMMAND", "QUEUED")] * 10)
+        replies = self.ask("EXEC")
+        assert isinstance(replies, list)
+        self.assertIsInstance(replies[0], list)
+        self.assert_refused(replies[-1], "the limit for what one")
 
     def protocol(self) -> RedisConnection:
         """Return the node's side of the connection."""
@@ -193,6 +250,46 @@ class EndTests(OneNodeCase):
         """QUIT gets its reply."""
         self.assertEqual(self.ask("QUIT"), "OK")
         self.assertTrue(self.line.closed)
+
+    def send_and_close(self, *, only_its_side: bool) -> RedisLine:
+        """Let a new client send ten writes, and close before any reply."""
+        line = self.connect()
+        assert isinstance(line.protocol, RedisConnection)
+        writes = [encode_command("SETEX", f"k{at}", 100, "x") for at in range(10)]
+        line.write(b"".join(writes) + b"*1\r\n")
+        if only_its_side:
+            line.protocol.readConnectionLost()
+        else:
+            line.hang_up()
+        return line
+
+    def test_half_close(self) -> None:
+        """A client that has closed its side gets all replies."""
+        line = self.send_and_close(only_its_side=True)
+        self.cluster.advance(1)
+        self.assertEqual(line.received(), ["OK"] * 10)
+        self.assertTrue(line.closed)
+
+    def test_fire_and_forget(self) -> None:
+        """What has arrived is executed, although the client is gone."""
+        self.send_and_close(only_its_side=False)
+        self.cluster.advance(1)
+        self.assertEqual((self.ask("DBSIZE"), self.port_of().connections), (10, 1))
+
+    def test_a_client_that_has_given_up(self) -> None:
+        """Its writes are refused if they have waited while the node stood still."""
+        process = self.cluster.process(self.node(0))
+        assert process is not None
+        self.cluster.pause(process)
+        self.cluster.advance(1.5)
+        self.cluster.resume(process)
+        line = self.send_and_close(only_its_side=True)
+        self.cluster.advance(0.5)
+        # Without a socket, the node cannot look behind the first one.
+        first, *others = line.received()
+        self.assertEqual((first, len(others), self.ask("DBSIZE")), ("OK", 9, 1))
+        for reply in others:
+            self.assert_refused(reply, "may have given up")
 
     def test_draining(self) -> None:
         """A node that will stop closes connections between two transactions."""

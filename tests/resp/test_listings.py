@@ -42,7 +42,7 @@ class ListingTests(OneNodeCase):
         self.assertEqual(self.scan("TYPE", "hash", "COUNT", "1000"), [])
         for command, problem in (
             ("SCAN 5", "does not know the cursor"),
-            ("SCAN x", "not an integer"),
+            ("SCAN x", "invalid cursor"),
             ("SCAN 0 COUNT", "syntax error"),
             ("SCAN 0 SIZE 5", "syntax error"),
         ):
@@ -66,10 +66,25 @@ class ListingTests(OneNodeCase):
             (r"a\*", [b"a*"]),
             ("\u00e9", ["\u00e9".encode()]),
             ("nothing", []),
+            ("k99[7-6]", [b"k996", b"k997"]),
+            (r"a[\[]1[\]]", [b"a[1]"]),
+            ("a[^]", [b"a*"]),
         ):
             self.assertEqual(self.ask("KEYS", pattern), keys, pattern)
-        self.assert_refused(self.ask("KEYS", "*a" * 20), "stars")
-        self.assert_refused(self.ask("KEYS", "[z-a]"), "invalid range")
+        self.assert_refused(self.ask("KEYS", "a" * 1025), "1024 bytes")
+
+    def test_many_stars(self) -> None:
+        """A pattern that fits in more ways than could ever be tried is answered."""
+        self.ask("SET", "a" * 200, "x")
+        self.assertEqual(self.ask("KEYS", "*a" * 100 + "*b"), [])
+        self.assertEqual(self.ask("KEYS", "*a" * 100), [b"a" * 200])
+
+    def test_many_searches(self) -> None:
+        """Searches that wait for each other are all answered."""
+        lines = [self.connect() for _ in range(300)]
+        for line in lines:
+            line.send("KEYS", "k001")
+        self.assertEqual([line.answer() for line in lines], [[b"k001"]] * 300)
 
     def test_all(self) -> None:
         """Keys can be counted, drawn and deleted."""

@@ -39,7 +39,9 @@ class TransactionTests(OneNodeCase):
         self.assert_replies(("EXISTS a", 0), ("MULTI", "OK"), ("SET a 1", "QUEUED"))
         self.assert_refused(self.ask("MULTI"), "nested")
         self.assert_refused(self.ask("WATCH", "a"), "not allowed")
-        self.assert_replies(("DISCARD", "OK"), ("EXISTS a", 0), ("MULTI", "OK"))
+        self.assert_replies(("UNWATCH", "QUEUED"), ("EXEC", ["OK", "OK"]))
+        self.assert_replies(("MULTI", "OK"), ("DEL a", "QUEUED"), ("DISCARD", "OK"))
+        self.assert_replies(("DEL a", 1), ("MULTI", "OK"))
         self.assert_replies(("SET a 1", "QUEUED"), ("RENAME x y", "QUEUED"))
         replies = self.ask("EXEC")
         assert isinstance(replies, list)
@@ -50,12 +52,14 @@ class TransactionTests(OneNodeCase):
 
     def test_limits(self) -> None:
         """A transaction that grows too large is refused, and frees its memory."""
-        for command in (["SET", "a", "x" * 2**20], ["PING"]):
+        for command in (["SET", "a", "x" * 2**20], ["PING"], ["INFO", *[""] * 9000]):
             self.ask("MULTI")
             while not isinstance(self.ask(*command), RefusedCommand):
                 pass
             self.assert_refused(self.ask("EXEC"), "EXECABORT")
             self.assertEqual(self.port_of().state.clients.body_bytes.used, 0)
+        self.assertEqual(self.ask("WATCH", *range(6000)), "OK")
+        self.assert_refused(self.ask("WATCH", *range(6000, 12_000)), "watched keys")
 
     def test_watch(self) -> None:
         """EXEC does nothing if a watched key has changed, also if that was undone."""

@@ -23,7 +23,7 @@ def read(*pieces: bytes) -> list[list[bytes]]:
     for piece in pieces:
         reader.feed(piece)
         while (command := reader.next()) is not None:
-            commands.append(command)
+            commands += [command] if command else []
     return commands
 
 
@@ -44,7 +44,7 @@ class ReaderTests(SynchronousTestCase):
         """What a client announces costs nothing before it arrives."""
         reader = CommandReader(BYTES_MAX)
         reader.feed(b"*%d\r\n$400000000\r\nabc" % ARGUMENTS_MAX)
-        self.assertIsNone(reader.next())
+        self.assertFalse(reader.next())
         self.assertLess(reader.held_bytes, 2 * BYTES_MAX)
 
     def test_too_large(self) -> None:
@@ -52,17 +52,38 @@ class ReaderTests(SynchronousTestCase):
         reader = CommandReader(BYTES_MAX)
         large = encode_command("SET", "k", "x" * BYTES_MAX, "EX", "10")
         for at in range(0, len(large), 100):
-            self.assertIsNone(reader.next())
-            self.assertLess(reader.held_bytes, BYTES_MAX + 100)
+            self.assertFalse(reader.next())
+            self.assertLess(reader.held_bytes, BYTES_MAX + 200)
             reader.feed(large[at : at + 100])
         self.assertRaises(TooLarge, reader.next)
         reader.feed(encode_command("PING"))
         self.assertEqual(reader.next(), [b"PING"])
 
+    def test_too_many_arguments(self) -> None:
+        """Such a command is skipped, too, and its error names the limit."""
+        for data in (
+            encode_command(*[""] * (ARGUMENTS_MAX + 1)),
+            b"a " * (ARGUMENTS_MAX + 1) + b"\n",
+        ):
+            reader = CommandReader(BYTES_MAX)
+            reader.feed(data + encode_command("PING"))
+            error = self.assertRaises(TooLarge, reader.next)
+            self.assertIn("10001 arguments; the limit is 10000", str(error))
+            self.assertEqual(reader.next(), [b"PING"])
+
+    def test_a_long_backlog(self) -> None:
+        """Input that has waited is read in parts, and nothing is lost between them."""
+        commands = [[b"ECHO", b"%d" % at * (at % 100)] for at in range(5000)]
+        reader = CommandReader(BYTES_MAX)
+        for command in commands:
+            reader.feed(encode_command(*command))
+        self.assertLess(len(reader.rest()[0]), reader.held_bytes / 2)
+        self.assertEqual(list(filter(None, iter(reader.next, None))), commands)
+
     def test_faults(self) -> None:
         """Input that is not this protocol ends the connection."""
         for data, problem in (
-            (b"*1000000000\r\n", "the limit is"),
+            (b"*3000000000\r\n", "invalid multibulk length"),
             (b"*9999999999999999999999999999\r\n", "invalid multibulk length"),
             (b"*x\r\n", "invalid multibulk length"),
             (b"*1\r\nPING\r\n", "expected '$', got 'P'"),
@@ -82,5 +103,6 @@ class ReaderTests(SynchronousTestCase):
             (b"  a  b ", [b"a", b"b"]),
             (b'set a \'b c\' "\\x41\\n\\""', [b"set", b"a", b"b c", b'A\n"']),
             (b"a ''", [b"a", b""]),
+            (b"a\"b c\" 'it\\'s'", [b"ab c", b"it's"]),
         ):
             self.assertEqual(split_line(line), words)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from twisted_kvs.commands.expiry import EXPIRES_MAX_US
+
 from .redis_case import OneNodeCase
 
 
@@ -82,6 +84,17 @@ class StringTests(OneNodeCase):
         self.cluster.advance(1)
         self.assert_replies(("GET a", None), ("EXPIRE a 5", 0), ("SET a 1", "OK"))
         self.assert_replies(("EXPIRE a -1", 1), ("EXISTS a", 0))
+
+    def test_far_times(self) -> None:
+        """What Redis accepts is accepted, and kept as the latest time of the store."""
+        self.assert_replies(
+            ("SET a 1", "OK"),
+            (f"PEXPIREAT a {2**63 - 1}", 1),
+            ("EXPIRETIME a", EXPIRES_MAX_US // 10**6),
+            (f"PEXPIREAT a {-(2**63)}", 1),
+            ("EXISTS a", 0),
+        )
+        self.assert_refused(self.ask("PEXPIRE", "a", 2**63 - 1), "invalid expire time")
 
     def test_moving(self) -> None:
         """A value keeps its time when it gets another key."""

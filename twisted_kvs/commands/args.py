@@ -5,27 +5,46 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.keys import check_key, check_not_reserved
-from twisted_kvs.core.values import to_stored
+from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
 
 from .replies import RedisError
 
 SYNTAX = "ERR syntax error"
 INTEGERS = range(-(2**63), 2**63)
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+QUOTA_BYTES = 2 * VALUE_BYTES_MAX
+
+
+class Quota:
+    """Limits what one command or transaction shows and copies, and so its work."""
+
+    def __init__(self) -> None:
+        self._spent = 0
+
+    def spend(self, length: int) -> None:
+        """Count bytes, each time that they are used; raise ``TooLarge`` if too many."""
+        self._spent += length
+        if self._spent > QUOTA_BYTES:
+            raise TooLarge(
+                f"the limit for what one command or transaction reads is {QUOTA_BYTES} "
+                "bytes; ask for less at once"
+            )
 
 
 class Args:
     """A cursor over the arguments of one command."""
 
-    def __init__(self, name: str, words: Sequence[bytes], value_bytes_max: int) -> None:
+    def __init__(
+        self, name: str, words: Sequence[bytes], value_bytes_max: int, quota: Quota
+    ) -> None:
         """
         Begin before the first argument.
 
         :param name: of the command, in lower case, for errors.
         """
-        self.name = name
+        self.name, self.quota = name, quota
         self._words, self._at = words, 0
         self._value_bytes_max = value_bytes_max
 

@@ -8,7 +8,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from twisted_kvs.metrics import Kind
 
-from .args import Args, key_of, wrong_count
+from .args import Args, Quota, key_of, wrong_count
 
 _Subject = TypeVar("_Subject")
 _Result = TypeVar("_Result")
@@ -64,9 +64,11 @@ class RedisCall(NamedTuple):
     """Without the name."""
     value_bytes_max: int
 
-    def args(self) -> Args:
-        """Return a new cursor, for one run of the command."""
-        return Args(self.command.name, self.words, self.value_bytes_max)
+    def args(self, quota: Quota | None = None) -> Args:
+        """Return a new cursor, for one run; a transaction has one quota."""
+        return Args(
+            self.command.name, self.words, self.value_bytes_max, quota or Quota()
+        )
 
     def named(self) -> list[str]:
         """

@@ -54,6 +54,7 @@ def copy(keyspace: Keyspace, args: Args) -> Reply:
     held = keyspace.get(old)
     if held is None or (b"REPLACE" not in options and keyspace.get(new) is not None):
         return 0
+    args.quota.spend(len(held.value))
     keyspace.put(new, *held)
     return 1
 

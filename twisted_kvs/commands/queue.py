@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from .args import Quota
 from .command import RedisCall
 from .keyspace import Keyspace
 from .replies import NoArray, RedisError, Reply
@@ -22,9 +23,10 @@ def run_queue(
     if any(keyspace.etag(key) != etag for key, etag in watched.items()):
         return NoArray()
     replies: list[Reply] = []
+    quota = Quota()
     for call in calls:
         try:
-            replies.append(call.command.run(keyspace, call.args()))
+            replies.append(call.command.run(keyspace, call.args(quota)))
         except RedisError as error:
             replies.append(error)
     return replies

@@ -14,6 +14,12 @@ class Status(NamedTuple):
     text: str
 
 
+class Verbatim(NamedTuple):
+    """A text for people; RESP3 marks it."""
+
+    text: bytes
+
+
 class Pushed(NamedTuple):
     """A message that no command has asked for; RESP3 marks it."""
 
@@ -49,6 +55,7 @@ Reply: TypeAlias = Union[
     bytes,
     int,
     Status,
+    Verbatim,
     Pushed,
     NoArray,
     Deletions,

@@ -13,31 +13,34 @@ _OF_SET = {b"NX": 0, b"XX": 0}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
 _OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
 
 
-def _shown(held: Held | None) -> bytes | None:
-    return None if held is None else from_stored(held.value)
+def _shown(args: Args, held: Held | None) -> bytes | None:
+    if held is None:
+        return None
+    args.quota.spend(len(held.value))
+    return from_stored(held.value)
 
 
 def get(keyspace: Keyspace, args: Args) -> Reply:
     """Return a value."""
-    return _shown(keyspace.get(args.key()))
+    return _shown(args, keyspace.get(args.key()))
 
 
 def mget(keyspace: Keyspace, args: Args) -> Reply:
     """Return several values."""
     keys = args.keys()
     keyspace.will_read(keys)
-    return [_shown(keyspace.get(key)) for key in keys]
+    return [_shown(args, keyspace.get(key)) for key in keys]
 
 
 def strlen(keyspace: Keyspace, args: Args) -> Reply:
     """Return the length of a value."""
-    return len(_shown(keyspace.get(args.key())) or b"")
+    return len(_shown(args, keyspace.get(args.key())) or b"")
 
 
 def getrange(keyspace: Keyspace, args: Args) -> Reply:
     """Return a part of a value; negative places count from its end."""
     key, first, last = args.key(), args.integer(), args.integer()
-    content = _shown(keyspace.get(key)) or b""
+    content = _shown(args, keyspace.get(key)) or b""
     if last < first < 0:
         return b""
     first, last = (max(at + len(content), 0) if at < 0 else at for at in (first, last))
@@ -53,9 +56,9 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     if b"NX" in options or b"XX" in options:
         wanted = b"XX" in options
         if keyspace.has(key, likely=wanted) != wanted:
-            return _shown(before) if gets else None
+            return _shown(args, before) if gets else None
     keyspace.put(key, value, before.expires if keeps and before else expires)
-    return _shown(before) if gets else OK
+    return _shown(args, before) if gets else OK
 
 
 def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
@@ -70,7 +73,7 @@ def getset(keyspace: Keyspace, args: Args) -> Reply:
     key, value = args.key(), args.value()
     before = keyspace.get(key)
     keyspace.put(key, value)
-    return _shown(before)
+    return _shown(args, before)
 
 
 def getdel(keyspace: Keyspace, args: Args) -> Reply:
@@ -79,7 +82,7 @@ def getdel(keyspace: Keyspace, args: Args) -> Reply:
     held = keyspace.get(key)
     if held is not None:
         keyspace.delete(key)
-    return _shown(held)
+    return _shown(args, held)
 
 
 def getex(keyspace: Keyspace, args: Args) -> Reply:
@@ -90,7 +93,7 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
         expires = due_of(keyspace, args, options)
         if expires != held.expires:
             renew(keyspace, key, held, expires or None)
-    return _shown(held)
+    return _shown(args, held)
 
 
 def _pairs(args: Args) -> dict[str, bytes]:

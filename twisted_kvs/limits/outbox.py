@@ -76,9 +76,13 @@ class Outbox:
             self._all.used -= self.unread_bytes
             self.unread_bytes = 0
 
-    def is_overdue(self) -> bool:
-        """Return whether the client reads its answers too slowly."""
+    def is_overdue(self, sent_bytes: int = 0) -> bool:
+        """
+        Return whether the client reads its answers too slowly.
+
+        :param sent_bytes: what it has sent instead, which takes time, too.
+        """
         if not (self.full and self.unread_bytes):
             return False
-        limit_s = CLOSE_S + self.unread_bytes / BYTES_PER_S_MIN
+        limit_s = CLOSE_S + (self.unread_bytes + sent_bytes) / BYTES_PER_S_MIN
         return self._now() - self._full_since >= limit_s

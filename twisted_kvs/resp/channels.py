@@ -8,7 +8,7 @@ missed what has changed since.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.task import deferLater
@@ -22,11 +22,15 @@ from twisted_kvs.core.requests import NOW, Following
 from twisted_kvs.node import Node
 from twisted_kvs.requests.watching import Watch
 
-from .globs import fixed_beginning, matcher
+from .globs import Matcher, check_length, fixed_beginning, matcher
+from .pace import TimeSlice
 
 OF_KEY, OF_EVENT = b"__keyspace@0__:", b"__keyevent@0__:"
 CHANNELS_MAX = 1000
 """Limit for the channels and patterns of one client."""
+NAMES_MAX, PATTERNS_MAX = 100_000, 5000
+"""Limits for the different channels and patterns of a node.  Each change of a key is
+compared with each pattern."""
 NAME_BYTES_MAX = 1024
 RETRY_S = 0.1
 _OF_SENTINELS = (b"+", b"-", b"__sentinel__:")
@@ -40,11 +44,12 @@ class Channels:
 
     _log = Logger()
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, pace: TimeSlice) -> None:
         """Begin without any."""
-        self._node = node
+        self._node, self._pace = node, pace
         self._names: dict[bytes, dict[Deliver, None]] = {}
         self._patterns: dict[bytes, dict[Deliver, None]] = {}
+        self._matchers: dict[bytes, Matcher] = {}
         self._since = NOW
         self._watch: Watch | None = None
         self._reading: Deferred[None] | None = None
@@ -53,18 +58,32 @@ class Channels:
         """Return the number of channels and patterns."""
         return len(self._names) + len(self._patterns)
 
+    def check(self, names: Collection[bytes], *, pattern: bool) -> None:
+        """Raise an error unless a client may join all of these."""
+        for name in names:
+            _check(name, pattern=pattern)
+        table = self._patterns if pattern else self._names
+        most, what = (PATTERNS_MAX, "patterns") if pattern else (NAMES_MAX, "channels")
+        if len(table) + sum(name not in table for name in names) > most:
+            raise RedisError(f"ERR the limit is {most} {what} for a node")
+
     async def join(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
         """
         Deliver what is said in a channel from now on.
 
-        :raises KVSError: if nothing can ever be said there, or the feed cannot be read.
+        :raises KVSError: if the feed cannot be read.
         """
-        _check(name, pattern=pattern)
+        await self._pace.keep()
         if self._watch is None and not name.startswith(_OF_SENTINELS):
             await self._open()
-        (self._patterns if pattern else self._names).setdefault(name, {})[deliver] = (
-            None
-        )
+        table = self._patterns if pattern else self._names
+        if name not in table:
+            # Others may have joined since the check.
+            self.check([name], pattern=pattern)
+            table[name] = {}
+            if pattern:
+                self._matchers[name] = matcher(name)
+        table[name][deliver] = None
         if self._reading is None and self._watch is not None:
             self._reading = ensureDeferred(self._read()).addErrback(self._failed)
 
@@ -75,6 +94,8 @@ class Channels:
         listeners.pop(deliver, None)
         if not listeners:
             table.pop(name, None)
+            if pattern:
+                self._matchers.pop(name, None)
         if not self:
             self.stop()
 
@@ -118,8 +139,8 @@ class Channels:
                     entry.key.encode(),
                     b"del" if entry.value is None else b"set",
                 )
-                self._say(OF_KEY + key, event)
-                self._say(OF_EVENT + event, key)
+                await self._say(OF_KEY + key, event)
+                await self._say(OF_EVENT + event, key)
 
     def _failed(self, failure: Failure) -> None:
         self._reading = None
@@ -127,13 +148,15 @@ class Channels:
         if not failure.check(CancelledError):
             self._log.failure("internal error in notifications", failure)
 
-    def _say(self, name: bytes, message: bytes) -> None:
+    async def _say(self, name: bytes, message: bytes) -> None:
         for deliver in list(self._names.get(name, ())):
             deliver(Pushed([b"message", name, message]))
-        for pattern, listeners in list(self._patterns.items()):
-            if matcher(pattern)(name):
-                for deliver in list(listeners):
+        for pattern, matches in list(self._matchers.items()):
+            await self._pace.keep()
+            if matches(name):
+                for deliver in list(self._patterns.get(pattern, ())):
                     deliver(Pushed([b"pmessage", pattern, name, message]))
+        await self._pace.keep()
 
 
 def _check(name: bytes, *, pattern: bool) -> None:
@@ -141,7 +164,7 @@ def _check(name: bytes, *, pattern: bool) -> None:
     if len(name) > NAME_BYTES_MAX:
         raise RedisError(f"ERR the limit for a channel is {NAME_BYTES_MAX} bytes")
     if pattern:
-        matcher(name)
+        check_length(len(name))
     begins = fixed_beginning(name).encode() if pattern else name
     spoken = (OF_KEY, OF_EVENT)
     if begins.startswith((*spoken, *_OF_SENTINELS)):
@@ -153,6 +176,9 @@ def _check(name: bytes, *, pattern: bool) -> None:
         )
 
 
-def keys_of(name: bytes) -> str:
+def keys_of(name: bytes, *, pattern: bool) -> str:
     """Return what all keys begin with that a channel or pattern may name."""
-    return fixed_beginning(name.removeprefix(OF_KEY)) if name.startswith(OF_KEY) else ""
+    if not name.startswith(OF_KEY):
+        return ""
+    key = name.removeprefix(OF_KEY)
+    return fixed_beginning(key) if pattern else key.decode(errors="replace")

@@ -6,6 +6,8 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias, TypeVar
 
+from twisted.internet.defer import DeferredSemaphore
+
 from twisted_kvs.commands.command import Command, RedisCall
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.replies import Reply, settled
@@ -16,8 +18,14 @@ from twisted_kvs.node import Node
 from twisted_kvs.requests.transactions import Transactions
 
 from .channels import Channels
+from .pace import TimeSlice
+from .reader import ARGUMENT_BYTES
 
 CURSORS_MAX = 10_000
+WATCHED_BYTES = 1024
+"""The memory of a watched key, at most."""
+SEARCHES_MAX = 4
+"""How many commands may collect all keys at the same time; others wait."""
 RECENT_S = 5.0
 """A new client may have lost its node.  For so long, nodes that are asked for it first
 ask the others for what they have acknowledged.  Later gossip has spread that."""
@@ -73,6 +81,7 @@ class Shared:
     """By their names in upper case."""
     transactions: Transactions
     channels: Channels
+    pace: TimeSlice
     access: Access
     state: PortState
     began: float
@@ -83,6 +92,9 @@ class Shared:
     """How many connections there were."""
     cursors: dict[int, str] = field(default_factory=dict)
     """Where each SCAN continues; the oldest are forgotten."""
+    searches: DeferredSemaphore = field(
+        default_factory=lambda: DeferredSemaphore(SEARCHES_MAX)
+    )
 
     def remember(self, cursor: int, after: str) -> None:
         """Keep the place of a SCAN."""
@@ -105,7 +117,7 @@ class RedisClient:
     deliver: Callable[[Reply], None]
     """Sends a message that no command has asked for."""
     has_left: Callable[[], bool]
-    """Whether it has closed the connection, or may have given up."""
+    """Whether it may have given up waiting."""
     used: bool = False
     """Whether a command has used a key."""
     protocol: int = 2
@@ -116,6 +128,7 @@ class RedisClient:
     queue: list[RedisCall] | None = None
     """After MULTI."""
     queued_bytes: int = 0
+    queued_words: int = 0
     spoilt: bool = False
     """Whether a command was refused since MULTI."""
     watched: dict[str, str] = field(default_factory=dict)
@@ -129,6 +142,12 @@ class RedisClient:
     def subscribed(self) -> bool:
         """Whether it waits for messages."""
         return bool(self.channels or self.patterns)
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of its transaction, at most."""
+        queued = self.queued_bytes + ARGUMENT_BYTES * self.queued_words
+        return queued + WATCHED_BYTES * len(self.watched)
 
     @property
     def is_plain(self) -> bool:
@@ -149,7 +168,10 @@ class RedisClient:
         :raises Overloaded: if it has.
         """
         if self.has_left():
-            raise Overloaded("this node was suspended; send the write again")
+            raise Overloaded(
+                "this node has answered too slowly, and the client may have given up; "
+                "the write was not executed"
+            )
 
     async def catch_up(self) -> bool:
         """
@@ -184,5 +206,5 @@ class RedisClient:
 
     def forget_transaction(self) -> None:
         """End MULTI and WATCH."""
-        self.queue, self.queued_bytes = None, 0
+        self.queue, self.queued_bytes, self.queued_words = None, 0, 0
         self.spoilt, self.watched = False, {}

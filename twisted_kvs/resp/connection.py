@@ -2,8 +2,9 @@
 One connection of a Redis client: it reads commands, runs them, and sends the replies.
 
 Invariants: commands run in the order in which they came, and a command that waits, as
-for the disk, lets the next ones wait, too.  Nothing is read while the client does not
-take its replies, so a connection has a limit for its memory.
+for the disk, lets the next ones wait, too.  Many clients send a whole pipeline before
+they read, so input is kept, up to a limit, while replies are unread.  What has arrived
+runs even if the client closes the connection, unless it may have given up waiting.
 
 Redis clients do not repeat a command that was refused.  So an overloaded node lets them
 wait for a while, and refuses only then.
@@ -15,28 +16,36 @@ from enum import Enum, auto
 from typing import Any
 
 from twisted.internet.defer import Deferred, ensureDeferred
-from twisted.internet.interfaces import IPushProducer, ITCPTransport
+from twisted.internet.interfaces import (
+    IHalfCloseableProtocol,
+    IPushProducer,
+    ITCPTransport,
+)
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twisted_kvs.commands.replies import RedisError, Reply
-from twisted_kvs.core.errors import KVSError, Overloaded, TooLarge
+from twisted_kvs.core.errors import KVSError, Overloaded, TooLarge, Unauthorized
 from twisted_kvs.limits.outbox import Outbox
 from twisted_kvs.limits.port import Port
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.tls import HANDSHAKE
 
 from .client import RedisClient, Shared
+from .commands.multi import BRACKETS, refuse
 from .commands.subscriptions import leave_all
 from .interpreter import Interpreter
+from .pace import SLICE_S
 from .plain import Answered, begins_plain, find, lone_key
 from .reader import CommandReader, ProtocolFault
 from .request_log import RequestLog
 from .wire import NIL, encode, encode_error
 
 READ_AHEAD_BYTES = 64 * 1024
-"""Reading pauses if more than this waits for its turn."""
+"""Reading pauses if more than this waits for its turn, unless replies are unread."""
+PIPELINE_SHARE = 4
+"""Then a connection may keep one such part of the limit for request bodies."""
 UNREAD_BYTES_MAX = 64 * 1024
 """If a client has not read more than this of its replies, its next command waits."""
 MESSAGES_BYTES_MAX = 1024 * 1024
@@ -51,6 +60,8 @@ PATIENCE_S, OVERLOADED_S = 0.5, 5.0
 """How long an overloaded node lets a command wait before it refuses it, and after that
 refuses others at once."""
 RETRY_S = 0.02
+GIVE_UP_S = 1.0
+"""A client that has had no reply for so long may have written at another node."""
 _OF_HTTP = (b"POST", b"HOST:")
 """A web page can make a browser send a form whose lines are commands."""
 
@@ -63,7 +74,7 @@ class RedisStage(Enum):
     RUNNING = auto()
     """A command waits, as for the disk."""
     DELAYED = auto()
-    """A command waits until the node has room."""
+    """A command waits until the node has room, or others have had their turn."""
     CLOSING = auto()
     """It runs no more commands, or is closed."""
 
@@ -71,7 +82,7 @@ class RedisStage(Enum):
 READING, RUNNING, DELAYED, CLOSING = RedisStage
 
 
-@implementer(IPushProducer)
+@implementer(IHalfCloseableProtocol, IPushProducer)
 class RedisConnection(Protocol):
     """The connection of one client."""
 
@@ -85,10 +96,16 @@ class RedisConnection(Protocol):
     _reads = _paused = _outlived_pause = False
     """Whether ``_read_on`` is on the stack; the transport is paused; the connection is
     older than the last pause of this process."""
+    _input_ended = _lost = False
+    """Whether the client has closed its side; nothing can be sent either."""
+    _woken = 0.0
+    """When input came while the connection was at rest."""
+    _slow_at = float("-inf")
+    """When a reply came so late that the client may have given up."""
     _is_ready = False
     """Whether a plain GET could be answered at once."""
     _held = 0
-    """Bytes reserved for incomplete commands."""
+    """Bytes reserved for commands that wait."""
     _since = 0.0
     """When the incomplete command began, or the end of the connection."""
     _refused_at: float | None = None
@@ -127,21 +144,39 @@ class RedisConnection(Protocol):
         else:
             self._state.seats.idles(self, True)
 
+    def readConnectionLost(self) -> None:
+        """Run the commands that are here, and close."""
+        self._input_ended = True
+        self._shared.clients.pop(self.client.number, None)
+        self._read_on()
+
+    def writeConnectionLost(self) -> None:
+        """Do nothing; this end never closes only its side."""
+
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Release everything that the connection has reserved."""
-        self.stage = CLOSING
+        """Run the commands that are here, without replies, and release everything."""
+        self._lost, self.outbox.full = True, False
         self.outbox.forget()
+        if self.stage is CLOSING:
+            self._release()
+        else:
+            self.readConnectionLost()
+
+    def _release(self) -> None:
         self._reserve(0)
         leave_all(self.client)
         self._shared.clients.pop(self.client.number, None)
         self._port.lost(self)
 
     def _has_left(self) -> bool:
+        """Return whether the client may have given up waiting."""
         self._port.notice_pause()
-        return (
-            self._outlived_pause
-            or self.stage is CLOSING
-            or self.outbox.closed_by_peer()
+        if self._outlived_pause or self.stage is CLOSING:
+            return True
+        # Input that has waited in the socket is read just after the stall.
+        waited = max(self._slow_at, self._shared.node.stalls.last() + GIVE_UP_S)
+        return waited > self._woken and (
+            self._input_ended or self.outbox.closed_by_peer()
         )
 
     # Input.
@@ -152,9 +187,13 @@ class RedisConnection(Protocol):
             return
         if self._is_ready and self._answer_alone(data):
             return
-        if data[0] == HANDSHAKE and not self._reader.held_bytes:
-            self._end(RedisError("ERR this port does not speak TLS"))
-            return
+        if not self._reader.held_bytes:
+            if data[0] == HANDSHAKE:
+                self._end(RedisError("ERR this port does not speak TLS"))
+                return
+            self._since = self._now()
+            if self._rests():
+                self._woken = self._since
         self._reader.feed(data)
         self._read_on()
 
@@ -188,19 +227,26 @@ class RedisConnection(Protocol):
             self.close()
         self._reads = True
         began = self._now()
-        while not self._must_wait():
-            if self._kept is not None or not self._take_plain(began):
-                command = self._next()
-                if command is None:
-                    break
-                if isinstance(command, KVSError):
-                    self._refuse(command)
-                elif self._may_begin(command):
-                    self._run(command, began)
+        while not self._must_wait() and self._take_next(began):
             if self.outbox.unread_bytes > UNREAD_BYTES_MAX:
                 self.outbox.send()
+            if self.stage is READING and self._now() - began > SLICE_S:
+                self._delay(0)
         self._reads = False
         self._after_reading(began)
+
+    def _take_next(self, began: float) -> bool:
+        """Run what comes next; returns False if more must arrive first."""
+        if self._kept is not None or not self._take_plain(began):
+            command = self._next()
+            if not command:
+                return command is not None
+            if isinstance(command, KVSError):
+                self._refuse(command)
+            elif self._may_begin(command):
+                self._run(command, began)
+        self._since = began
+        return True
 
     def _must_wait(self) -> bool:
         outbox = self.outbox
@@ -223,13 +269,12 @@ class RedisConnection(Protocol):
             return ProtocolFault("this port does not speak HTTP")
         return args
 
-    def _refuse(self, error: KVSError) -> None:
+    def _refuse(self, error: KVSError, name: bytes = b"") -> None:
         """Answer with an error in place of a command."""
-        self._interpreter.refused()
         if isinstance(error, ProtocolFault):
             self._end(error)
         else:
-            self._put(encode_error(error))
+            self._put(encode_error(refuse(self.client, name.upper(), error)))
 
     def _may_begin(self, command: list[bytes]) -> bool:
         """Return whether the node has room for a command; else keep or refuse it."""
@@ -237,23 +282,32 @@ class RedisConnection(Protocol):
         try:
             state.admit(self, state.clients, 0)
         except Overloaded as error:
+            if command[0].upper() in BRACKETS:
+                return True
             now = self._now()
             if self._refused_at is None or now - self._refused_at > OVERLOADED_S:
                 self._refused_at = now
             if now - self._refused_at < PATIENCE_S:
-                self._kept, self.stage = command, DELAYED
-                self._port.reactor.callLater(RETRY_S, self._go_on)
+                self._kept = command
+                self._delay(RETRY_S)
             else:
-                self._refuse(error)
+                self._refuse(error, command[0])
             return False
         self._refused_at = None
         return True
+
+    def _delay(self, seconds: float) -> None:
+        self.stage = DELAYED
+        self._port.reactor.callLater(seconds, self._go_on)
 
     def _go_on(self) -> None:
         """Read on after a command has waited."""
         if self.stage is not CLOSING:
             self.stage = READING
-        self._read_on()
+            self._read_on()
+        elif self._lost:
+            # The command may have subscribed after the release.
+            leave_all(self.client)
 
     def _take_plain(self, began: float) -> bool:
         """Run the plain commands that come next; returns whether there were any."""
@@ -303,20 +357,24 @@ class RedisConnection(Protocol):
         """Send the replies, pause or go on reading, and reserve memory."""
         if self.stage is CLOSING:
             return
-        if self._state.draining and self._rests():
+        self.outbox.send()
+        waiting, waits = self._reader.held_bytes, self._must_wait()
+        if (self._input_ended and not waits) or (
+            self._state.draining and self._rests()
+        ):
             self._end()
             return
-        self.outbox.send()
-        waiting = self._reader.held_bytes
-        if waiting > FREE_BYTES or self._held or self.client.queued_bytes:
+        held = waiting + self.client.held_bytes
+        if held > FREE_BYTES or self._held:
             try:
-                self._reserve(waiting + self.client.queued_bytes)
-            except Overloaded as error:
+                self._check_pipeline(waiting)
+                self._reserve(held if held > FREE_BYTES else 0)
+            except KVSError as error:
                 self._end(error)
                 return
-        if not waiting or self._must_wait():
+        if waits:
             self._since = now
-        self._pause(self._must_wait() and waiting > READ_AHEAD_BYTES)
+        self._pause(waits and waiting > READ_AHEAD_BYTES and not self.outbox.full)
         idle = self._rests() and not (self.client.subscribed or self.outbox.full)
         self._state.seats.idles(self, idle)
         self._is_ready = idle and self._log is None and self.client.is_plain
@@ -331,8 +389,19 @@ class RedisConnection(Protocol):
             or client.watched
         )
 
+    def _check_pipeline(self, waiting: int) -> None:
+        """Raise ``TooLarge`` if the client has sent too much without reading."""
+        settings = self._state.settings
+        share = settings.body_bytes_in_flight_max // PIPELINE_SHARE
+        most = max(share, settings.body_bytes_max)
+        if self.outbox.full and waiting > most:
+            raise TooLarge(
+                f"the limit for a pipeline whose replies are not read is {most} bytes; "
+                "this command and all later ones were not executed"
+            )
+
     def _reserve(self, length: int) -> None:
-        """Reserve memory for incomplete commands, or raise ``Overloaded``."""
+        """Reserve memory for commands that wait, or raise ``Overloaded``."""
         body_bytes = self._state.clients.body_bytes
         if length > self._held:
             body_bytes.take(length - self._held)
@@ -341,7 +410,7 @@ class RedisConnection(Protocol):
         self._held = length
 
     def _pause(self, pause: bool) -> None:
-        if pause != self._paused:
+        if pause != self._paused and not self._input_ended:
             self._paused = pause
             if pause:
                 self.transport.pauseProducing()
@@ -358,6 +427,8 @@ class RedisConnection(Protocol):
             return
         self._put(answered.replies)
         seconds, requests = self._now() - began, self._state.requests
+        if seconds > GIVE_UP_S:
+            self._slow_at = began + seconds
         for kind, status in answered.results:
             requests.answered(kind, status, None if status == 503 else seconds)
         if self._log is not None and args is not None:
@@ -366,18 +437,29 @@ class RedisConnection(Protocol):
             self._end()
 
     def _put(self, replies: bytes) -> None:
-        self.outbox.put(replies, counted=len(replies))
+        if not self._lost:
+            self.outbox.put(replies, counted=len(replies))
 
     def _deliver(self, message: Reply) -> None:
         """Send a message of a channel."""
-        if self.stage is CLOSING:
+        if self.stage is CLOSING or self._lost or not self._may_listen():
             return
         encoded = encode(message, self.client.protocol)
         if self.outbox.put(encoded, counted=len(encoded)):
             self._port.send_soon(self)
+        if self.outbox.unread_bytes > UNREAD_BYTES_MAX:
+            self.outbox.send()
         if self.outbox.unread_bytes > MESSAGES_BYTES_MAX:
-            self._end()
             self.abort()
+
+    def _may_listen(self) -> bool:
+        """Return whether the token of a subscriber is valid; else disconnect it."""
+        try:
+            self.client.token()
+        except Unauthorized as error:
+            self._end(error)
+            return False
+        return True
 
     def end_turn(self) -> None:
         """Send the messages of this turn of the reactor."""
@@ -386,12 +468,16 @@ class RedisConnection(Protocol):
     def pauseProducing(self) -> None:
         """Run no more commands for now: the client does not take its replies."""
         self.outbox.full, self._is_ready = True, False
+        self._pause(False)
 
     def resumeProducing(self) -> None:
         """Release the replies and read on; Twisted calls this when all are sent."""
         self.outbox.full = False
         self.outbox.forget()
-        self._read_on()
+        if self.stage is CLOSING:
+            self._hang_up()
+        else:
+            self._read_on()
 
     def stopProducing(self) -> None:
         """Do nothing; Twisted calls ``connectionLost`` next."""
@@ -407,22 +493,31 @@ class RedisConnection(Protocol):
         self.outbox.send()
         self.stage, self._is_ready, self._since = CLOSING, False, self._now()
         self._state.seats.idles(self, False)
+        self._reader = CommandReader(0)
+        self.client.forget_transaction()
+        self._reserve(0)
+        if self._lost:
+            self._release()
+        elif not self.outbox.full:
+            # Else the client may still be sending, and reads only when it is done.
+            self._hang_up()
+
+    def _hang_up(self) -> None:
         self.transport.unregisterProducer()
         self.transport.loseConnection()
 
     def check(self, now: float) -> None:
         """Close the connection if it exceeds a time limit; called every second."""
-        if self.outbox.is_overdue() or (
-            self.stage is CLOSING and now - self._since > CLOSE_S
-        ):
-            self.transport.abortConnection()
+        lingers = self.stage is CLOSING and now - self._since > CLOSE_S
+        if lingers or self.outbox.is_overdue(self._reader.held_bytes):
+            self.abort()
         elif (
             self._reader.held_bytes
             and not self._must_wait()
             and now - self._since > COMMAND_S
         ):
             self._end(RedisError("ERR the command arrived too slowly"))
-        elif self._state.draining and self.client.subscribed:
+        elif self.client.subscribed and self._may_listen() and self._state.draining:
             # It subscribes at the node to which it connects next.
             self._end()
 
@@ -450,4 +545,6 @@ class RedisConnection(Protocol):
 
     def abort(self) -> None:
         """Close at once, without a reply."""
-        self.transport.abortConnection()
+        self._end()
+        if not self._lost:
+            self.transport.abortConnection()

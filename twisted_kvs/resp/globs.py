@@ -1,64 +1,72 @@
-"""Patterns of KEYS, SCAN, CONFIG GET and PSUBSCRIBE."""
+"""
+Patterns of KEYS, SCAN, CONFIG GET and PSUBSCRIBE, as Redis reads them.
+
+Invariant: a match takes at most the length of the text times that of the pattern.  What
+stands between two stars is matched at its first place, and never tried at another one.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import lru_cache
+from typing import TypeAlias
 
 from twisted_kvs.commands.replies import RedisError
 
 PATTERN_BYTES_MAX = 1024
-STARS_MAX = 8
-"""Each further star multiplies the time that a long key takes."""
+_PART = re.compile(rb"\[(\^?)((?:\\.|[^]]-.|[^]])*+)\]?|\*+|\\?.", re.DOTALL)
+"""A choice in brackets, stars, or one character."""
+_CHOSEN = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
+_FIXED = re.compile(rb"(?:\\.|[^*?\[])*", re.DOTALL)
+
+Matcher: TypeAlias = Callable[[bytes], object]
 
 
-@lru_cache(maxsize=1000)
-def matcher(pattern: bytes) -> Callable[[bytes], object]:
+def matcher(pattern: bytes) -> Matcher:
     """
     Return a function that says whether a text matches.
 
     :raises RedisError: if the pattern is too long.
     """
-    parts: list[bytes] = []
-    stars, at = 0, 0
-    while at < len(pattern):
-        char = pattern[at : at + 1]
-        at += 1
-        if char == b"*":
-            if not parts or parts[-1] != b".*":
-                parts.append(b".*")
-                stars += 1
-        elif char == b"?":
-            parts.append(b".")
-        elif char == b"[":
-            end = pattern.find(b"]", at + 1)
-            end = len(pattern) if end < 0 else end
-            parts.append(_choice(pattern[at:end]))
-            at = end + 1
+    check_length(len(pattern))
+    between_stars = [b""]
+    for part in _PART.finditer(pattern):
+        if part[0].startswith(b"*"):
+            between_stars.append(b"")
+        elif part[2] is not None:
+            between_stars[-1] += _choice(part[2], negated=bool(part[1]))
         else:
-            if char == b"\\" and at < len(pattern):
-                char = pattern[at : at + 1]
-                at += 1
-            parts.append(re.escape(char))
-    if len(pattern) > PATTERN_BYTES_MAX or stars > STARS_MAX:
-        raise RedisError(
-            f"ERR the pattern is too long; the limits are {PATTERN_BYTES_MAX} bytes "
-            f"and {STARS_MAX} stars"
-        )
-    try:
-        return re.compile(b"".join(parts), re.DOTALL).fullmatch
-    except re.error:
-        raise RedisError("ERR the pattern has an invalid range") from None
+            between_stars[-1] += b"." if part[0] == b"?" else re.escape(part[0][-1:])
+    whole, *others = between_stars
+    if others:
+        whole += b"".join([b"(?>.*?%b)" % one for one in others[:-1]])
+        whole += b".*" + others[-1]
+    return re.compile(whole, re.DOTALL).fullmatch
 
 
-def _choice(inside: bytes) -> bytes:
-    negated = inside.startswith(b"^")
-    body = re.sub(rb"([\\\[\]^&~|])", rb"\\\1", inside[negated:])
-    return b"[%b%b]" % (b"^" if negated else b"", body) if body else b"(?!)"
+def check_length(length: int) -> None:
+    """Raise an error if patterns have too many bytes."""
+    if length > PATTERN_BYTES_MAX:
+        raise RedisError(f"ERR the limit for patterns is {PATTERN_BYTES_MAX} bytes")
+
+
+def _choice(inside: bytes, *, negated: bool) -> bytes:
+    ranges = b""
+    for found in _CHOSEN.findall(inside):
+        ends = b"".join(found)
+        ranges += rb"\x%02x-\x%02x" % (min(ends), max(ends))
+    if not ranges:
+        return b"." if negated else b"(?!)"
+    return b"[^%b]" % ranges if negated else b"[%b]" % ranges
 
 
 def fixed_beginning(pattern: bytes) -> str:
-    """Return what every text begins with that matches."""
-    found = re.match(rb"[^*?\[\\]*", pattern)
-    return found.group().decode(errors="ignore") if found else ""
+    """Return what every text in UTF-8 begins with that matches."""
+    found = _FIXED.match(pattern)
+    assert found is not None
+    return re.sub(rb"(?s)\\(.)", rb"\1", found[0]).decode(errors="ignore")
+
+
+def literal(text: str) -> bytes:
+    """Return a pattern that matches only this text."""
+    return re.sub(rb"[*?\[\\]", rb"\\\g<0>", text.encode())

@@ -8,7 +8,6 @@ from typing import Any
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
-from twisted_kvs.commands.args import quoted
 from twisted_kvs.commands.command import Command, RedisCall, Runs
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import InternalError, KVSError, Unauthorized
@@ -16,10 +15,12 @@ from twisted_kvs.core.requests import Write
 from twisted_kvs.metrics import Kind
 
 from .client import Later, RedisClient
-from .commands.multi import enqueue
-from .commands.refusals import reason
+from .commands.multi import QUEUED, enqueue, refuse
+from .commands.refusals import unknown
 from .plain import Answered, PlainRun
 from .wire import encode, encode_error
+
+LARGE_BYTES = 64 * 1024
 
 
 class Interpreter:
@@ -73,12 +74,16 @@ class Interpreter:
         known = self._shared.commands.get(name)
         kind = Kind.OTHER if known is None else known.kind
         try:
-            result = self._begin(name, args, known)
+            call = self._accept(name, args, known)
+        except Exception as error:
+            return self._refused(refuse(self._client, name, self._known(error)), kind)
+        try:
+            result = QUEUED if call is None else self._begin(call)
+            if isinstance(result, Coroutine):
+                return ensureDeferred(self._wait(result, kind))
+            return self._answered(result, kind)
         except Exception as error:
             return self._refused(error, kind)
-        if isinstance(result, Coroutine):
-            return ensureDeferred(self._wait(result, kind))
-        return self._answered(result, kind)
 
     async def _wait(self, running: Later, kind: Kind) -> Answered:
         try:
@@ -88,11 +93,14 @@ class Interpreter:
 
     def _answered(self, reply: Reply, kind: Kind) -> Answered:
         status = 404 if reply is None and kind is Kind.GET else 200
-        return Answered(encode(reply, self._client.protocol), [(kind, status)])
+        encoded = encode(reply, self._client.protocol)
+        if len(encoded) > LARGE_BYTES and kind in {Kind.GET, Kind.LIST}:
+            # Many such commands may have begun while there was room.
+            self._shared.state.answers.check(1)
+        return Answered(encoded, [(kind, status)])
 
     def _refused(self, error: Exception, kind: Kind) -> Answered:
         known = self._known(error)
-        self.refused()
         return Answered(encode_error(known), [(kind, known.status)])
 
     def _known(self, error: Exception) -> KVSError:
@@ -102,29 +110,30 @@ class Interpreter:
         self._log.failure("internal error in a command of a Redis client")
         return InternalError("internal error; see this node's log")
 
-    def refused(self) -> None:
-        """Note that a command was refused: if it is part of a transaction, EXEC is."""
-        if self._client.queue is not None:
-            self._client.spoilt = True
-
-    def _begin(
+    def _accept(
         self, name: bytes, args: list[bytes], known: Command[Any, Any] | None
-    ) -> Reply | Later:
+    ) -> RedisCall | None:
+        """Return a call that may run now; None if it was queued."""
         client = self._client
         if known is None or Runs.BEFORE_LOGIN not in known.runs:
             client.token()
         if known is None:
-            raise RedisError(reason(name) or f"ERR unknown command '{quoted(args[0])}'")
+            raise unknown(args)
         known.check(len(args))
         listens = client.subscribed and client.protocol == 2
         if listens and Runs.SUBSCRIBED not in known.runs:
             raise RedisError(
-                f"ERR Can't execute '{known.name}': only (P)SUBSCRIBE, "
-                "(P)UNSUBSCRIBE, PING, QUIT and RESET are allowed in this context"
+                f"ERR Can't execute '{known.name}': only (P|S)SUBSCRIBE / "
+                "(P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             )
         call = RedisCall(known, args[1:], self._node.settings.value_bytes_max)
         if client.queue is not None and Runs.IN_MULTI not in known.runs:
-            return enqueue(client, call)
+            enqueue(client, call)
+            return None
+        return call
+
+    def _begin(self, call: RedisCall) -> Reply | Later:
+        client, known = self._client, call.command
         if known.keys is None:
             reply: Reply | Later = known.run(client, call.args())
             return reply

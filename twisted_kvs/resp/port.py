@@ -19,6 +19,7 @@ from .channels import Channels
 from .client import Access, Shared
 from .commands.table import COMMANDS
 from .connection import RedisConnection
+from .pace import TimeSlice
 from .request_log import RequestLog
 
 
@@ -54,13 +55,15 @@ class RedisPort(Port, Factory):
             keys=node.reads,
             changes=node.writes,
         )
+        pace = TimeSlice(runtime.clock)
         self._certificates = certificates
         self._log = RequestLog() if logs_requests else None
         self.shared = Shared(
             node=node,
             commands=COMMANDS,
             transactions=transactions,
-            channels=Channels(node),
+            channels=Channels(node, pace),
+            pace=pace,
             access=Access(decode, wall_us=runtime.wall_us),
             state=state,
             began=runtime.now(),

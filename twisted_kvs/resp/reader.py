@@ -2,8 +2,9 @@
 Splits what a client sends into commands: arrays of bulk strings, or lines of text.
 
 Invariants: a command takes memory only as its bytes arrive, whatever it announces.  One
-that is too large is read to its end and dropped, so that the client gets an error and
-can go on.  Every other fault ends the connection, because nothing after it is certain.
+that is too large, or has too many arguments, is read to its end and dropped, so that
+the client gets an error and can go on.  Every other fault ends the connection, because
+nothing after it is certain.  One call of ``next`` looks at a limited amount of input.
 """
 
 from __future__ import annotations
@@ -14,12 +15,19 @@ from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.errors import TooLarge
 
 ARGUMENTS_MAX = 10_000
-BULK_BYTES_MAX = 512 * 2**20
-"""What Redis accepts.  Longer ones are not even read and dropped."""
+ARGUMENT_BYTES = 48
+"""The memory of an argument besides its content."""
+COUNT_MAX, BULK_BYTES_MAX = 2**31 - 1, 512 * 2**20
+"""What Redis accepts.  Larger commands are not even read and dropped."""
+WINDOW_BYTES = 256 * 1024
+"""How much of the input that waits is taken at once, unless an argument needs more."""
 LINE_BYTES_MAX = 64 * 1024
 _HEAD_BYTES_MAX = 24
 _NUMBER = re.compile(rb"-?[0-9]{1,18}")
-_WORD = re.compile(rb"""\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s"']+))(?=\s|\Z)""")
+_WORD = re.compile(
+    rb"""\s*+([^ \t\r"']*+)(?:"((?:\\.|[^"])*+)"|'((?:\\'|[^'])*+)')?(?=\s|\Z)"""
+)
+"""Plain characters, then maybe a part in quotes."""
 _ESCAPE = re.compile(rb"\\(x[0-9A-Fa-f]{2}|.)", re.DOTALL)
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
@@ -43,11 +51,12 @@ class CommandReader:
         self._bytes_max = bytes_max
         self._input = b""
         self._at = 0
-        self._pieces: list[bytes] = []
+        self._later = bytearray()
         """What has arrived after ``_input``."""
-        self._pieces_bytes = 0
         self._needed = 0
-        """With fewer bytes in ``_pieces`` there is nothing to do."""
+        """How many bytes ``_input`` lacks at least; 0: it may have a whole command."""
+        self._count = 0
+        """How many arguments the present command has."""
         self._args: list[bytes] = []
         self._missing = 0
         """How many arguments of the present command have not arrived."""
@@ -59,54 +68,64 @@ class CommandReader:
     @property
     def held_bytes(self) -> int:
         """The memory that waits for the rest of a command, about; 0: none has begun."""
-        kept = min(self._size, self._bytes_max) + (self._missing > 0)
-        return len(self._input) - self._at + self._pieces_bytes + kept
+        held = len(self._input) - self._at + len(self._later)
+        if self._missing:
+            kept = min(self._size, self._bytes_max)
+            held += kept + ARGUMENT_BYTES * (len(self._args) + 1)
+        return held
 
     def feed(self, data: bytes) -> None:
         """Add input."""
-        if self._pieces or self._needed or self._at < len(self._input):
-            self._pieces.append(data)
-            self._pieces_bytes += len(data)
+        if self._later or self._needed or self._at < len(self._input):
+            self._later += data
         else:
             self._input, self._at = data, 0
 
     def rest(self) -> tuple[bytes, int]:
-        """Return the input, and where the next command begins; empty within one."""
-        if self._missing or self._args:
+        """Return some input, and where the next command begins; empty within one."""
+        if self._missing:
             return b"", 0
-        if self._pieces:
+        if self._later and len(self._input) - self._at < LINE_BYTES_MAX:
             self._join()
         return self._input, self._at
 
     def skip(self, to: int) -> None:
         """Continue at another place of the input that ``rest`` has returned."""
         self._at = to
+        if to == len(self._input):
+            # An idle connection must not keep its last command.
+            self._input, self._at = b"", 0
 
     def next(self) -> list[bytes] | None:
         """
-        Return the next command with its arguments; None if it is not complete.
+        Return the next command with its arguments.
 
+        :returns: None if more must arrive first; an empty list: call it again.
         :raises TooLarge: in place of a command that is.
         :raises ProtocolFault: if the connection must be closed.
         """
-        while True:
-            if self._pieces and self._pieces_bytes >= self._needed:
-                self._join()
-            if self._missing:
-                if not self._read_arguments():
-                    return None
-            elif not self._begin():
+        if self._needed or self._at == len(self._input):
+            if len(self._later) < max(self._needed, 1):
                 return None
-            if not self._missing and self._args:
-                return self._finish()
+            self._join()
+        if (self._missing or self._begin()) and self._read_arguments():
+            return self._finish()
+        return []
 
     def _join(self) -> None:
-        self._input = b"".join([self._input[self._at :], *self._pieces])
-        self._pieces, self._pieces_bytes, self._at, self._needed = [], 0, 0, 0
+        taken = max(self._needed, WINDOW_BYTES)
+        self._input = self._input[self._at :] + self._later[:taken]
+        del self._later[:taken]
+        self._at = self._needed = 0
 
     def _finish(self) -> list[bytes]:
-        args, size = self._args, self._size
+        args, size, count = self._args, self._size, self._count
         self._args, self._size = [], 0
+        self.skip(self._at)
+        if count > ARGUMENTS_MAX:
+            raise TooLarge(
+                f"the command has {count} arguments; the limit is {ARGUMENTS_MAX}"
+            )
         if size > self._bytes_max:
             raise TooLarge(
                 f"the command has {size} bytes; the limit is {self._bytes_max}"
@@ -133,18 +152,14 @@ class CommandReader:
 
     def _begin(self) -> bool:
         """Begin a command; returns whether it could."""
-        if self._at >= len(self._input):
-            return False
         if self._input[self._at] != 42:
             return self._read_text()
         count = self._line(42, "multibulk")
         if count is None:
             return False
-        if count > ARGUMENTS_MAX:
-            raise ProtocolFault(
-                f"a command has {count} arguments; the limit is {ARGUMENTS_MAX}"
-            )
-        self._missing = max(count, 0)
+        if count > COUNT_MAX:
+            raise ProtocolFault("invalid multibulk length")
+        self._missing = self._count = max(count, 0)
         return True
 
     def _read_arguments(self) -> bool:
@@ -165,7 +180,7 @@ class CommandReader:
             if not 0 <= length <= BULK_BYTES_MAX:
                 raise ProtocolFault("invalid bulk length")
             start, end = self._at, self._at + length
-            if self._size + length > self._bytes_max:
+            if self._size + length > self._bytes_max or self._count > ARGUMENTS_MAX:
                 self._size += length
                 self._drop = length + 2
                 continue
@@ -188,10 +203,6 @@ class CommandReader:
         if self._drop:
             self._needed = 1
             return False
-        if self._args:
-            # What was dropped counts in the error; the rest is not needed either.
-            del self._args[1:]
-        self._args.append(b"")
         self._missing -= 1
         return True
 
@@ -205,6 +216,7 @@ class CommandReader:
             return False
         line, self._at = self._input[self._at : end], end + 1
         self._args = split_line(line)
+        self._count = len(self._args)
         return True
 
 
@@ -220,11 +232,10 @@ def split_line(line: bytes) -> list[bytes]:
         found = _WORD.match(line, at)
         if found is None:
             raise ProtocolFault("unbalanced quotes in request")
-        quoted, single, plain = found.groups()
-        if quoted is not None:
-            words.append(_ESCAPE.sub(_unescaped, quoted))
-        else:
-            words.append(plain if single is None else single)
+        plain, double, single = found.groups(b"")
+        words.append(
+            plain + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'")
+        )
         at = found.end()
     return words
 

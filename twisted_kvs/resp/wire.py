@@ -9,6 +9,7 @@ from twisted_kvs.commands.replies import (
     Reply,
     Several,
     Status,
+    Verbatim,
 )
 from twisted_kvs.core.errors import (
     Forbidden,
@@ -35,6 +36,10 @@ def encode(reply: Reply, protocol: int) -> bytes:
             return b":%d\r\n" % reply
         case Status(text):
             return b"+%b\r\n" % text.encode()
+        case Verbatim(text):
+            if protocol == 2:
+                return encode(text, protocol)
+            return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text)
         case NoArray():
             return b"*-1\r\n" if protocol == 2 else b"_\r\n"
         case Pushed(items):
@@ -61,7 +66,7 @@ def _many(mark: bytes, count: int, items: list[Reply], protocol: int) -> bytes:
 
 def encode_error(error: KVSError) -> bytes:
     """Return an error; clients decide by its first word."""
-    text = " ".join(str(error).split())
+    text = str(error).replace("\r", " ").replace("\n", " ")
     match error:
         case RedisError():
             return b"-%b\r\n" % text.encode("utf-8", "replace")

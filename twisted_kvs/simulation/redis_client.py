@@ -96,7 +96,7 @@ def read_reply(data: bytes, at: int = 0) -> tuple[object, int]:
             return int(text), at
         case b"_":
             return None, at
-        case b"$":
+        case b"$" | b"=":
             end = at + int(text)
             if end < at:
                 return None, at

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from twisted_kvs.commands.args import SYNTAX, Args, integer, wrong_count
 from twisted_kvs.commands.keys import check_database
 from twisted_kvs.commands.replies import (
@@ -9,15 +11,16 @@ from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
     Status,
+    Verbatim,
 )
 from twisted_kvs.core.errors import Unauthorized
 from twisted_kvs.resp.client import RedisClient
 
-from .subscriptions import leave_all
+from .subscriptions import check_rights, leave_all
 
 VERSION = "7.0.0"
 """Of Redis, whose commands these are; clients choose commands by it."""
-LIBRARY_BYTES_MAX = 100
+NAME_BYTES_MAX = 100
 
 
 def ping(client: RedisClient, args: Args) -> Reply:
@@ -34,40 +37,53 @@ def echo(client: RedisClient, args: Args) -> Reply:
     return args.take()
 
 
-def _log_in(client: RedisClient, password: bytes) -> None:
+def _log_in(client: RedisClient, user: bytes | None, password: bytes) -> None:
+    """Take an access token as the password; the user counts only without tokens."""
     try:
         token = client.shared.access.token(password)
     except Unauthorized as error:
         raise RedisError(f"WRONGPASS {error}") from None
-    if token is None:
+    if token is not None:
+        check_rights(token, client.channels, pattern=False)
+        check_rights(token, client.patterns, pattern=True)
+        client.password = password
+    elif user is None:
         raise RedisError(
             "ERR AUTH <password> called without any password configured for the "
             "default user. Are you sure your configuration is correct?"
         )
-    client.password = password
+    elif user != b"default":
+        raise RedisError(
+            "WRONGPASS invalid username-password pair or user is disabled."
+        )
 
 
 def auth(client: RedisClient, args: Args) -> Reply:
-    """Take an access token as the password; the user does not count."""
+    """Log in."""
     if len(args) > 2:
         raise RedisError(SYNTAX)
-    _log_in(client, args.rest()[-1])
+    _log_in(client, args.take() if len(args) == 2 else None, args.take())
     return OK
 
 
 def hello(client: RedisClient, args: Args) -> Reply:
     """Choose the version of the protocol, and log in."""
-    protocol = args.take() if args else b"%d" % client.protocol
-    if protocol not in {b"2", b"3"}:
+    try:
+        protocol = args.integer() if args else client.protocol
+    except RedisError:
+        raise RedisError(
+            "ERR Protocol version is not an integer or out of range"
+        ) from None
+    if protocol not in {2, 3}:
         raise RedisError("NOPROTO unsupported protocol version")
     options = args.options(
         {b"AUTH": 2}, {b"SETNAME": 1}, unknown="ERR Syntax error in HELLO option '{}'"
     )
     name = _name(options[b"SETNAME"][0]) if b"SETNAME" in options else client.name
     if b"AUTH" in options:
-        _log_in(client, options[b"AUTH"][1])
+        _log_in(client, *options[b"AUTH"])
     client.token()
-    client.protocol, client.name = int(protocol), name
+    client.protocol, client.name = protocol, name
     return {
         b"server": b"redis",
         b"version": VERSION.encode(),
@@ -80,7 +96,9 @@ def hello(client: RedisClient, args: Args) -> Reply:
 
 
 def _name(raw: bytes) -> bytes:
-    if len(raw) > LIBRARY_BYTES_MAX or not all(33 <= byte <= 126 for byte in raw):
+    if len(raw) > NAME_BYTES_MAX:
+        raise RedisError(f"ERR the limit for a name is {NAME_BYTES_MAX} bytes")
+    if not all(33 <= byte <= 126 for byte in raw):
         raise RedisError(
             "ERR Client names cannot contain spaces, newlines or special characters."
         )
@@ -122,18 +140,22 @@ def client_(client: RedisClient, args: Args) -> Reply:
         case b"ID", []:
             return client.number
         case b"INFO", []:
-            return _line(client)
+            return _lines([client])
         case b"LIST", _ if token is not None and "admin" not in token.rights:
             # It shows the addresses of others.
             token.check_right("admin")
         case b"LIST", []:
-            return b"".join([_line(one) for one in client.shared.clients.values()])
+            return _lines(client.shared.clients.values())
         case b"LIST", [option, *numbers] if option.upper() == b"ID" and numbers:
             known, wanted = client.shared.clients, map(integer, numbers)
-            return b"".join([_line(known[one]) for one in wanted if one in known])
+            return _lines(known[one] for one in wanted if one in known)
         case ((b"NO-EVICT" | b"NO-TOUCH"), [_]):
             return OK
     raise RedisError("ERR unknown subcommand or wrong number of arguments for 'client'")
+
+
+def _lines(clients: Iterable[RedisClient]) -> Reply:
+    return Verbatim(b"".join(map(_line, clients)))
 
 
 def _line(client: RedisClient) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 
-from twisted_kvs.commands.args import Args, integer
+from twisted_kvs.commands.args import SYNTAX, Args, Quota, integer
 from twisted_kvs.commands.replies import (
     OK,
     RedisError,
@@ -14,7 +14,7 @@ from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.requests import LISTED_MAX, WRITES_MAX, Selection, Write
 from twisted_kvs.core.results import Listed
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.globs import fixed_beginning, matcher
+from twisted_kvs.resp.globs import Matcher, fixed_beginning, literal, matcher
 
 LISTED_KEYS_MAX = 100_000
 """Limit for KEYS, whose answer is one reply."""
@@ -37,12 +37,17 @@ async def _page(client: RedisClient, selection: Selection) -> Listed:
 
 async def scan(client: RedisClient, args: Args) -> Reply:
     """Return some keys, and a cursor for the next ones."""
-    shared, cursor, after = client.shared, args.integer(), ""
+    shared, word, after = client.shared, args.take(), ""
+    if not (word.isdigit() and len(word) <= 20):
+        raise RedisError("ERR invalid cursor")
+    cursor = int(word)
     options = args.options({b"MATCH": 1}, {b"COUNT": 1}, {b"TYPE": 1})
     (pattern,) = options.get(b"MATCH", [b"*"])
     (count,) = options.get(b"COUNT", [b"10"])
     (kind,) = options.get(b"TYPE", [b"string"])
-    limit = min(max(integer(count), 1), LISTED_MAX)
+    limit = min(integer(count), LISTED_MAX)
+    if limit < 1:
+        raise RedisError(SYNTAX)
     if cursor:
         if cursor not in shared.cursors:
             raise RedisError(
@@ -62,7 +67,18 @@ async def scan(client: RedisClient, args: Args) -> Reply:
         following = _cursor(page.next)
         shared.remember(following, page.next)
     keys = [state.key.encode() for state in page.entries if kind.lower() == b"string"]
-    return [b"%d" % following, [key for key in keys if matches(key)]]
+    return [b"%d" % following, [*await _matching(client, keys, matches)]]
+
+
+async def _matching(
+    client: RedisClient, keys: list[bytes], matches: Matcher
+) -> list[bytes]:
+    found = []
+    for key in keys:
+        await client.shared.pace.keep()
+        if matches(key):
+            found.append(key)
+    return found
 
 
 def _cursor(after: str) -> int:
@@ -79,17 +95,25 @@ async def _find(client: RedisClient, pattern: bytes, most: int) -> list[bytes]:
     """
     matches, prefix, after = matcher(pattern), fixed_beginning(pattern), ""
     found: list[bytes] = []
-    while True:
-        page = await _page(
-            client,
-            Selection(after=after, prefix=prefix, limit=LISTED_MAX, values=False),
-        )
-        found += [key for state in page.entries if matches(key := state.key.encode())]
-        if len(found) > most:
-            raise RedisError(f"ERR there are more than {most} keys; use SCAN")
-        if page.next is None:
-            return found
-        after = page.next
+    quota = Quota()
+    async with client.shared.searches:
+        # Else each search that waits would begin on the stack of the one before.
+        await client.shared.pace.rest()
+        while True:
+            await client.shared.pace.keep()
+            page = await _page(
+                client,
+                Selection(after=after, prefix=prefix, limit=LISTED_MAX, values=False),
+            )
+            keys = [state.key.encode() for state in page.entries]
+            keys = await _matching(client, keys, matches)
+            quota.spend(sum(map(len, keys)))
+            found += keys
+            if len(found) > most:
+                raise RedisError(f"ERR there are more than {most} keys; use SCAN")
+            if page.next is None:
+                return found
+            after = page.next
 
 
 async def keys(client: RedisClient, args: Args) -> Reply:
@@ -112,11 +136,13 @@ async def randomkey(client: RedisClient, args: Args) -> Reply:
 
 async def flush(client: RedisClient, args: Args) -> Reply:
     """Delete all keys, some at a time."""
+    if len(args) > 1:
+        raise RedisError(SYNTAX)
     args.options({b"SYNC": 0, b"ASYNC": 0})
     token, pattern = client.token(), b"*"
     if token is not None:
         token.check_right("write")
-        pattern = token.prefix.encode() + b"*"
+        pattern = literal(token.prefix) + b"*"
     found = await _find(client, pattern, FLUSHED_MAX)
     for at in range(0, len(found), WRITES_MAX):
         some = found[at : at + WRITES_MAX]

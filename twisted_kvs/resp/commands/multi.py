@@ -5,16 +5,21 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from functools import partial
 
-from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.args import Args, Quota
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.queue import run_queue
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
-from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.resp.client import Later, RedisClient
+from twisted_kvs.resp.wire import encode, encode_error
 
-QUEUED_MAX = 10_000
-"""Limit for the commands between MULTI and EXEC."""
+QUEUED_MAX, QUEUED_WORDS_MAX = 10_000, 50_000
+"""Limits for the commands between MULTI and EXEC, and for their arguments."""
+WATCHED_MAX = 10_000
+QUEUED = Status("QUEUED")
+BRACKETS = (b"MULTI", b"DISCARD")
+"""Never refused for overload: the commands behind them would change their meaning."""
 
 
 def multi(client: RedisClient, args: Args) -> Reply:
@@ -25,19 +30,30 @@ def multi(client: RedisClient, args: Args) -> Reply:
     return OK
 
 
-def enqueue(client: RedisClient, call: RedisCall) -> Reply:
+def enqueue(client: RedisClient, call: RedisCall) -> None:
     """Keep a command for EXEC."""
     assert client.queue is not None
     call.named()
-    client.queued_bytes += sum(map(len, call.words))
+    size = client.queued_bytes + sum(map(len, call.words))
+    words = client.queued_words + len(call.words)
     limit = client.shared.node.settings.body_bytes_max
-    if len(client.queue) >= QUEUED_MAX or client.queued_bytes > limit:
+    if len(client.queue) >= QUEUED_MAX or words > QUEUED_WORDS_MAX or size > limit:
         raise RedisError(
-            f"ERR the limits for a transaction are {QUEUED_MAX} commands and "
-            f"{limit} bytes"
+            f"ERR the limits for a transaction are {QUEUED_MAX} commands, "
+            f"{QUEUED_WORDS_MAX} arguments and {limit} bytes"
         )
     client.queue.append(call)
-    return Status("QUEUED")
+    client.queued_bytes, client.queued_words = size, words
+
+
+def refuse(client: RedisClient, name: bytes, error: KVSError) -> KVSError:
+    """Return the error for a command that cannot begin; its transaction fails, too."""
+    if name != b"EXEC":
+        client.spoilt = client.queue is not None
+        return error
+    client.forget_transaction()
+    why = encode_error(error)[1:-2].decode().removeprefix("ERR ")
+    return RedisError(f"EXECABORT Transaction discarded because of: {why}")
 
 
 async def execute(client: RedisClient, args: Args) -> Reply:
@@ -55,21 +71,27 @@ async def execute(client: RedisClient, args: Args) -> Reply:
     )
     if not isinstance(replies, list):
         return replies
-    of_keys = iter(replies)
+    of_keys, quota = iter(replies), Quota()
     return [
-        next(of_keys) if call.command.keys else _at_once(client, call) for call in queue
+        next(of_keys) if call.command.keys else await _without_keys(client, call, quota)
+        for call in queue
     ]
 
 
-def _at_once(client: RedisClient, call: RedisCall) -> Reply:
+async def _without_keys(client: RedisClient, call: RedisCall, quota: Quota) -> Reply:
     """Run a command without keys as a part of a transaction."""
+    await client.shared.pace.keep()
     try:
+        quota.spend(0)
         reply: Reply | Later = call.command.run(client, call.args())
+        if isinstance(reply, Coroutine):
+            reply.close()
+            raise RedisError(
+                f"ERR {call.command.name.upper()} is not possible in MULTI"
+            )
+        quota.spend(len(encode(reply, client.protocol)))
     except KVSError as error:
         return error
-    if isinstance(reply, Coroutine):
-        reply.close()
-        return RedisError(f"ERR {call.command.name.upper()} is not possible in MULTI")
     return reply
 
 
@@ -86,6 +108,8 @@ async def watch(client: RedisClient, args: Args) -> Reply:
     if client.queue is not None:
         raise RedisError("ERR WATCH inside MULTI is not allowed")
     keys = args.keys()
+    if len(client.watched) + len(set(keys).difference(client.watched)) > WATCHED_MAX:
+        raise TooLarge(f"the limit for watched keys is {WATCHED_MAX}")
 
     def look(keyspace: Keyspace) -> dict[str, str]:
         keyspace.will_read(keys)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from twisted_kvs.commands.args import quoted
+from twisted_kvs.commands.replies import RedisError
+
 _COUNTERS = (
     "two nodes could accept it during a partition, and one change would be lost; read "
     "the value and write it with WATCH, MULTI and EXEC"
@@ -43,7 +46,15 @@ _GROUPS = {
 REASONS = {name: why for why, names in _GROUPS.items() for name in names.split()}
 
 
-def reason(name: bytes) -> str | None:
-    """Return why a command is not supported; None if Redis has none of that name."""
-    why = REASONS.get(name)
-    return None if why is None else f"ERR {name.decode()} is not supported: {why}"
+def unknown(args: list[bytes]) -> RedisError:
+    """Return the error for a command that is not in the table."""
+    name, *rest = args
+    if why := REASONS.get(name.upper()):
+        return RedisError(f"ERR {name.upper().decode()} is not supported: {why}")
+    shown = ""
+    for word in rest:
+        if len(shown) < 128:
+            shown += f"'{quoted(word[: 128 - len(shown)])}' "
+    return RedisError(
+        f"ERR unknown command '{quoted(name)}', with args beginning with: {shown}"
+    )

@@ -12,9 +12,10 @@ from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
     Status,
+    Verbatim,
 )
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.globs import matcher
+from twisted_kvs.resp.globs import check_length, matcher
 
 from .connection import VERSION
 
@@ -68,14 +69,15 @@ def info(client: RedisClient, args: Args) -> Reply:
         if not wanted or title in wanted:
             lines += [f"# {title.capitalize()}"]
             lines += [f"{name}:{value}" for name, value in fields.items()] + [""]
-    return "\r\n".join(lines).encode()
+    return Verbatim("\r\n".join(lines).encode())
 
 
 def config(client: RedisClient, args: Args) -> Reply:
     """Show how a Redis would be configured that behaves like this node."""
     match args.take().upper(), args.rest():
         case b"GET", [_, *_] as patterns:
-            wanted = [matcher(pattern.lower()) for pattern in patterns]
+            check_length(sum(map(len, patterns)))
+            wanted = [matcher(pattern.lower()) for pattern in set(patterns)]
             return {k: v for k, v in _CONFIG.items() if any(one(k) for one in wanted)}
         case b"SET", [option, _] if option.lower() == b"notify-keyspace-events":
             return OK

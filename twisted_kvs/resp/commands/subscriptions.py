@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.replies import (
     Pushed,
@@ -9,6 +11,7 @@ from twisted_kvs.commands.replies import (
     Reply,
     Several,
 )
+from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.resp.channels import CHANNELS_MAX, keys_of
 from twisted_kvs.resp.client import RedisClient
 
@@ -16,15 +19,18 @@ from twisted_kvs.resp.client import RedisClient
 async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
     """Subscribe the client to channels."""
     token, hub = client.token(), client.shared.channels
-    if len(client.channels) + len(client.patterns) + len(args) > CHANNELS_MAX:
-        raise RedisError(f"ERR the limit is {CHANNELS_MAX} channels for a client")
-    streams = client.shared.state.streams
+    names = args.rest()
     mine = client.patterns if pattern else client.channels
+    new = set(names).difference(mine)
+    if len(client.channels) + len(client.patterns) + len(new) > CHANNELS_MAX:
+        raise RedisError(f"ERR the limit is {CHANNELS_MAX} channels for a client")
+    # An error is the only reply, so it must come before the first subscription.
+    hub.check(new, pattern=pattern)
+    if token is not None:
+        check_rights(token, new, pattern=pattern)
+    streams = client.shared.state.streams
     replies: list[Reply] = []
-    for name in args.rest():
-        if token is not None:
-            token.check_right("read")
-            token.check_key(keys_of(name))
+    for name in names:
         if not client.subscribed:
             streams.check(1)
         await hub.join(name, client.deliver, pattern=pattern)
@@ -33,6 +39,13 @@ async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -
         mine[name] = None
         replies.append(_told(client, args, name))
     return Several(replies)
+
+
+def check_rights(token: AccessToken, names: Iterable[bytes], *, pattern: bool) -> None:
+    """Raise ``Forbidden`` unless a token may read all keys that channels may name."""
+    for name in names:
+        token.check_right("read")
+        token.check_key(keys_of(name, pattern=pattern))
 
 
 def unsubscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
