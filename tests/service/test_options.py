@@ -252,6 +252,11 @@ class EveryOption(SynchronousTestCase):
                 "KVS_CORS_ORIGINS (--cors-origins): got", str(caught.exception)
             )
 
+    def test_redis_local(self) -> None:
+        """Redis commands stay at their node only if that is asked for."""
+        self.assertFalse(parsed().settings.redis_local)
+        self.assertTrue(parsed(KVS_REDIS_LOCAL="1").settings.redis_local)
+
     def test_spread(self) -> None:
         """Spreading is off, unless it is asked for; the option wins both ways."""
         self.assertFalse(parsed().settings.spread)

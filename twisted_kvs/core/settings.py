@@ -157,6 +157,9 @@ class Settings:
     spread: bool = False
     """Whether replicas forward requests to each other, so that all handle equally
     many."""
+    redis_local: bool = False
+    """Whether Redis commands without a condition run at the node that gets them, not
+    at the replica that decides (R23)."""
 
     def __post_init__(self) -> None:
         """

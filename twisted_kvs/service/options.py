@@ -119,6 +119,12 @@ _REDIS_LISTEN = Variable(
     "port, ip:port or Twisted server endpoint for Redis clients, such as 6379 "
     "(default: none)",
 )
+_REDIS_LOCAL = Variable(
+    "redis-local",
+    "KVS_REDIS_LOCAL",
+    "for distant sites: Redis commands without a condition run at the node that gets "
+    "them",
+)
 _DATA_DIR = Variable(
     "data-dir",
     "KVS_DATA_DIR",
@@ -201,7 +207,7 @@ _VARIABLES = (
     *(_TLS_CERT, _TLS_KEY, _TLS_CA, _TLS),
     *(_LOG_FORMAT, _LOG_LEVEL),
 )
-_FLAGS = (_OPEN_UNTIL_AUTH, _SPREAD, _LOG_REQUESTS)
+_FLAGS = (_OPEN_UNTIL_AUTH, _SPREAD, _REDIS_LOCAL, _LOG_REQUESTS)
 
 
 class Options(usage.Options):
@@ -434,13 +440,15 @@ class Options(usage.Options):
                 chosen[limit.field] = _number(
                     limit, text, limit.least, limit.most, whole=limit.whole
                 )
-        settings = Settings()
+        settings = Settings(
+            spread=self._flag(_SPREAD), redis_local=self._flag(_REDIS_LOCAL)
+        )
         if dead_after_s := chosen.get("dead_after_s"):
             # Keep the ratio of the defaults: a silent node is probed at half the time.
             part = settings.probe_after_s / settings.dead_after_s
             chosen["probe_after_s"] = dead_after_s * part
         # The constructor of Settings checks how the values relate to each other.
-        settings = replace(settings, spread=self._flag(_SPREAD), **chosen)  # type: ignore[arg-type] # whole ones are ints
+        settings = replace(settings, **chosen)  # type: ignore[arg-type] # whole ones are ints
         if settings.gossip_interval_s > settings.dead_after_s / 2:
             raise BadConfiguration(
                 f"KVS_GOSSIP_INTERVAL_S (--gossip-interval-s): got "
