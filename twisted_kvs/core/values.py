@@ -55,6 +55,16 @@ def pack(binary: Binary) -> bytes:
     return b"%b%b%b%b" % (_BINARY, binary.media_type.encode(), _BINARY, binary.content)
 
 
+def pack_checked(binary: Binary) -> bytes:
+    """Like ``pack``; raise ``TooLarge`` if other nodes would refuse the result."""
+    value = pack(binary)
+    if len(value) > VALUE_BYTES_MAX:
+        size = len(binary.content)
+        limit = VALUE_BYTES_MAX - (len(value) - size)
+        raise TooLarge(f"the value has {size} bytes; the limit is {limit}")
+    return value
+
+
 def unpack(value: bytes) -> Binary | None:
     """
     Return a stored value as a binary one; None if it is JSON text.
@@ -82,16 +92,21 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
     """
     Return a value as it is stored: readable text as a JSON string, the rest as bytes.
 
-    :raises TooLarge: if it has more than ``bytes_max`` bytes.
+    :raises TooLarge: if it has more than ``bytes_max`` bytes, or than the protocol's
+        limit when it is stored.
     """
     if len(content) > bytes_max:
         raise TooLarge(f"the value has {len(content)} bytes; the limit is {bytes_max}")
     if not _UNREADABLE.search(content):
         try:
-            return _to_json(content.decode())
+            text = _to_json(content.decode())
         except UnicodeDecodeError:
             pass
-    return pack(Binary(OCTETS, content))
+        else:
+            # Escapes can double its size.
+            if len(text) <= VALUE_BYTES_MAX:
+                return text
+    return pack_checked(Binary(OCTETS, content))
 
 
 def from_stored(value: bytes) -> bytes:

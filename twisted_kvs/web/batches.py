@@ -8,9 +8,11 @@ from typing import Annotated
 
 import msgspec
 
+from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.errors import BadRequest, KVSError
 from twisted_kvs.core.keys import check_key
 from twisted_kvs.core.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from . import parsing
 
@@ -20,8 +22,8 @@ DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
 """A value is in the object of its write, and that is in a list."""
 _ETAG = re.compile("[!#-~]+")
 _PLACE = re.compile(r"\$\[([0-9]+)\]")
-STAMP = r"[0-9]{1,11}(?:\.[0-9]{1,6})?"
-"""A time in seconds since the epoch."""
+STAMP = r"[0-9]{1,13}(?:\.[0-9]{1,6})?"
+"""A time in seconds since the epoch; long enough for all that a version can have."""
 
 
 class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -153,15 +155,16 @@ def expiring(write: Write, item: KeyWrite) -> Write:
     seconds, _, fraction = item.expires.partition(".")
     expires = int(seconds) * 1_000_000 + int(fraction.ljust(6, "0"))
     # 0 would mean never.
-    return msgspec.structs.replace(write, expires=max(expires, 1))
+    return msgspec.structs.replace(write, expires=min(max(expires, 1), COUNTER_MAX))
 
 
 def parse_value(
-    item: KeyWrite, value_bytes_max: int
+    item: KeyWrite, value_bytes_max: int | None
 ) -> bytes | msgspec.UnsetType | None:
     """
     Return the value of a write as it is stored.
 
+    :param value_bytes_max: None for a value that a cluster has stored.
     :returns: None if the write deletes; ``UNSET`` if it says nothing about the value.
     :raises KVSError: if it is invalid or too large.
     """
@@ -182,7 +185,8 @@ def parse_value(
         return None if item.deleted else value
     if item.deleted:
         raise BadRequest("value and deleted: true exclude each other")
-    return parsing.check_value(bytes(value), "value", bytes_max=value_bytes_max)
+    bytes_max = VALUE_BYTES_MAX if value_bytes_max is None else value_bytes_max
+    return parsing.check_value(bytes(value), "value", bytes_max=bytes_max)
 
 
 def _condition(item: BatchWrite) -> tuple[str, ...] | None:

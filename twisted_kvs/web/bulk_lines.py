@@ -22,8 +22,8 @@ from . import parsing
 from .batches import KeyWrite, expiring, parse_value
 
 LINES = b"application/x-ndjson"
-LINE_BYTES_MAX = VALUE_BYTES_MAX + 128 * 1024
-"""No line of the feed is longer."""
+LINE_BYTES_MAX = VALUE_BYTES_MAX * 4 // 3 + 128 * 1024
+"""No line of the feed is longer: a Redis client can store so many bytes, in base64."""
 
 
 class BulkLine(KeyWrite, frozen=True):
@@ -80,7 +80,7 @@ def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> Write | Non
     key = check_key(item.key)
     if key in RESERVED:
         raise BadRequest(f"{key} is a reserved name, not a key")
-    value = parse_value(item, VALUE_BYTES_MAX if item.etag else value_bytes_max)
+    value = parse_value(item, None if item.etag else value_bytes_max)
     if isinstance(value, msgspec.UnsetType):
         raise BadRequest("there is neither value nor deleted: true")
     return expiring(Write(key, value), item)

@@ -24,7 +24,12 @@ import msgspec
 
 from twisted_kvs.core.errors import BadRequest, TooLarge, UnsupportedBody
 from twisted_kvs.core.keys import check_key
-from twisted_kvs.core.values import MEDIA_TYPE_MAX, VALUE_BYTES_MAX, Binary, pack
+from twisted_kvs.core.values import (
+    MEDIA_TYPE_MAX,
+    VALUE_BYTES_MAX,
+    Binary,
+    pack_checked,
+)
 
 FIELDS_MAX = 100
 """Limit for a form, a query or the JSON object of a body."""
@@ -393,13 +398,15 @@ def binary_value(
     *,
     content_type: bytes | None,
     content_encoding: bytes | None,
-    bytes_max: int,
+    bytes_max: int | None,
 ) -> bytes:
     """
     Return a binary value as it is stored.
 
     :param content_type: the header; kept as the media type.
     :param content_encoding: the header; only ``identity`` is supported.
+    :param bytes_max: None for a value that a cluster has stored: only the limit of the
+        protocol applies.
     :raises BadRequest: if the media type is longer than ``MEDIA_TYPE_MAX`` characters.
     :raises TooLarge: if the content exceeds ``bytes_max`` or ``BINARY_BYTES_MAX``.
     :raises UnsupportedBody: if it is compressed.
@@ -410,10 +417,10 @@ def binary_value(
         raise BadRequest(
             f"Content-Type must have 1 to {MEDIA_TYPE_MAX} visible ASCII characters"
         )
-    bytes_max = min(bytes_max, BINARY_BYTES_MAX)
-    if len(content) > bytes_max:
-        raise TooLarge(f"the value has {len(content)} bytes; the limit is {bytes_max}")
-    return pack(Binary(media_type, content))
+    limit = VALUE_BYTES_MAX if bytes_max is None else min(bytes_max, BINARY_BYTES_MAX)
+    if len(content) > limit:
+        raise TooLarge(f"the value has {len(content)} bytes; the limit is {limit}")
+    return pack_checked(Binary(media_type, content))
 
 
 def _check_encoding(header: bytes | None) -> None:
