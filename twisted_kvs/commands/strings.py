@@ -57,7 +57,10 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
         wanted = b"XX" in options
         if keyspace.has(key, likely=wanted) != wanted:
             return _shown(args, before) if gets else None
-    keyspace.put(key, value, before.expires if keeps and before else expires)
+    if 0 < expires <= keyspace.wall_us:
+        keyspace.delete(key)
+    else:
+        keyspace.put(key, value, before.expires if keeps and before else expires)
     return _shown(args, before) if gets else OK
 
 
@@ -91,7 +94,7 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
     held = keyspace.get(key)
     if held is not None and options:
         expires = due_of(keyspace, args, options)
-        if expires != held.expires:
+        if expires or held.expires:
             renew(keyspace, key, held, expires or None)
     return _shown(args, held)
 
