@@ -129,7 +129,7 @@ class Node:
         )
         standing = OwnStanding(runtime, members, group)
         self.protocol = CommonProtocol(runtime, members, replica)
-        deciders = Deciders(runtime, members, group, standing=standing)
+        self.deciders = deciders = Deciders(runtime, members, group, standing=standing)
         messenger = Messenger(
             runtime,
             members,

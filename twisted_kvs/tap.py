@@ -38,6 +38,7 @@ from .limits.port import Port
 from .peers.api import PeerTransport
 from .peers.certificates import Certificates
 from .peers.envelope import Signer
+from .service.announcing import find_redis_address
 from .service.auth_file import AuthFile
 from .service.lifecycle import (
     ANSWER_S,
@@ -222,6 +223,7 @@ def node_service(
             redis = RedisPort(
                 node,
                 state=site.state,
+                address=find_redis_address(configuration, redis_listen),
                 decode=auth_file.decode if auth_file else None,
                 certificates=certificates,
                 logs_requests=configuration.log.requests,

@@ -55,6 +55,13 @@ class AccessTests(OneNodeCase):
         self.assertEqual(self.ask("DEL", "cart/1"), 1)
         self.assert_refused(self.ask("CLIENT", "LIST"), "right admin")
 
+    def test_channels_of_sentinels(self) -> None:
+        """Any token may wait for another master, but not for other keys."""
+        self.ask("AUTH", self.token("write", prefix="cart/"))
+        self.assert_refused(self.ask("PSUBSCRIBE", "*"), "NOPERM")
+        told = self.ask("SUBSCRIBE", "+switch-master")
+        self.assertEqual(told, [b"subscribe", b"+switch-master", 1])
+
     def test_expiry(self) -> None:
         """A token ends also for connections that are open."""
         self.ask("AUTH", self.token("read", "write", seconds=5))

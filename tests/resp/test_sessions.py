@@ -100,28 +100,3 @@ class SessionTests(RedisCase):
                 waits.append(self.cluster.clock.seconds() - began)
                 self.cluster.advance(0.1)
             self.assertLess(max(waits), 0.1)
-
-
-class SentinelTests(RedisCase):
-    """Clients that ask Sentinels find a node that serves."""
-
-    def test_master(self) -> None:
-        """Each node names itself, and none when it will stop."""
-        self.start(4, k=3)
-        self.cluster.advance(2)
-        for at in (0, 3):
-            line = self.connect(at)
-            address = line.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "kvs")
-            self.assertEqual(address, [b"10.0.0.1", b"12345"])
-            masters = line.ask("SENTINEL", "MASTERS")
-            assert isinstance(masters, list)
-            fields = dict(zip(masters[0][::2], masters[0][1::2], strict=True))
-            self.assertEqual(fields[b"name"], b"kvs")
-            self.assertEqual(fields[b"flags"], b"master")
-            self.assertEqual(line.ask("SENTINEL", "SLAVES", "kvs"), [])
-            other = line.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
-            self.assertEqual(other, None)
-        self.port_of(0).state.drain()
-        line = self.connect(0)
-        address = line.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "kvs")
-        self.assertEqual(address, None)

@@ -252,6 +252,18 @@ class EveryOption(SynchronousTestCase):
                 "KVS_CORS_ORIGINS (--cors-origins): got", str(caught.exception)
             )
 
+    def test_redis_announce(self) -> None:
+        """The address for Sentinel clients has a host and a port, and needs a port."""
+        given = parsed(KVS_REDIS_LISTEN="6379", KVS_REDIS_ANNOUNCE="Kvs.example:7000")
+        self.assertEqual(given.redis_announce, "kvs.example:7000")
+        for settings, cause in (
+            ({"KVS_REDIS_ANNOUNCE": "a.example:1"}, "KVS_REDIS_LISTEN .* is not set"),
+            ({"KVS_REDIS_ANNOUNCE": "6379", "KVS_REDIS_LISTEN": "1"}, "got '6379'"),
+            ({"KVS_REDIS_ANNOUNCE": "[::]:1", "KVS_REDIS_LISTEN": "1"}, "all addr"),
+        ):
+            refusal = self.assertRaises(SystemExit, parsed, **settings)
+            self.assertRegex(str(refusal), cause)
+
     def test_redis_local(self) -> None:
         """Redis commands stay at their node only if that is asked for."""
         self.assertFalse(parsed().settings.redis_local)

@@ -47,6 +47,20 @@ class Standing(enum.IntEnum):
     """Has caught up, normally by a complete delta from a replica that serves."""
 
 
+class RedisAddress(
+    msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True
+):
+    """How Redis clients reach a node (R23)."""
+
+    name: Name | None = None
+    """Host and port; None if the node knows none that it could tell."""
+    announced: bool = False
+    """Whether the operator has set them, for all clients."""
+    plain: bool = True
+    """Whether the port speaks plain text."""
+    tls: bool = False
+
+
 class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
     """State of the sender at one instant.  What it says about writes is durable."""
 
@@ -82,6 +96,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """The sender's place in the queue of those that decide conditions (R23)."""
     uses: Natural = 0
     """The protocol version that the sender uses, agreed or assumed (R29)."""
+    redis: RedisAddress | None = None
+    """None if the sender has no port for Redis clients, or is about to close it."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):

@@ -24,7 +24,7 @@ from twisted_kvs.core.causality import (
     leq,
 )
 from twisted_kvs.core.gossip import digest
-from twisted_kvs.core.messages import Standing, Vectors
+from twisted_kvs.core.messages import RedisAddress, Standing, Vectors
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.retiring import NOTHING
 from twisted_kvs.metrics import WriteAges
@@ -78,6 +78,8 @@ class PeerState:
     standing: Standing = Standing.LAGGING
     place: int = 0
     """Its place in the queue of those that decide conditions (R23); 0: none."""
+    redis: RedisAddress | None = None
+    """Where it takes Redis clients; None: nowhere."""
     holds_all: bool = False
     vv: VersionVector = field(default_factory=dict)
     """Its VV; empty after it has restarted."""
@@ -97,7 +99,7 @@ class PeerState:
         """Forget what the peer may have lost by restarting."""
         self.standing, self.place = Standing.LAGGING, 0
         self.vv = EMPTY
-        self.report = self.actor = None
+        self.report = self.actor = self.redis = None
         self.retired, self.log = NOTHING, ""
 
 

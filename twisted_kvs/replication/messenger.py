@@ -8,6 +8,7 @@ are alive, what they have, and whether they serve.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TypeVar
 
 from twisted.logger import Logger
@@ -26,6 +27,7 @@ from twisted_kvs.core.messages import (
     Pull,
     Push,
     PushAnswer,
+    RedisAddress,
     Tell,
     Vectors,
 )
@@ -69,6 +71,11 @@ class Messenger:
         self._deciders = deciders
         self._protocol = protocol
         self._transport = transport
+        self._redis: Callable[[], RedisAddress | None] = lambda: None
+
+    def announce(self, redis: Callable[[], RedisAddress | None]) -> None:
+        """Tell peers where this node takes Redis clients; asked for each header."""
+        self._redis = redis
 
     @property
     def version(self) -> int:
@@ -141,6 +148,7 @@ class Messenger:
             protocol=self._protocol.agreed,
             place=self._deciders.place,
             uses=self._protocol.version,
+            redis=self._redis(),
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -170,7 +178,7 @@ class Messenger:
         replica, state = self._group.replica, self._group.of(peer)
         state.standing = header.standing
         state.holds_all, state.place = header.holds_all, header.place
-        state.actor = header.actor
+        state.actor, state.redis = header.actor, header.redis
         state.retired, state.log = header.retired, header.log
         state.wall_us = header.wall_us
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6

@@ -34,7 +34,7 @@ compared with each pattern."""
 NAME_BYTES_MAX = 1024
 RETRY_S = 0.1
 _OF_SENTINELS = (b"+", b"-", b"__sentinel__:")
-"""Clients subscribe to these at a Sentinel.  There is never a message."""
+"""Clients subscribe to these at a Sentinel.  Only ``+switch-master`` has messages."""
 
 Deliver = Callable[[Reply], None]
 
@@ -74,7 +74,7 @@ class Channels:
         :raises KVSError: if the feed cannot be read.
         """
         await self._pace.keep()
-        if self._watch is None and not name.startswith(_OF_SENTINELS):
+        if self._watch is None and not is_of_sentinels(name):
             await self._open()
         table = self._patterns if pattern else self._names
         if name not in table:
@@ -98,6 +98,15 @@ class Channels:
                 self._matchers.pop(name, None)
         if not self:
             self.stop()
+
+    def listeners(self, name: bytes) -> list[tuple[Deliver, list[bytes]]]:
+        """List the subscribers of a channel, each with the beginning of a message."""
+        found = [(one, [b"message", name]) for one in self._names.get(name, ())]
+        for pattern, matches in self._matchers.items():
+            if matches(name):
+                beginning = [b"pmessage", pattern, name]
+                found += [(one, beginning) for one in self._patterns[pattern]]
+        return found
 
     def stop(self) -> None:
         """Read the feed no more."""
@@ -174,6 +183,11 @@ def _check(name: bytes, *, pattern: bool) -> None:
             "ERR this channel is not supported, because clients cannot publish: "
             f"expected {OF_KEY.decode()}KEY or {OF_EVENT.decode()}set or del"
         )
+
+
+def is_of_sentinels(name: bytes) -> bool:
+    """Return whether a channel or pattern is one that says nothing about keys."""
+    return name.startswith(_OF_SENTINELS)
 
 
 def keys_of(name: bytes, *, pattern: bool) -> str:

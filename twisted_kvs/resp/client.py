@@ -18,6 +18,7 @@ from twisted_kvs.node import Node
 from twisted_kvs.requests.transactions import Transactions
 
 from .channels import Channels
+from .master import Master
 from .pace import TimeSlice
 from .reader import ARGUMENT_BYTES
 
@@ -81,6 +82,7 @@ class Shared:
     """By their names in upper case."""
     transactions: Transactions
     channels: Channels
+    master: Master
     pace: TimeSlice
     access: Access
     state: PortState
@@ -95,6 +97,11 @@ class Shared:
     searches: DeferredSemaphore = field(
         default_factory=lambda: DeferredSemaphore(SEARCHES_MAX)
     )
+
+    @property
+    def is_master(self) -> bool:
+        """Whether the node takes writes, as clients and load balancers check."""
+        return not self.node.members.removed
 
     def remember(self, cursor: int, after: str) -> None:
         """Keep the place of a SCAN."""

@@ -62,6 +62,9 @@ refuses others at once."""
 RETRY_S = 0.02
 GIVE_UP_S = 1.0
 """A client that has had no reply for so long may have written at another node."""
+REMOVED_S = 0.5
+"""A removed node closes older connections, so that their clients look for a master.
+Until then they can read why their commands are refused."""
 _OF_HTTP = (b"POST", b"HOST:")
 """A web page can make a browser send a form whose lines are commands."""
 
@@ -520,6 +523,8 @@ class RedisConnection(Protocol):
         elif self.client.subscribed and self._may_listen() and self._state.draining:
             # It subscribes at the node to which it connects next.
             self._end()
+        elif self._shared.node.members.removed and now - self.client.began > REMOVED_S:
+            self.close()
 
     def outlive_pause(self) -> None:
         """Accept no more writes, and close after the command in progress."""

@@ -8,6 +8,7 @@ from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Factory
 
 from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.messages import RedisAddress
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.port import Port
 from twisted_kvs.node import Node
@@ -19,6 +20,7 @@ from .channels import Channels
 from .client import Access, Shared
 from .commands.table import COMMANDS
 from .connection import RedisConnection
+from .master import Master
 from .pace import TimeSlice
 from .request_log import RequestLog
 
@@ -34,6 +36,7 @@ class RedisPort(Port, Factory):
         node: Node,
         *,
         state: PortState,
+        address: RedisAddress | None = None,
         decode: Callable[[bytes], AccessToken | None] | None = None,
         certificates: Certificates | None = None,
         logs_requests: bool = False,
@@ -42,6 +45,7 @@ class RedisPort(Port, Factory):
         Serve the keys of ``node``.
 
         :param state: of the HTTP port, whose limits count for both.
+        :param address: how clients reach the port; None: unknown.
         :param decode: verifies the access tokens of clients, as for the HTTP port;
             None: they need none.
         :param certificates: for TLS; None: the port speaks plain text only.
@@ -56,18 +60,26 @@ class RedisPort(Port, Factory):
             changes=node.writes,
         )
         pace = TimeSlice(runtime.clock)
+        channels = Channels(node, pace)
         self._certificates = certificates
         self._log = RequestLog() if logs_requests else None
         self.shared = Shared(
             node=node,
             commands=COMMANDS,
             transactions=transactions,
-            channels=Channels(node, pace),
+            channels=channels,
+            master=Master(node, state, channels, address or RedisAddress()),
             pace=pace,
             access=Access(decode, wall_us=runtime.wall_us),
             state=state,
             began=runtime.now(),
         )
+
+    def sweep(self) -> None:
+        """Check all connections, and whether their master has changed."""
+        super().sweep()
+        clients = self.shared.clients.values()
+        self.shared.master.check(lambda: {c.deliver: c.own_address for c in clients})
 
     def buildProtocol(self, addr: IAddress | None) -> RedisConnection | TlsServer:
         """Return the protocol of a new connection."""

@@ -74,6 +74,8 @@ class Configuration:
     ``default_interface`` and the port of ``me``."""
     redis_listen: str | None
     """The same for Redis clients; None: they are not served."""
+    redis_announce: Name | None
+    """At which all Redis clients reach this node; None: not set."""
     directory: str | None
     """Absolute path of the data directory; None: memory only."""
     secrets: Secrets
@@ -118,6 +120,12 @@ _REDIS_LISTEN = Variable(
     "KVS_REDIS_LISTEN",
     "port, ip:port or Twisted server endpoint for Redis clients, such as 6379 "
     "(default: none)",
+)
+_REDIS_ANNOUNCE = Variable(
+    "redis-announce",
+    "KVS_REDIS_ANNOUNCE",
+    "host:port at which Redis clients reach this node, for answers as a Sentinel "
+    "(default: the IP address of IPPORT with the port of KVS_REDIS_LISTEN)",
 )
 _REDIS_LOCAL = Variable(
     "redis-local",
@@ -203,7 +211,7 @@ _LOG_REQUESTS = Variable(
 _SECRET = "KVS_SECRET"  # noqa: S105 - the name of the variable
 _VARIABLES = (
     *(_K, _VIEW, _IPPORT, _LISTEN, _DATA_DIR, _SECRET_FILE, _AUTH_FILE, _DRAIN),
-    *(_REDIS_LISTEN, _CORS_ORIGINS),
+    *(_REDIS_LISTEN, _REDIS_ANNOUNCE, _CORS_ORIGINS),
     *(_TLS_CERT, _TLS_KEY, _TLS_CA, _TLS),
     *(_LOG_FORMAT, _LOG_LEVEL),
 )
@@ -288,6 +296,7 @@ class Options(usage.Options):
             first_view=first_view,
             listen=self._text(_LISTEN),
             redis_listen=self._text(_REDIS_LISTEN),
+            redis_announce=self._redis_announce(),
             directory=str(rundir / directory) if directory else None,
             secrets=self._secrets(),
             tls=self._tls(),
@@ -359,6 +368,23 @@ class Options(usage.Options):
                     "replicas, 1 or more"
                 )
         return me, replica_count, view
+
+    def _redis_announce(self) -> Name | None:
+        text = self._text(_REDIS_ANNOUNCE)
+        if text is None:
+            return None
+        if self._given(_REDIS_LISTEN) is None:
+            raise BadConfiguration(
+                f"{_REDIS_LISTEN.shown} is not set, but {_REDIS_ANNOUNCE.name} is; "
+                "expected the port on which this node listens for Redis clients"
+            )
+        name = _parsed(_REDIS_ANNOUNCE, parse_name, text)
+        if _means_all(name):
+            raise BadConfiguration(
+                f"{_REDIS_ANNOUNCE.shown}: got {text!r}, which means all addresses; "
+                "expected the one at which Redis clients reach this node"
+            )
+        return name
 
     def _run_directory(self) -> Path:
         # Relative paths count from --rundir, but twistd changes to that directory only
@@ -508,10 +534,15 @@ def _quoted(text: str) -> str:
     return repr(text if len(text) <= 100 else text[:100] + "...")
 
 
+def _means_all(name: Name) -> bool:
+    host, _ = split_name(name)
+    return bool(is_ip(name)) and ipaddress.ip_address(host).is_unspecified
+
+
 def _own_name(text: str) -> Name:
     """Parse this node's name; refuse ``0.0.0.0`` and ``::``, which name no host."""
     name = parse_name(text)
-    if is_ip(name) and ipaddress.ip_address(split_name(name)[0]).is_unspecified:
+    if _means_all(name):
         raise BadName(
             f"got {text!r}, which means all addresses; expected the one at which other "
             "nodes reach this node (to listen on all, set KVS_LISTEN)"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted.internet.error import ConnectionDone
+from twisted.internet.interfaces import IAddress
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
@@ -20,9 +21,11 @@ class RefusedCommand(Exception):
 class RedisLine:
     """One connection to the port of one node."""
 
-    def __init__(self, cluster: SimulatedCluster, port: RedisPort) -> None:
+    def __init__(
+        self, cluster: SimulatedCluster, port: RedisPort, *, at: IAddress | None = None
+    ) -> None:
         self._cluster = cluster
-        self.transport = StringTransport()
+        self.transport = StringTransport(hostAddress=at)
         self.protocol = port.buildProtocol(None)
         self.protocol.makeConnection(self.transport)
         self._at = 0

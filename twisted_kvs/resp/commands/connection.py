@@ -90,7 +90,7 @@ def hello(client: RedisClient, args: Args) -> Reply:
         b"proto": client.protocol,
         b"id": client.number,
         b"mode": b"standalone",
-        b"role": b"master",
+        b"role": b"master" if client.shared.is_master else b"replica",
         b"modules": [],
     }
 

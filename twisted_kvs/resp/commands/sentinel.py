@@ -1,8 +1,8 @@
 """
-The commands by which clients find a node that lives, as if they asked a Sentinel.
+The commands by which clients find a master, as if they asked a Sentinel.
 
-Each node is the master.  So a client that has all nodes as its sentinels uses the first
-one that lives, and another one when that dies.
+Every member takes all commands, so clients accept whichever one is named.  No replicas
+and no other Sentinels are listed: a client would use addresses that it may not reach.
 """
 
 from __future__ import annotations
@@ -15,24 +15,20 @@ from twisted_kvs.commands.replies import (
 )
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.resp.client import RedisClient
-
-MASTER = b"kvs"
-"""The name of the service for clients that ask a Sentinel."""
+from twisted_kvs.resp.master import SERVICE
 
 
-def _obstacle(client: RedisClient) -> str | None:
-    return client.shared.node.obstacle(draining=client.shared.state.draining)
-
-
-def _master(client: RedisClient) -> Reply:
-    if obstacle := _obstacle(client):
+async def _master(client: RedisClient) -> Reply:
+    node, master = client.shared.node, client.shared.master
+    if obstacle := master.obstacle():
         raise NotServing(f"{obstacle}; ask another node")
-    host, port = client.own_address
+    name, (host, port) = await master.find(client.own_address)
+    process = node.runtime if name == node.me else node.members.peer(name)
     fields = {
-        "name": MASTER.decode(),
+        "name": SERVICE.decode(),
         "ip": host,
         "port": port,
-        "runid": f"{client.shared.node.runtime.boot_id:040x}",
+        "runid": f"{process.boot_id:040x}",
         "flags": "master",
         "link-pending-commands": 0,
         "link-refcount": 1,
@@ -53,23 +49,26 @@ def _master(client: RedisClient) -> Reply:
     return {name.encode(): str(value).encode() for name, value in fields.items()}
 
 
-def sentinel(client: RedisClient, args: Args) -> Reply:
-    """Answer as a Sentinel that has this node as its master."""
+async def sentinel(client: RedisClient, args: Args) -> Reply:
+    """Answer as a Sentinel."""
+    master = client.shared.master
     match args.take().upper(), args.rest():
         case b"GET-MASTER-ADDR-BY-NAME", [name]:
-            if name != MASTER or _obstacle(client):
+            if name != SERVICE or master.obstacle():
                 return NoArray()
-            host, port = client.own_address
+            _, (host, port) = await master.find(client.own_address)
             return [host.encode(), b"%d" % port]
         case b"MASTERS", []:
-            return [_master(client)]
-        case b"MASTER", [name] if name == MASTER:
-            return _master(client)
-        case ((b"SLAVES" | b"REPLICAS" | b"SENTINELS"), [name]) if name == MASTER:
+            return [await _master(client)]
+        case b"MASTER", [name] if name == SERVICE:
+            return await _master(client)
+        case ((b"SLAVES" | b"REPLICAS" | b"SENTINELS"), [name]) if name == SERVICE:
             return []
-    raise RedisError(f"ERR expected a question about the master {MASTER.decode()}")
+    raise RedisError(f"ERR expected a question about the master {SERVICE.decode()}")
 
 
 def role(client: RedisClient, args: Args) -> Reply:
-    """Return the role of the node: a master without replicas."""
-    return [b"master", 0, []]
+    """Return the role: a master without replicas, or a replica without a master."""
+    if client.shared.is_master:
+        return [b"master", 0, []]
+    return [b"slave", b"?", 0, b"connect", -1]

@@ -58,7 +58,10 @@ def info(client: RedisClient, args: Args) -> Reply:
                 for kind in shared.state.requests.kinds.values()
             ),
         },
-        "replication": {"role": "master", "connected_slaves": 0},
+        "replication": {
+            "role": "master" if shared.is_master else "slave",
+            "connected_slaves": 0,
+        },
         "cluster": {"cluster_enabled": 0},
     }
     wanted = {raw.decode("latin-1").lower() for raw in args.rest()}

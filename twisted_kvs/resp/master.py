@@ -1,0 +1,183 @@
+"""
+Chooses the master that this node names as a Sentinel, and publishes changes (R23).
+
+Invariant: another node is named only if it has just answered, and if the client can be
+expected to reach it.  In doubt a node names itself, which costs the client only a hop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.logger import Logger
+
+from twisted_kvs.commands.replies import Pushed
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import PeerError
+from twisted_kvs.core.messages import Hello, HelloAnswer, RedisAddress
+from twisted_kvs.core.names import is_name, split_name
+from twisted_kvs.limits.admission import PortState
+from twisted_kvs.node import Node
+
+from .channels import Channels, Deliver
+
+SERVICE = b"kvs"
+"""The name under which clients ask for the master."""
+SWITCH = b"+switch-master"
+QUESTION_S = 0.08
+"""How long a question waits for the decider.  Clients often allow a Sentinel 0.1 s."""
+
+Address = tuple[str, int]
+
+
+class Decider(NamedTuple):
+    """Another node that decides, and that some clients may be sent to."""
+
+    name: Name
+    address: Address
+    announced: bool
+
+
+class Master:
+    """The answers of one node to clients that ask for the master."""
+
+    _log = Logger()
+
+    def __init__(
+        self, node: Node, state: PortState, channels: Channels, own: RedisAddress
+    ) -> None:
+        """Tell the other nodes that this one is at ``own``, until it drains."""
+        self._node, self._state, self._channels = node, state, channels
+        self._own = own
+        self._probes: dict[Name, list[Deferred[bool]]] = {}
+        self._checks = False
+        self._told: Decider | None = None
+        self._present: set[tuple[Name, bool]] = set()
+        self._has_lost = False
+        """Whether subscribers are yet to hear that a node went away."""
+        node.messenger.announce(lambda: None if state.draining else own)
+
+    def obstacle(self) -> str | None:
+        """Return why this node names no master; None if it names one."""
+        return self._node.obstacle(draining=self._state.draining)
+
+    async def find(self, reached: Address) -> tuple[Name, Address]:
+        """
+        Return the master and its address, within ``QUESTION_S``.
+
+        :param reached: the local address of the client's connection.
+        """
+        decider = self._decider()
+        if decider is not None and self._may_send(decider, reached):
+            decider = await self._confirmed(decider, QUESTION_S)
+        return self._answer(decider, reached)
+
+    def _answer(
+        self, decider: Decider | None, reached: Address
+    ) -> tuple[Name, Address]:
+        if decider is not None and self._may_send(decider, reached):
+            return decider.name, decider.address
+        if self._own.announced and self._own.name is not None:
+            return self._node.me, split_name(self._own.name)
+        return self._node.me, _unmapped(reached)
+
+    def _may_send(self, decider: Decider, reached: Address) -> bool:
+        """Whether a client that has reached this node can also reach the decider."""
+        own = self._own
+        if decider.announced:
+            return True
+        # A node that announces an address has clients outside of the nodes' network.
+        if own.announced or own.name is None:
+            return False
+        return _unmapped(reached) == split_name(own.name)
+
+    def _decider(self) -> Decider | None:
+        """Return the decider as last heard of; None if this node names itself."""
+        node, own = self._node, self._own
+        queue = node.deciders.queue()
+        if node.settings.redis_local or not queue or queue[0] == node.me:
+            return None
+        theirs = node.group.of(queue[0]).redis
+        if theirs is None or theirs.name is None or not is_name(theirs.name):
+            return None
+        if (own.plain and not theirs.plain) or (own.tls and not theirs.tls):
+            return None
+        return Decider(queue[0], split_name(theirs.name), theirs.announced)
+
+    async def _confirmed(self, decider: Decider, limit_s: float) -> Decider | None:
+        """
+        Return the decider if it answers in time, and may still be named.
+
+        A node is believed dead only after seconds; its clients ask at once.
+        """
+        answered: Deferred[bool] = Deferred()
+        answered.addTimeout(limit_s, self._node.runtime.clock, lambda *_: False)
+        waiting = self._probes.setdefault(decider.name, [])
+        waiting.append(answered)
+        if len(waiting) == 1:
+            ensureDeferred(self._probe(decider.name))
+        return decider if await answered and decider == self._decider() else None
+
+    async def _probe(self, peer: Name) -> None:
+        """Ask a peer for its header, once for all that wait."""
+        messenger, settings = self._node.messenger, self._node.settings
+        answer = None
+        try:
+            answer = await messenger.ask(
+                peer,
+                Hello(messenger.header()),
+                connect_s=settings.gossip_connect_s,
+                total_s=settings.probe_after_s,
+            )
+        except PeerError:
+            pass
+        except Exception:
+            self._log.failure("internal error while probing {peer}", peer=peer)
+        for answered in self._probes.pop(peer):
+            if not answered.called:
+                answered.callback(isinstance(answer, HelloAnswer))
+
+    def check(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
+        """
+        Publish ``+switch-master`` if that is due; call it every second.
+
+        :param clients: returns the local address of each client's connection.
+        """
+        members, group = self._node.members, self._node.group
+        alive = members.alive() & members.peers
+        present = {(name, False) for name in alive}
+        present |= {(name, True) for name in alive if group.of(name).redis}
+        # Any node may have named itself, and cannot tell its clients that it is gone.
+        self._has_lost |= not self._present <= present
+        self._present = present
+        if not self._channels:
+            self._told, self._has_lost = self._decider(), False
+        elif not self._checks:
+            self._checks = True
+            ensureDeferred(self._publish(clients))
+
+    async def _publish(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
+        decider = self._decider()
+        if decider is not None:
+            # Patiently, because some clients reconnect at each message.
+            decider = await self._confirmed(decider, self._node.settings.probe_after_s)
+        self._checks = False
+        if self.obstacle() or (decider == self._told and not self._has_lost):
+            return
+        told, has_lost, reached = self._told, self._has_lost, clients()
+        self._told, self._has_lost = decider, False
+        for deliver, beginning in self._channels.listeners(SWITCH):
+            if deliver in reached:
+                _, old = self._answer(told, reached[deliver])
+                _, new = self._answer(decider, reached[deliver])
+                if has_lost or old != new:
+                    words = [str(word).encode() for word in (*old, *new)]
+                    deliver(Pushed([*beginning, b" ".join([SERVICE, *words])]))
+
+
+def _unmapped(address: Address) -> Address:
+    """Return an address of IPv4 as such, also if a socket of IPv6 reports it."""
+    host, port = address
+    return host.removeprefix("::ffff:") if "." in host else host, port

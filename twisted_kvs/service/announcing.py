@@ -1,0 +1,71 @@
+"""What a node tells the others about its port for Redis clients (R23)."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import socket
+from collections.abc import Callable
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.messages import RedisAddress
+from twisted_kvs.core.names import is_ip, is_name, split_name
+
+from .options import Configuration
+
+_PORT = re.compile(r"tcp6?:(?:.*:)??(?:port=)?([0-9]{1,5})(?::|$)")
+_INTERFACE = re.compile(r":interface=((?:\\.|[^:])*)")
+
+
+def is_own(host: str) -> bool:
+    """Return whether this machine has an IP address; behind a port mapping, not."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.bind((host, 0))
+    except OSError:
+        return False
+    return True
+
+
+def find_redis_address(
+    configuration: Configuration,
+    endpoint: str,
+    *,
+    is_own: Callable[[str], bool] = is_own,
+) -> RedisAddress:
+    """
+    Return how Redis clients reach a node.
+
+    :param endpoint: on which it listens for them.
+    """
+    announced, tls = configuration.redis_announce, configuration.tls
+    return RedisAddress(
+        name=announced or _default_name(configuration.me, endpoint, is_own),
+        announced=announced is not None,
+        plain=tls is None or not tls.required,
+        tls=tls is not None,
+    )
+
+
+def _default_name(
+    me: Name, endpoint: str, is_own: Callable[[str], bool]
+) -> Name | None:
+    """Return the node's IP address with the port of the endpoint, if that has it."""
+    port, interface = _PORT.match(endpoint), _INTERFACE.search(endpoint)
+    # Clients may be unable to resolve a host name that the nodes resolve.
+    if port is None or not is_ip(me):
+        return None
+    everywhere = "::" if endpoint.startswith("tcp6") else "0.0.0.0"  # noqa: S104 - only compared
+    try:
+        listens = ipaddress.ip_address(
+            (interface and interface[1].replace("\\", "")) or everywhere
+        )
+    except ValueError:
+        return None
+    host, _ = split_name(me)
+    if listens.is_unspecified:
+        found = listens.version >= is_ip(me) and is_own(host)
+    else:
+        found = listens == ipaddress.ip_address(host)
+    name = f"{me.rpartition(':')[0]}:{port[1]}"
+    return Name(name) if found and is_name(name) else None
