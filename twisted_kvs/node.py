@@ -55,6 +55,8 @@ from .replication.pushes import Pushes
 from .replication.standing import OwnStanding
 from .requests.causal_fetch import CausalFetch
 from .requests.confirmations import Confirmations
+from .requests.deciding import Deciding
+from .requests.execution import Execution
 from .requests.forwarded import ForwardedRequests
 from .requests.forwarding import Forwarder
 from .requests.lookups import Lookups
@@ -63,6 +65,7 @@ from .requests.readiness import find_obstacle
 from .requests.reads import ReadRequests
 from .requests.recency import Recency
 from .requests.running import Running
+from .requests.steps import StepRequests
 from .requests.tokens import ClientTokens
 from .requests.view import Regrouped, ViewRequests
 from .requests.watching import Watch, Watches
@@ -182,30 +185,44 @@ class Node:
             lookups=lookups,
             pace=pace,
         )
+        recency = Recency(*base, pulls=self.pulls)
+        deciding = Deciding(*base, deciders=deciders, forwarder=forwarder)
         self.reads = ReadRequests(
             runtime,
             group,
             standing=standing,
             forwarder=forwarder,
             fetch=self.fetch,
+            deciding=deciding,
             lookups=lookups,
             watches=self.watches,
             pace=pace,
             lost_writes=self.lost_writes,
-            recency=Recency(*base, pulls=self.pulls),
+            recency=recency,
             running=self.running,
         )
         self._confirmations = Confirmations(
             *base, pushes=self.pushes, running=self.running
         )
-        self.writes = WriteRequests(
+        execution = Execution(
             *base,
-            forwarder=forwarder,
-            fetch=self.fetch,
-            deciders=deciders,
+            standing=standing,
             reads=self.reads,
             confirmations=self._confirmations,
+        )
+        self.writes = WriteRequests(
+            runtime,
+            group,
+            forwarder=forwarder,
+            deciders=deciders,
+            deciding=deciding,
+            fetch=self.fetch,
+            recency=recency,
+            execution=execution,
             running=self.running,
+        )
+        self.steps = StepRequests(
+            runtime, self.protocol, deciders, reads=self.reads, writes=self.writes
         )
         self._forwarded = ForwardedRequests(
             runtime,
@@ -249,6 +266,7 @@ class Node:
         if self.running.stopping:
             return
         try:
+            self.deciders.reconsider()
             self.standing.settle()
             self.standing.step_down()
             self.protocol.settle()

@@ -251,12 +251,12 @@ class EndTests(OneNodeCase):
         self.assertEqual(self.ask("QUIT"), "OK")
         self.assertTrue(self.line.closed)
 
-    def send_and_close(self, *, only_its_side: bool) -> RedisLine:
+    def send_and_close(self, *, only_its_side: bool, first: str = "SET") -> RedisLine:
         """Let a new client send ten writes, and close before any reply."""
         line = self.connect()
         assert isinstance(line.protocol, RedisConnection)
-        writes = [encode_command("SETEX", f"k{at}", 100, "x") for at in range(10)]
-        line.write(b"".join(writes) + b"*1\r\n")
+        writes = [encode_command("SETEX", f"k{at}", 100, "x") for at in range(9)]
+        line.write(encode_command(first, "k", "x") + b"".join(writes) + b"*1\r\n")
         if only_its_side:
             line.protocol.readConnectionLost()
         else:
@@ -283,11 +283,11 @@ class EndTests(OneNodeCase):
         self.cluster.pause(process)
         self.cluster.advance(1.5)
         self.cluster.resume(process)
-        line = self.send_and_close(only_its_side=True)
+        line = self.send_and_close(only_its_side=True, first="SETNX")
         self.cluster.advance(0.5)
-        # Without a socket, the node cannot look behind the first one.
+        # Without a socket, the node cannot look behind the first row.
         first, *others = line.received()
-        self.assertEqual((first, len(others), self.ask("DBSIZE")), ("OK", 9, 1))
+        self.assertEqual((first, len(others), self.ask("DBSIZE")), (1, 9, 1))
         for reply in others:
             self.assert_refused(reply, "may have given up")
 
@@ -308,7 +308,7 @@ class EndTests(OneNodeCase):
     def test_stopping(self) -> None:
         """A port that closes ends idle connections at once, others after a reply."""
         busy = self.connect()
-        busy.write(encode_command("SET", "a", "1") * 3)
+        busy.write(encode_command("SET", "a", "1") + encode_command("PING"))
         closed = self.port_of(0).close(grace_s=1)
         self.assertTrue(self.line.closed)
         self.assertFalse(busy.closed)

@@ -73,7 +73,7 @@ READS = (
     Mutation(
         "R25",
         "a Redis client that reconnects finds what its new node has",
-        (("self.used = True\n", "self.used = True\n            return False\n"),),
+        (("recent=not self.used", "recent=False"),),
     ),
     Mutation(
         "R26",

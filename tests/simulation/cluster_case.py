@@ -32,9 +32,12 @@ class ClusterCase(SynchronousTestCase):
     ``node(0)`` is a real ``Node``.
     """
 
+    older = False
+    """Whether the nodes run the program of the last release."""
+
     def start(self, nodes: int = 4, k: int = 3, **tuned: object) -> Storm:
         """Start a healthy cluster."""
-        self.storm = Storm(Settings(**tuned), nodes=nodes, k=k)  # type: ignore[arg-type] # fields of Settings
+        self.storm = Storm(Settings(**tuned), nodes=nodes, k=k, older=self.older)  # type: ignore[arg-type] # fields of Settings
         self.cluster = self.storm.cluster
         self.names = self.storm.names
         return self.storm

@@ -21,12 +21,12 @@ class Quota:
     """Limits what one command or transaction shows and copies, and so its work."""
 
     def __init__(self) -> None:
-        self._spent = 0
+        self.spent = 0
 
     def spend(self, length: int) -> None:
         """Count bytes, each time that they are used; raise ``TooLarge`` if too many."""
-        self._spent += length
-        if self._spent > QUOTA_BYTES:
+        self.spent += length
+        if self.spent > QUOTA_BYTES:
             raise TooLarge(
                 f"the limit for what one command or transaction reads is {QUOTA_BYTES} "
                 "bytes; ask for less at once"

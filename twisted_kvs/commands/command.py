@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import Flag, auto
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from twisted_kvs.core.requests import Needs
 from twisted_kvs.metrics import Kind
 
 from .args import Args, Quota, key_of, wrong_count
@@ -43,12 +44,14 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     kind: Kind = Kind.OTHER
     keys: KeyPlaces | None = None
     """With keys the command is a function of a ``Keyspace``, else of its client."""
+    needs: Needs | Callable[[Sequence[bytes]], Needs] = Needs.READS
+    """Of a command with keys; it may depend on the arguments."""
     runs: Runs = Runs.NORMALLY
 
     @property
     def writes(self) -> bool:
         """Whether it may change the keys that it names."""
-        return self.keys is not None and self.kind is not Kind.GET
+        return self.needs is not Needs.READS
 
     def check(self, count: int) -> None:
         """Raise an error if the number of arguments, name included, is wrong."""
@@ -64,11 +67,14 @@ class RedisCall(NamedTuple):
     """Without the name."""
     value_bytes_max: int
 
-    def args(self, quota: Quota | None = None) -> Args:
-        """Return a new cursor, for one run; a transaction has one quota."""
-        return Args(
-            self.command.name, self.words, self.value_bytes_max, quota or Quota()
-        )
+    def args(self) -> Args:
+        """Return a new cursor."""
+        return Args(self.command.name, self.words, self.value_bytes_max, Quota())
+
+    def needs(self) -> Needs:
+        """Return what the call needs as a step."""
+        needs = self.command.needs
+        return needs if isinstance(needs, Needs) else needs(self.words)
 
     def named(self) -> list[str]:
         """

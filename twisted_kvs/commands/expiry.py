@@ -61,7 +61,7 @@ def renew(keyspace: Keyspace, key: str, held: Held, expires: int | None) -> None
     if expires is not None and expires <= keyspace.wall_us:
         keyspace.delete(key)
     else:
-        keyspace.put(key, held.value, expires or 0)
+        keyspace.renew(key, held, expires or 0)
 
 
 def ttl(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:

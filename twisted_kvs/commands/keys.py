@@ -4,37 +4,36 @@ from __future__ import annotations
 
 from .args import Args, integer
 from .keyspace import Keyspace
-from .replies import OK, Deletions, RedisError, Reply, Status
+from .replies import OK, RedisError, Reply, Status
 
 
 def exists(keyspace: Keyspace, args: Args) -> Reply:
     """Return how many of these keys have a value."""
-    keys = args.keys()
-    keyspace.will_read(keys)
-    return sum(keyspace.get(key) is not None for key in keys)
+    return sum(map(keyspace.has, args.keys()))
 
 
 def type_(keyspace: Keyspace, args: Args) -> Reply:
     """Return the type of a value: all are strings."""
-    return Status("none" if keyspace.get(args.key()) is None else "string")
+    return Status("string" if keyspace.has(args.key()) else "none")
 
 
 def delete(keyspace: Keyspace, args: Args) -> Reply:
     """Delete keys, and return how many had a value."""
-    # Without a condition, so that it is possible in every partition.
-    before = {key: keyspace.delete(key) for key in dict.fromkeys(args.keys())}
-    unknown = [key for key, had in before.items() if had is None]
-    return Deletions(sum(had is True for had in before.values()), unknown)
+    return sum(map(keyspace.delete, args.keys()))
+
+
+def marks(keyspace: Keyspace, args: Args) -> Reply:
+    """Return what WATCH keeps of each key."""
+    return [Status(mark) for mark in map(keyspace.mark, args.keys())]
 
 
 def rename(keyspace: Keyspace, args: Args, *, replaces: bool) -> Reply:
     """Move a value to another key."""
     old, new = args.key(), args.key()
-    keyspace.will_read([old, new])
     held = keyspace.get(old)
     if held is None:
         raise RedisError("ERR no such key")
-    if not replaces and keyspace.get(new) is not None:
+    if not replaces and keyspace.has(new):
         return 0
     if old != new:
         keyspace.put(new, *held)
@@ -50,9 +49,8 @@ def copy(keyspace: Keyspace, args: Args) -> Reply:
         check_database(options[b"DB"][0])
     if old == new:
         raise RedisError("ERR source and destination objects are the same")
-    keyspace.will_read([old, new])
     held = keyspace.get(old)
-    if held is None or (b"REPLACE" not in options and keyspace.get(new) is not None):
+    if held is None or (b"REPLACE" not in options and keyspace.has(new)):
         return 0
     args.quota.spend(len(held.value))
     keyspace.put(new, *held)

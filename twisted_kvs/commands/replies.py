@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import NamedTuple, TypeAlias, Union
+from collections.abc import Callable
+from typing import NamedTuple, NewType, TypeAlias, Union
 
-from twisted_kvs.core.errors import KVSError
+from msgspec.msgpack import Decoder, Encoder, Ext, decode, encode
 
+from twisted_kvs.core.errors import KVSError, Unanswered, error_of
 
-class Status(NamedTuple):
-    """A reply that only says how a command went."""
-
-    text: str
+Status = NewType("Status", str)
+"""A reply that only says how a command went."""
 
 
 class Verbatim(NamedTuple):
@@ -28,14 +27,6 @@ class Pushed(NamedTuple):
 
 class NoArray(NamedTuple):
     """A missing array, which RESP2 tells from a missing value."""
-
-
-class Deletions(NamedTuple):
-    """How many keys a command has deleted; see ``settled``."""
-
-    known: int
-    keys: list[str]
-    """Those of which only the result of the write says whether they had a value."""
 
 
 class Several(NamedTuple):
@@ -58,7 +49,6 @@ Reply: TypeAlias = Union[
     Verbatim,
     Pushed,
     NoArray,
-    Deletions,
     Several,
     KVSError,
     "list[Reply]",
@@ -70,11 +60,23 @@ Reply: TypeAlias = Union[
 OK = Status("OK")
 
 
-def settled(reply: Reply, statuses: Mapping[str, int]) -> Reply:
-    """Return a reply when the status of each write is known."""
-    if isinstance(reply, Deletions):
-        # 201 created the key, and 404 did not find it.
-        return reply.known + sum(statuses.get(key) == 200 for key in reply.keys)
-    if isinstance(reply, list):
-        return [settled(item, statuses) for item in reply]
+def _pack_error(error: KVSError) -> Ext:
+    return Ext(0, encode((error.code, str(error))))
+
+
+def _unpack_error(_: int, packed: memoryview) -> KVSError:
+    code, message = decode(packed, type=tuple[str, str])
+    return error_of(code)(message)
+
+
+_unpack = Decoder(ext_hook=_unpack_error).decode
+pack_reply: Callable[[Reply], bytes] = Encoder(enc_hook=_pack_error).encode
+"""Returns what a command that uses keys has replied, for another node."""
+
+
+def unpack_reply(packed: bytes) -> Reply:
+    """Return a packed reply; an error if ``packed`` is empty, as in ``Executed``."""
+    if not packed:
+        return Unanswered("the command was executed, but its reply was lost")
+    reply: Reply = _unpack(packed)
     return reply

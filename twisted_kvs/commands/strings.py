@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from twisted_kvs.core.requests import Needs
 from twisted_kvs.core.values import from_stored
 
 from .args import Args, wrong_count
@@ -10,6 +13,7 @@ from .keyspace import Held, Keyspace
 from .replies import OK, Reply
 
 _OF_SET = {b"NX": 0, b"XX": 0}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
+_DEPENDENT = frozenset({b"NX", b"XX", b"GET", b"KEEPTTL"})
 _OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
 
 
@@ -28,7 +32,6 @@ def get(keyspace: Keyspace, args: Args) -> Reply:
 def mget(keyspace: Keyspace, args: Args) -> Reply:
     """Return several values."""
     keys = args.keys()
-    keyspace.will_read(keys)
     return [_shown(args, keyspace.get(key)) for key in keys]
 
 
@@ -55,13 +58,19 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     before = keyspace.get(key) if gets or keeps else None
     if b"NX" in options or b"XX" in options:
         wanted = b"XX" in options
-        if keyspace.has(key, likely=wanted) != wanted:
+        if keyspace.has(key) != wanted:
             return _shown(args, before) if gets else None
     if 0 < expires <= keyspace.wall_us:
         keyspace.delete(key)
     else:
         keyspace.put(key, value, before.expires if keeps and before else expires)
     return _shown(args, before) if gets else OK
+
+
+def needs_of_set(words: Sequence[bytes]) -> Needs:
+    """Return what a SET with these arguments needs."""
+    blind = _DEPENDENT.isdisjoint(map(bytes.upper, words[2:]))
+    return Needs.WRITES if blind else Needs.DECISION
 
 
 def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
@@ -115,7 +124,7 @@ def mset(keyspace: Keyspace, args: Args) -> Reply:
 def msetnx(keyspace: Keyspace, args: Args) -> Reply:
     """Write values if none of their keys has one."""
     pairs = _pairs(args)
-    if any(keyspace.has(key, likely=False) for key in pairs):
+    if any(keyspace.has(key) for key in pairs):
         return 0
     for key, value in pairs.items():
         keyspace.put(key, value)

@@ -31,9 +31,9 @@ from .versions import Version
 from .view import Member, ReplicaCount
 from .wire import Cuts, Natural, PeerMessage, WireVector
 
-MESSAGE_BYTES_MAX = VALUE_BYTES_MAX + 4 * 2**20
+MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
-pushes (R8) stay below it."""
+pushes (R8) have one large value at most, the reply to a step two."""
 
 
 class Standing(enum.IntEnum):

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from .causality import Actor, VersionVector, join
+from .causality import EMPTY, Actor, VersionVector, join, leq
 from .fence import Fence
 from .payload import Payload
 from .requests import Executed
@@ -53,6 +53,11 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
             retired.unpack(state.floor if state.horizon is None else state.horizon),
             state.cuts,
         )
+
+    @property
+    def closed(self) -> VersionVector:
+        """VV if it covers the past of each of its writes, as mostly; else nothing."""
+        return self.vv if leq(self.clock, self.vv) else EMPTY
 
     def expand(self, payload: Payload) -> Payload:
         """

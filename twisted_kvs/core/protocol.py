@@ -16,5 +16,8 @@ PROTOCOL_VERSION = 5
 """The newest one.  Raise it, once for each release, when the last release would refuse
 a message or lose a part of it."""
 
+STEPS_PROTOCOL = 5
+"""The first one in which replicas run steps (R30), and rank renewals (R31)."""
+
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]
 """Also older ones: stores name them, and so does a new node of the last release."""

@@ -18,7 +18,7 @@ with one causal context for the whole node as in DottedDB (SRDS 2017).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from . import compaction
 from .applied import AppliedState
@@ -143,6 +143,7 @@ class Replica(AppliedState):
         payload: Payload,
         *,
         wall_us: int,
+        renewed: Mapping[str, int] | None = None,
     ) -> list[Minted]:
         """
         Mint writes (R2, R3), which replace what this node has and the client knows.
@@ -153,16 +154,25 @@ class Replica(AppliedState):
         :param writes: different keys, each with its new value and when that expires.
             None deletes, by a tombstone (R9).
         :param wall_us: the wall clock, microseconds since the epoch.
+        :param renewed: the keys whose values stay, each with its timestamp (R31).
         """
         self._lamport = max(self._lamport, payload.lamport) + 1
         ts = min(max(wall_us, 0), COUNTER_MAX)
         past = join(self.replaced(write[0] for write in writes), payload.vector)
+        if renewed and not leq(past, self._vv):
+            # A missing write may be a delete, which a renewal must not replace.
+            upto = [v.upto for key, *_ in writes for v in self.chains.applied(key)]
+            past = join(self._floor, *[one for one in upto if leq(one, self._vv)])
         writer, past = self.writers.begin(past, self._vv, writes=len(writes))
         minted, commit = [], self._commits.number
         for write in writes:
             chain = self.chains.applied(write[0])
-            version = writer.mint(write, ts=ts, past=past)
-            self._add(version, chain, writer.upto)
+            stamp = renewed.get(write[0], ts) if renewed else ts
+            version = writer.mint(write, ts=stamp, past=past)
+            if renewed and not all(covers(past, old.dot) for old in chain):
+                self.add_concurrent(version)
+            else:
+                self._add(version, chain, writer.upto)
             created = visible(chain, wall_us=wall_us) is None
             # Covers all of them: so does the past of each.
             payload = Payload(writer.upto, self._lamport)
@@ -362,7 +372,7 @@ class Replica(AppliedState):
         return lost
 
     def add_concurrent(self, version: Version) -> None:
-        """Add an own write that does not replace all versions of its key (R28)."""
+        """Add an own write that does not replace all versions of its key."""
         self._accept(version)
         self._commits.minted(version)
         self._vv = including(self._vv, version.dot)

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import msgspec
 
+from .access_tokens import AccessToken
 from .causality import COUNTER_MAX, Dot, Name
 from .values import Value
 from .versions import KEY_CODE_POINTS_MAX
@@ -29,6 +30,10 @@ class Operation(enum.StrEnum):
     """Reads all versions of a key."""
     WATCH = "WATCH"
     """Reads a page of the feed (R26)."""
+    QUERY = "QUERY"
+    """Runs steps that only read (R30)."""
+    STEPS = "STEPS"
+    """Runs steps that may write."""
 
     @property
     def reads(self) -> bool:
@@ -36,7 +41,12 @@ class Operation(enum.StrEnum):
         return self in _READS
 
 
-_READS = frozenset(Operation) - {Operation.PUT, Operation.DELETE, Operation.BATCH}
+_READS = frozenset(Operation) - {
+    Operation.PUT,
+    Operation.DELETE,
+    Operation.BATCH,
+    Operation.STEPS,
+}
 
 
 TTL_S_MAX = 10**9
@@ -139,6 +149,31 @@ class Following(
 EVERYTHING = Following()
 
 
+class Needs(enum.Enum):
+    """What a step needs, and so where it may run (R30)."""
+
+    READS = enum.auto()
+    """It writes nothing."""
+    WRITES = enum.auto()
+    """What it writes does not depend on a value, or only changes when one expires.  It
+    may run at any node, and twice."""
+    DECISION = enum.auto()
+    """It is a conditional write: only the replica that decides runs it (R23)."""
+
+
+class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Commands that a replica runs together: one, or those of a transaction."""
+
+    commands: list[tuple[bytes, list[bytes]]]
+    """Names and arguments."""
+    value_bytes_max: Natural
+    """The limit of the node that has the client."""
+    watched: dict[str, str] = {}
+    """They run only if these keys have not changed since they had these marks."""
+    token: AccessToken | None = None
+    """What the client may do; its node has verified that."""
+
+
 class RequestOptions(
     msgspec.Struct,
     frozen=True,
@@ -174,6 +209,15 @@ class RequestOptions(
     have acknowledged longer ago (R25)."""
     bare: bool = False
     """Only ``web/`` reads it: the client wants a value in its own media type."""
+    # From protocol version 5 on.
+    steps: tuple[Step, ...] = ()
+    """Of QUERY and STEPS, whose writes only name the keys."""
+    decided: bool = False
+    """Whether the steps need a decision (R23)."""
+    ordered: bool = False
+    """Whether the replica that decides is asked first, as long as it answers (R30)."""
+    skipped: tuple[Name, ...] = ()
+    """Replicas that were not asked for an ordered request: they have just failed."""
 
 
 NO_OPTIONS = RequestOptions()
@@ -192,3 +236,10 @@ class Executed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Their timestamp, microseconds since the epoch."""
     statuses: list[Natural]
     """The result of each of its writes; see ``Write.made_version``."""
+    replies: list[bytes] = []
+    """Of STEPS: the outcome of each step that has run; empty if it was long."""
+
+    @property
+    def last(self) -> Dot:
+        """Of STEPS, which has a status for each version: the dot of the last one."""
+        return self.first[0], self.first[1] + len(self.statuses) - 1

@@ -103,6 +103,13 @@ class Followed(_Result, frozen=True, kw_only=True, eq=False, gc=True, weakref=Tr
     """Whether the copy is now what the node shows; otherwise more follows at once."""
 
 
+class Replied(_Result, frozen=True, kw_only=True):
+    """What steps have read (R30)."""
+
+    replies: list[bytes]
+    """The packed outcome of each step that has run; see ``commands/steps.py``."""
+
+
 class Changed(_Result, frozen=True, kw_only=True):
     """A request to write that was executed, now or before."""
 
@@ -112,6 +119,8 @@ class Changed(_Result, frozen=True, kw_only=True):
     """How many replicas are known to have the write on disk."""
     repeated: bool = False
     """Whether it was executed before."""
+    replies: list[bytes] = []
+    """Of steps, as in ``Replied``."""
 
 
 class Rejected(_Result, frozen=True, kw_only=True):
@@ -138,4 +147,4 @@ class Rejected(_Result, frozen=True, kw_only=True):
         return error_of(self.code)(self.message, at=self.at)
 
 
-Result: TypeAlias = Read | Listed | Examined | Followed | Changed | Rejected
+Result: TypeAlias = Read | Listed | Examined | Followed | Replied | Changed | Rejected

@@ -63,7 +63,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     for a tombstone."""
     ts: Annotated[int, msgspec.Meta(ge=SEAL_TS, le=COUNTER_MAX)]
     """Wall clock of the node that minted the write, microseconds since the epoch;
-    ``SEAL_TS`` for a seal (R9)."""
+    ``SEAL_TS`` for a seal (R9).  A renewal has that of the version before (R31)."""
     past: WireVector
     """Everything that the write comes after; closed.  Writes that are made together
     come after each other, so it may cover the version's own dot.  Also empty after the
@@ -140,10 +140,24 @@ def rank(version: Version) -> tuple[object, ...]:
 
 
 def winner(chain: Antichain) -> Version | None:
-    """Return the version that wins, the same on all nodes; None if there is none."""
+    """
+    Return the version that wins, the same on all nodes; None if there is none.
+
+    Of concurrent renewals of a write, that is the one which lives longest (R31).
+    """
     if len(chain) < 2:
         return chain[0] if chain else None
-    return max(chain, key=rank)
+    won = max(chain, key=rank)
+    return max([one for one in chain if are_twins(one, won)] or [won], key=_life)
+
+
+def are_twins(one: Version, other: Version) -> bool:
+    """Return whether both are the same write, or renewals of it (R31)."""
+    return one.ts == other.ts and one.value is not None and one.value == other.value
+
+
+def _life(version: Version) -> tuple[object, ...]:
+    return version.expires or COUNTER_MAX + 1, rank(version)
 
 
 def visible(chain: Antichain, *, wall_us: int = 0) -> Version | None:

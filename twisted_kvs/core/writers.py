@@ -101,6 +101,13 @@ class Writers:
         """Whether anything was written."""
         return self.first.counter > 0 or self.second.counter > 0
 
+    def is_unsent(self, version: Version) -> bool:
+        """Return whether a version is an own write that no peer is known to have."""
+        return any(
+            version.actor == writer.actor and version.counter > writer.known
+            for writer in (self.first, self.second)
+        )
+
     def clash(self, vv: VersionVector) -> VersionVector:
         """
         Look for writes of these actors that were never made here.

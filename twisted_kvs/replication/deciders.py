@@ -1,5 +1,5 @@
 """
-Says which replica decides conditional writes (R23).
+Says which replica decides conditional writes (R23), and orders steps (R30).
 
 The replicas stand in a queue, and the first one decides.  A replica that begins to
 serve takes the last place, so that one which has just restarted does not decide until
@@ -32,6 +32,7 @@ class Deciders:
         self._group = group
         self._standing = standing
         self._place = 0
+        self._leads = False
 
     @property
     def place(self) -> int:
@@ -60,6 +61,21 @@ class Deciders:
     def decides(self, without: Container[Name] = ()) -> bool:
         """Return whether this node is the first one in the queue."""
         return self.queue(without)[:1] == [self._members.me]
+
+    @property
+    def leads(self) -> bool:
+        """
+        Whether this node decides, and the others know that.
+
+        Every Redis command asks, so a yes is kept until ``reconsider``.
+        """
+        if not self._leads:
+            self._leads = self.decides() and not self.unknown_s
+        return self._leads
+
+    def reconsider(self) -> None:
+        """Note that the queue may have changed: a peer was heard, or time passed."""
+        self._leads = False
 
     @property
     def unknown_s(self) -> float:

@@ -1,8 +1,5 @@
 """
 A replica group: this node's replica and store, and what is known about its peers' data.
-
-A node has one group today.  Everything that a second group would need separately is
-here.
 """
 
 from __future__ import annotations
@@ -171,12 +168,11 @@ class Group:
 
     def holders(self, dot: Dot) -> list[Name]:
         """List the replicas that are known to have a write on disk."""
-        me, mine = self._members.me, self.replica.durable.vv
-        return [
-            name
-            for name in self._members.replicas()
-            if covers(mine if name == me else self.of(name).vv, dot)
-        ]
+        return [n for n in self._members.replicas() if covers(self.vv_of(n), dot)]
+
+    def vv_of(self, name: Name) -> VersionVector:
+        """Return what a node, maybe this one, is known to have on disk."""
+        return self.replica.durable.vv if name == self._members.me else self.of(name).vv
 
     def told(
         self,

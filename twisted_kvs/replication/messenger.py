@@ -168,6 +168,7 @@ class Messenger:
 
     def heard(self, peer: Name, boot_id: int) -> None:
         """Record a verified message of a peer."""
+        self._deciders.reconsider()
         if self._members.heard(peer, boot_id):
             self._group.of(peer).restarted()
             self._standing.restarted(peer)

@@ -1,9 +1,11 @@
 """
-Lets one replica decide about conditional writes, so that only one of two wins (R23).
+Sends requests to the replica that decides: conditional writes (R23), and those that it
+puts into one order (R30).
 
-Another replica decides only if the first one cannot: it refuses because it cannot serve
-or store, cannot be connected to, or is believed dead.  If it got the request and does
-not answer, no other one decides: it may have granted the write.
+Another replica is asked only if the first one cannot: it refuses because it cannot
+serve or store, cannot be connected to, or is believed dead.  If it got a conditional
+write and does not answer, no other one decides: it may have granted the write.  An
+ordered request then goes to the next one, and at last to any node.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ LOOK_S = 0.002
 """How often to look whether a granted write has arrived here."""
 
 
-class ConditionalWrites:
+class Deciding:
     """Asks the replica that decides."""
 
     def __init__(
@@ -63,23 +65,25 @@ class ConditionalWrites:
         """
         Return the answer of the replica that decides.
 
-        :returns: the request, if this node has to decide it.
+        :returns: the request, if this node has to decide it, or if an ordered one has
+            to go on as a plain one.
         :raises Unanswered: if that replica got the request and did not answer.
         :raises NotServing: if the replicas do not agree in time which one decides.
         """
-        replica, keys = self._group.replica, [write.key for write in request.writes]
+        replica, reads = self._group.replica, request.operation.reads
         # What a client has seen here is fresh there, too, even without a payload.
-        seen = join(request.payload.vector, replica.has(keys))
+        here = replica.durable.closed if reads else replica.has(request.keys)
+        seen = join(request.payload.vector, here)
         request = msgspec.structs.replace(
             request, payload=Payload(seen, request.payload.lamport)
         )
         while True:
             answer, request = await self._ask_all(request)
-            if answer is None:
-                return request
-            if not isinstance(answer, Refused):
+            if answer is not None and not isinstance(answer, Refused):
                 await self._receive(request, answer)
                 return answer
+            if answer is None or not request.conditional:
+                return request.with_options(ordered=False)
             if self._forwarder.left(request) <= 0:
                 raise NotServing(f"{answer.message}; try again")
             await deferLater(self._runtime.clock, self._runtime.settings.busy_wait_s)
@@ -95,40 +99,59 @@ class ConditionalWrites:
         """
         await self._deciders.settled()
         elsewhere: Refused | None = None
-        for name in self._order(request):
+        limits = list(self._runtime.settings.write_try_s)
+        for name, queued in self._order(request):
+            options = request.options
             if name == self._members.me:
                 if elsewhere is None:
                     return None, request
                 continue
-            answer = await self._try(name, request)
+            limit_s = self._forwarder.left(request)
+            if not request.conditional:
+                # A replica that has no queue answers as well as any other one.
+                if not (queued or elsewhere) and self._members.is_replica:
+                    break
+                if not limits or limit_s <= 0:
+                    break
+                if self._members.skipped(name):
+                    request = request.with_options(skipped=(*options.skipped, name))
+                    continue
+                limit_s = min(limit_s, limits[0])
+            try:
+                answer = await self._try(name, request, limit_s)
+            except Unanswered:
+                if request.conditional:
+                    raise
+                answer, limits = None, limits[1:]
             if isinstance(answer, Result):
                 return answer, request
             if answer is not None and answer.status == NOT_DECIDING:
                 elsewhere = answer
-                continue
-            tried = (*request.options.tried, name)
-            options = msgspec.structs.replace(request.options, tried=tried)
-            request = msgspec.structs.replace(request, options=options)
+            else:
+                request = request.with_options(tried=(*options.tried, name))
         return elsewhere, request
 
-    def _order(self, request: KeyRequest) -> Iterator[Name]:
-        """List the replicas that decide, and then those of which that is unknown."""
+    def _order(self, request: KeyRequest) -> Iterator[tuple[Name, bool]]:
+        """List the replicas in the queue, and then those whose place is unknown."""
         tried = request.options.tried
         queue = self._deciders.queue(tried)
-        yield from queue
+        for name in queue:
+            yield name, True
         for name in self._members.replicas():
             if name not in queue and name not in tried and name != self._members.me:
-                yield name
+                yield name, False
 
-    async def _try(self, name: Name, request: KeyRequest) -> Result | Refused | None:
+    async def _try(
+        self, name: Name, request: KeyRequest, limit_s: float
+    ) -> Result | Refused | None:
         """
-        Ask one replica, with all the time that is left.
+        Ask one replica.
 
         :returns: None if it cannot be connected to.
+        :raises Unanswered: if it may have executed the request.
         """
         try:
-            left_s = self._forwarder.left(request)
-            answer = await self._forwarder.try_one(name, request, max(left_s, 0.001))
+            answer = await self._forwarder.try_one(name, request, max(limit_s, 0.001))
         except PeerUnreachable:
             return None
         except PeerError:

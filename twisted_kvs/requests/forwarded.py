@@ -114,12 +114,13 @@ class ForwardedRequests:
         needs_all = request.conditional or request.operation is Operation.WATCH
         if needs_all and not self._standing.serves:
             return Refused(NOT_SERVING, f"{me} may lack writes")
-        if request.conditional:
+        options = request.options
+        if (request.conditional or options.ordered) and not self._deciders.leads:
             await self._deciders.settled()
-            queue = self._deciders.queue(request.options.tried)
-            if me not in queue:
+            queue = self._deciders.queue((*options.tried, *options.skipped))
+            if me not in queue and request.conditional:
                 return Refused(DiskFull.status, f"{me} cannot write now")
-            if me != queue[0]:
+            if queue and me != queue[0]:
                 return Refused(NOT_DECIDING, f"{queue[0]} decides about conditions")
         return None
 

@@ -57,11 +57,6 @@ class Forwarder:
         """How many requests got an id from this node."""
 
     @property
-    def serves(self) -> bool:
-        """Whether this node serves."""
-        return self._standing.serves
-
-    @property
     def version(self) -> int:
         """The protocol version that the cluster uses (R29)."""
         return self._messenger.version
@@ -164,14 +159,14 @@ class Forwarder:
             except PeerError:
                 limit = next(limits, None)
                 asked += 1
-                request = _with(request, tried=(*request.options.tried, name))
+                request = request.with_options(tried=(*request.options.tried, name))
                 continue
             if not isinstance(answer, Refused):
                 return answer
             if answer.status == SlowDisk.status:
                 # The write may or may not be kept, as if there was no answer.
                 limit = next(limits, None)
-                request = _with(request, tried=(*request.options.tried, name))
+                request = request.with_options(tried=(*request.options.tried, name))
             refusals.append(answer)
             asked += 1
         raise_if_overloaded(refusals, asked)
@@ -182,7 +177,7 @@ class Forwarder:
         if request.options.id:
             return request
         self._ids += 1
-        return _with(request, id=forwarding_id(self.runtime.boot_id, self._ids))
+        return request.with_options(id=forwarding_id(self.runtime.boot_id, self._ids))
 
     def left(self, request: KeyRequest) -> float:
         """Return the seconds left for tries; time for this node's answer is kept."""
@@ -214,7 +209,7 @@ class Forwarder:
 
         :raises PeerError: as ``send``.
         """
-        replica, keys = self._group.replica, [write.key for write in request.writes]
+        replica, keys = self._group.replica, request.keys
         message = Forward(
             operation=request.operation,
             writes=request.writes,
@@ -241,9 +236,3 @@ class Forwarder:
             return result
         staleness_s = result.staleness_s + self.runtime.passed_s(asked_at)
         return msgspec.structs.replace(result, staleness_s=staleness_s)
-
-
-def _with(request: KeyRequest, **options: object) -> KeyRequest:
-    """Return a request with other options."""
-    changed = msgspec.structs.replace(request.options, **options)
-    return msgspec.structs.replace(request, options=changed)

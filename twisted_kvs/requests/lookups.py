@@ -1,18 +1,21 @@
-"""Lists keys (R24), and the versions of a key."""
+"""Lists keys (R24) and the versions of a key, and runs steps that only read."""
 
 from __future__ import annotations
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.keyspace import Stock
+from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
-from twisted_kvs.core.listing import find_page, read_keys
+from twisted_kvs.core.listing import find_page, join_upto, read_keys
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.results import (
     Entry,
     Examined,
     FateName,
     Listed,
+    Replied,
     Sibling,
 )
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, shown_bytes
@@ -23,6 +26,7 @@ from twisted_kvs.core.versions import (
     rank,
     siblings_etag,
     visible,
+    winner,
 )
 from twisted_kvs.replication.group import Group
 
@@ -37,6 +41,27 @@ class Lookups:
         self._wall_us = runtime.wall_us
         self._members = members
         self._group = group
+
+    def query(self, request: KeyRequest) -> Replied:
+        """
+        Run steps that only read.
+
+        :raises ValueDamaged: if another replica should be asked.
+        """
+        replica, (vector, lamport) = self._group.replica, request.payload
+        looked: dict[str, Antichain] = {}
+
+        def chain(key: str) -> Antichain:
+            if key not in looked:
+                looked[key] = replica.chains.durable(key)
+            return looked[key]
+
+        replies, _ = run_steps(request.options.steps, Stock(chain, self._wall_us()))
+        seen = replica.seen(
+            (), Payload(join(vector, join_upto(looked.values())), lamport)
+        )
+        fresh = not replica.lacks(request.key, vector)
+        return Replied(replies=replies, payload=seen, fresh=fresh)
 
     def list_keys(self, request: KeyRequest) -> Listed:
         """
@@ -96,7 +121,8 @@ class Lookups:
         replica, key, wall_us = self._group.replica, request.key, self._wall_us()
         read = replica.read(key, request.payload, wall_us=wall_us)
         chain = [x for x in replica.chains.durable(key) if not x.is_seal]
-        chain.sort(key=rank, reverse=True)
+        won = winner(tuple(chain))
+        chain.sort(key=lambda version: (version is won, rank(version)), reverse=True)
         size = sum(shown_bytes(version.value) for version in chain)
         if len(chain) > 1 and size > VALUE_BYTES_MAX:
             raise TooLarge(

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
-from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
     Operation,
@@ -28,6 +28,7 @@ from twisted_kvs.core.results import (
     Listed,
     Read,
     Rejected,
+    Replied,
     Result,
 )
 from twisted_kvs.core.retiring import has_marker
@@ -37,6 +38,7 @@ from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.standing import OwnStanding
 
 from .causal_fetch import CausalFetch
+from .deciding import Deciding
 from .forwarding import Forwarder
 from .lookups import Lookups
 from .pace import Pace
@@ -46,7 +48,7 @@ from .running import Running
 from .shared_gets import SharedGets
 from .watching import Watches
 
-_Shown = TypeVar("_Shown", Read, Listed, Examined)
+_Shown = TypeVar("_Shown", Read, Listed, Examined, Replied)
 
 
 class ReadRequests:
@@ -59,6 +61,7 @@ class ReadRequests:
         *,
         standing: OwnStanding,
         forwarder: Forwarder,
+        deciding: Deciding,
         fetch: CausalFetch,
         lookups: Lookups,
         recency: Recency,
@@ -72,6 +75,7 @@ class ReadRequests:
         self._group = group
         self._standing = standing
         self._forwarder = forwarder
+        self._deciding = deciding
         self._fetch = fetch
         self._lookups = lookups
         self._recency = recency
@@ -92,22 +96,6 @@ class ReadRequests:
         """Whether this node reads for clients without asking any other node."""
         return self._forwarder.answers_alone and not self._running.stopping
 
-    async def catch_up(self) -> None:
-        """
-        Wait until this node has what the other members have acknowledged before (R25).
-
-        Ends also if time is up, or if the rest are believed dead.
-        """
-        await self._recency.catch_up(
-            KeyRequest(
-                operation=Operation.KEYS,
-                writes=(),
-                options=RequestOptions(max_staleness_s=0),
-                payload=EMPTY_PAYLOAD,
-                deadline=self._runtime.now() + self._runtime.settings.request_s,
-            )
-        )
-
     async def wait_for(self, payload: Payload) -> None:
         """Wait until this node has all that a payload covers, or time is up."""
         deadline = self._runtime.now() + self._runtime.settings.request_s
@@ -122,7 +110,7 @@ class ReadRequests:
             read = self.at_once(key, payload)
             if read is not None:
                 return read
-        request = self._begin(Operation.GET, key, payload, options)
+        request = self._begin(Operation.GET, (Write(key),), payload, options)
         if not alone and self._shared.takes(request):
             return self._shared.get(request)
         return self._running.run(self._answer(request))
@@ -144,16 +132,27 @@ class ReadRequests:
 
         :param operation: GET, VERSIONS, or KEYS (R24) with an empty key.
         """
-        request = self._begin(operation, key, payload, options)
+        request = self._begin(operation, (Write(key),) if key else (), payload, options)
+        return self._running.run(self._answer(request))
+
+    def query(
+        self, keys: tuple[Write, ...], payload: Payload, options: RequestOptions
+    ) -> Deferred[Result]:
+        """Run the steps of clients that only read these keys (R30)."""
+        request = self._begin(Operation.QUERY, keys, payload, options)
         return self._running.run(self._answer(request))
 
     def _begin(
-        self, operation: Operation, key: str, payload: Payload, options: RequestOptions
+        self,
+        operation: Operation,
+        keys: tuple[Write, ...],
+        payload: Payload,
+        options: RequestOptions,
     ) -> KeyRequest:
         self._running.check()
         return KeyRequest(
             operation=operation,
-            writes=(Write(key),) if key else (),
+            writes=keys,
             options=options,
             payload=self._group.replica.durable.expand(payload),
             deadline=self._runtime.now() + self._runtime.settings.request_s,
@@ -186,6 +185,11 @@ class ReadRequests:
     async def _answer(self, request: KeyRequest) -> Result:
         """Answer a read through a serving replica, or here if none can be reached."""
         await self._forwarder.ready()
+        if request.options.ordered:
+            answer = await self._deciding.ask(request)
+            if not isinstance(answer, KeyRequest):
+                return answer
+            request = answer
         targets = self._forwarder.others(writing=False)
         return await self._answer_through(request, targets)
 
@@ -205,12 +209,11 @@ class ReadRequests:
 
     async def read(self, request: KeyRequest) -> Result:
         """Read here, after asking other members if the client wants that."""
-        if request.options.max_staleness_s is None:
-            return await self._read_here(request)
-        since = await self._recency.catch_up(request)
+        request, since = await self._recency.prepare(request)
         found = await self._read_here(request)
-        if found.staleness_s is not None:
-            return found  # Another replica has answered.
+        # If another replica has answered, that has dated it.
+        if since is None or found.staleness_s is not None:
+            return found
         return self._recency.date(found, since)
 
     async def _read_here(self, request: KeyRequest) -> Result:
@@ -230,6 +233,8 @@ class ReadRequests:
             return await self._watches.page(request)
         if request.operation is Operation.GET:
             return self.show(key, payload, request.options)
+        if request.operation is Operation.QUERY:
+            return self._flagged(self._lookups.query(request))
         began = self._runtime.now()
         try:
             if request.operation is Operation.KEYS:
@@ -256,6 +261,8 @@ class ReadRequests:
             if leq(missing, self._group.of(name).vv)
         ]
         try:
-            return await self._forwarder.forward(request, targets)
+            return await self._forwarder.forward(
+                request.with_options(ordered=False), targets
+            )
         except Overloaded:
             return None

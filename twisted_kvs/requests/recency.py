@@ -1,5 +1,5 @@
 """
-Asks the other members before a read whose client limits its staleness (R25).
+Asks other members before a request that must see what they have acknowledged (R25).
 
 This node knows, for every other member, a moment up to which it has everything that the
 member has acknowledged (``Group.has_all_until``).  Gossip advances these moments; a
@@ -8,13 +8,16 @@ pull advances one of them at once.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 from twisted.internet.defer import DeferredList
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Moment, Runtime
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, join
+from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.results import (
     Result,
 )
@@ -60,6 +63,41 @@ class Recency:
                 # One of the two is busy with a large delta.
                 await deferLater(runtime.clock, settings.busy_wait_s)
         return since
+
+    async def prepare(self, request: KeyRequest) -> tuple[KeyRequest, Moment | None]:
+        """
+        Pull what a request must see beside its payload.
+
+        :returns: the request, and what ``catch_up`` returns if the client wants that.
+        """
+        # They may have executed it; or have granted what its condition excludes.
+        await self.pull_from(request.options.tried, request)
+        if request.options.max_staleness_s is None:
+            return request, None
+        since = await self.catch_up(request)
+        if request.options.steps:
+            # So the later steps of the client see all that, too, wherever they run.
+            vector, lamport = request.payload
+            vector = join(vector, self._group.replica.durable.closed)
+            request = replace(request, payload=Payload(vector, lamport))
+        return request, since
+
+    async def pull_from(self, names: Sequence[Name], request: KeyRequest) -> None:
+        """Wait briefly for writes whose pushes may still be on the way, or lost."""
+        runtime, settings = self._runtime, self._runtime.settings
+        pulls = [
+            self._pulls.pull(name, connect_s=settings.connect_s)
+            for name in names
+            if name in self._members.peers
+        ]
+        if not pulls:
+            return
+        limit_s = settings.ask_tried_s
+        if not request.conditional:
+            left_s = request.deadline - settings.answer_reserve_s - runtime.now()
+            limit_s = min(limit_s, max(left_s, 0))
+        # Fires without an error, also when time is up.
+        await DeferredList(pulls, consumeErrors=True).addTimeout(limit_s, runtime.clock)
 
     def _behind(self, since: Moment) -> list[Name]:
         if not self._group.replica.holds_all:

@@ -32,15 +32,27 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def key(self) -> str:
         """The key; empty if the request is about several."""
-        return "" if self.operation in _SEVERAL_KEYS else self.writes[0].key
+        if self.operation in _SEVERAL_KEYS or len(self.writes) > 1:
+            return ""
+        return self.writes[0].key
+
+    @property
+    def keys(self) -> list[str]:
+        """The keys that it names."""
+        return [write.key for write in self.writes]
+
+    def with_options(self, **options: object) -> KeyRequest:
+        """Return the same request with other options."""
+        changed = msgspec.structs.replace(self.options, **options)
+        return msgspec.structs.replace(self, options=changed)
 
     @property
     def conditional(self) -> bool:
         """Whether it writes only if a condition holds."""
-        for write in self.writes:  # noqa: SIM110  # a generator takes longer
+        for write in self.writes:  # A generator takes longer.
             if write.expects is not None:
                 return True
-        return False
+        return self.options.decided
 
     @property
     def judges(self) -> bool:

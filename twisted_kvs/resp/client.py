@@ -2,35 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from twisted.internet.defer import DeferredSemaphore
 
 from twisted_kvs.commands.command import Command, RedisCall
-from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.replies import Reply, settled
+from twisted_kvs.commands.replies import Reply
+from twisted_kvs.commands.steps import plan
+from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.access_tokens import AccessToken
-from twisted_kvs.core.errors import Overloaded, Unauthorized
+from twisted_kvs.core.errors import KVSError, Overloaded, Unauthorized
+from twisted_kvs.core.requests import Needs
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
-from twisted_kvs.requests.transactions import Transactions
+from twisted_kvs.requests.steps import Way
 
 from .channels import Channels
 from .master import Master
 from .pace import TimeSlice
 from .reader import ARGUMENT_BYTES
+from .session import Bundle, RedisSession
 
 CURSORS_MAX = 10_000
 WATCHED_BYTES = 1024
 """The memory of a watched key, at most."""
 SEARCHES_MAX = 4
 """How many commands may collect all keys at the same time; others wait."""
-RECENT_S = 5.0
-"""A new client may have lost its node.  For so long, nodes that are asked for it first
-ask the others for what they have acknowledged.  Later gossip has spread that."""
-_Result = TypeVar("_Result")
 Later: TypeAlias = Coroutine[Any, Any, Reply]
 
 
@@ -80,7 +79,7 @@ class Shared:
     node: Node
     commands: Mapping[bytes, Command[Any, Any]]
     """By their names in upper case."""
-    transactions: Transactions
+    session: RedisSession
     channels: Channels
     master: Master
     pace: TimeSlice
@@ -126,7 +125,10 @@ class RedisClient:
     has_left: Callable[[], bool]
     """Whether it may have given up waiting."""
     used: bool = False
-    """Whether a command has used a key."""
+    """Whether a step has run for it.  The first one sees all that was acknowledged
+    before, since the client may have lost another node (R25)."""
+    readonly: bool = False
+    """Whether it has said READONLY, and so reads at this node."""
     protocol: int = 2
     name: bytes = b""
     library: dict[bytes, bytes] = field(default_factory=dict)
@@ -139,7 +141,7 @@ class RedisClient:
     spoilt: bool = False
     """Whether a command was refused since MULTI."""
     watched: dict[str, str] = field(default_factory=dict)
-    """The ETags of the keys of WATCH."""
+    """The marks of the keys of WATCH."""
     channels: dict[bytes, None] = field(default_factory=dict)
     patterns: dict[bytes, None] = field(default_factory=dict)
     leaves: bool = False
@@ -158,8 +160,8 @@ class RedisClient:
 
     @property
     def is_plain(self) -> bool:
-        """Whether a GET or SET of the client means just that."""
-        return self.used and self.queue is None and not self.subscribed
+        """Whether a command of the client that uses keys means just that."""
+        return self.queue is None and not self.subscribed
 
     def token(self) -> AccessToken | None:
         """Return its token, as ``Access.token`` does."""
@@ -180,36 +182,50 @@ class RedisClient:
                 "the write was not executed"
             )
 
-    async def catch_up(self) -> bool:
-        """
-        Let this node have what the client may have seen before, at a node that it lost.
+    def way(self, needs: Needs) -> Way:
+        """Return how the steps of the client run (R30)."""
+        stays = self.readonly and needs is Needs.READS
+        ordered = not (stays or self.shared.node.settings.redis_local)
+        return Way(needs, ordered, recent=not self.used)
 
-        :returns: whether other nodes that are asked for the client must do the same.
-        """
+    def runs_here(self, *, writes: bool) -> bool:
+        """Return whether this node may answer a plain command from its own store."""
         node = self.shared.node
-        if not self.used:
-            self.used = True
-            if node.members.peers:
-                await node.reads.catch_up()
-        is_new = node.runtime.now() < self.began + RECENT_S
-        return is_new and not node.reads.answers_alone
-
-    async def run(
-        self, step: Callable[[Keyspace], _Result], *, writes: bool = False
-    ) -> tuple[_Result, dict[str, int]]:
-        """Run a step for the client; returns what ``Transactions.run`` does."""
-        recent = await self.catch_up()
-        if writes:
-            self.check_waits()
-        return await self.shared.transactions.run(
-            step, token=self.token(), recent=recent
+        return (
+            self.used
+            and (
+                node.deciders.leads
+                or node.settings.redis_local
+                or (self.readonly and not writes)
+            )
+            and self.shared.session.answers_alone()
         )
 
-    async def reply_to(
-        self, step: Callable[[Keyspace], Reply], *, writes: bool
-    ) -> Reply:
-        """Run a step for the client, and return its reply."""
-        return settled(*await self.run(step, writes=writes))
+    async def run(self, bundle: Bundle) -> list[Reply]:
+        """Run steps that need the same; returns what ``RedisSession.run`` does."""
+        needs = bundle.plans[0].needs
+        if needs is not Needs.READS:
+            self.check_waits()
+        outcomes = await self.shared.session.run(bundle, self.way(needs))
+        self.used = True
+        return outcomes
+
+    async def run_step(
+        self, calls: Sequence[RedisCall], watched: Mapping[str, str] | None = None
+    ) -> list[Reply] | None:
+        """Run commands together; return None if a watched key has changed."""
+        if not calls and not watched:
+            return []
+        [outcome] = await self.run(Bundle.of(plan(calls, watched or {}, self.token())))
+        if isinstance(outcome, KVSError):
+            raise outcome
+        assert outcome is None or isinstance(outcome, list), outcome
+        return outcome
+
+    def call(self, name: bytes, words: list[bytes]) -> RedisCall:
+        """Return a call of a command that uses keys, as a part of another command."""
+        limit = self.shared.node.settings.value_bytes_max
+        return RedisCall(KEY_COMMANDS[name], words, limit)
 
     def forget_transaction(self) -> None:
         """End MULTI and WATCH."""

@@ -27,6 +27,7 @@ from zope.interface import implementer
 
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import KVSError, Overloaded, TooLarge, Unauthorized
+from twisted_kvs.core.requests import WRITES_MAX
 from twisted_kvs.limits.outbox import Outbox
 from twisted_kvs.limits.port import Port
 from twisted_kvs.metrics import Kind
@@ -40,6 +41,7 @@ from .pace import SLICE_S
 from .plain import Answered, begins_plain, find, lone_key
 from .reader import CommandReader, ProtocolFault
 from .request_log import RequestLog
+from .rows import CommandRow
 from .wire import NIL, encode, encode_error
 
 READ_AHEAD_BYTES = 64 * 1024
@@ -93,8 +95,8 @@ class RedisConnection(Protocol):
     outbox: Outbox
     client: RedisClient
     _interpreter: Interpreter
-    _kept: list[bytes] | KVSError | None = None
-    """What was read and has to wait: a command, or what is wrong with it."""
+    _row_max = WRITES_MAX
+    """Commands in the next row; fewer if the last one had too much to read."""
     stage = READING
     _reads = _paused = _outlived_pause = False
     """Whether ``_read_on`` is on the stack; the transport is paused; the connection is
@@ -119,6 +121,9 @@ class RedisConnection(Protocol):
         self._port, self._shared, self._log = port, shared, log
         self._state, self._now = port.state, port.reactor.seconds
         self._reader = CommandReader(port.state.settings.body_bytes_max)
+        self._kept: list[list[bytes] | KVSError] = []
+        """What was read and has to wait, the next one last: commands, or what is wrong
+        with them."""
 
     def connectionMade(self) -> None:
         """Prepare for commands; Redis clients speak first."""
@@ -211,9 +216,9 @@ class RedisConnection(Protocol):
             state.turn.check()
         except Overloaded:
             return False
-        if not (self._interpreter.may_do_all() and shared.transactions.answers_alone()):
+        if not (self._interpreter.may_do_all() and self.client.runs_here(writes=False)):
             return False
-        reply = find(shared.transactions.show, key, shared.node.runtime.wall_us())
+        reply = find(shared.session.show, key, shared.node.runtime.wall_us())
         if reply is None:
             return False
         self._put(reply or NIL[self.client.protocol])
@@ -240,7 +245,7 @@ class RedisConnection(Protocol):
 
     def _take_next(self, began: float) -> bool:
         """Run what comes next; returns False if more must arrive first."""
-        if self._kept is not None or not self._take_plain(began):
+        if self._kept or not self._take_plain(began):
             command = self._next()
             if not command:
                 return command is not None
@@ -261,9 +266,8 @@ class RedisConnection(Protocol):
 
     def _next(self) -> list[bytes] | KVSError | None:
         """Return the next command, or what is wrong with it; None: not here yet."""
-        if self._kept is not None:
-            kept, self._kept = self._kept, None
-            return kept
+        if self._kept:
+            return self._kept.pop()
         try:
             args = self._reader.next()
         except (TooLarge, ProtocolFault) as error:
@@ -291,7 +295,7 @@ class RedisConnection(Protocol):
             if self._refused_at is None or now - self._refused_at > OVERLOADED_S:
                 self._refused_at = now
             if now - self._refused_at < PATIENCE_S:
-                self._kept = command
+                self._kept.append(command)
                 self._delay(RETRY_S)
             else:
                 self._refuse(error, command[0])
@@ -335,12 +339,29 @@ class RedisConnection(Protocol):
         return True
 
     def _run(self, args: list[bytes], began: float) -> None:
-        """Run a command."""
+        """Run a command, and with it those behind it that fit into its row."""
+        row = CommandRow(self.client)
+        if self._log is None and row.add(args):
+            while len(row.commands) < self._row_max and (command := self._next()):
+                if isinstance(command, KVSError) or not row.add(command):
+                    self._kept.append(command)
+                    break
+            running = ensureDeferred(self._interpreter.run_row(row))
+            self._wait(running.addCallback(self._keep_rest, row), began)
+            return
         answered = self._interpreter.run(args)
         if isinstance(answered, Deferred):
             self._wait(answered, began, args)
         else:
             self._say(answered, began, args)
+
+    def _keep_rest(self, answered: Answered, row: CommandRow) -> Answered:
+        """Let the commands of a row that have not run be the next ones."""
+        count = len(answered.results)
+        rest = row.commands[count:]
+        self._kept += reversed(rest)
+        self._row_max = 2 * count if rest else min(2 * self._row_max, WRITES_MAX)
+        return answered
 
     def _wait(
         self, running: Deferred[Answered], began: float, args: list[bytes] | None = None

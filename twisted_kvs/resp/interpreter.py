@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from twisted.internet.defer import Deferred, ensureDeferred
@@ -10,7 +10,13 @@ from twisted.logger import Logger
 
 from twisted_kvs.commands.command import Command, RedisCall, Runs
 from twisted_kvs.commands.replies import RedisError, Reply
-from twisted_kvs.core.errors import InternalError, KVSError, Unauthorized
+from twisted_kvs.core.errors import (
+    InternalError,
+    KVSError,
+    Overloaded,
+    Unauthorized,
+    ValueDamaged,
+)
 from twisted_kvs.core.requests import Write
 from twisted_kvs.metrics import Kind
 
@@ -18,6 +24,7 @@ from .client import Later, RedisClient
 from .commands.multi import QUEUED, enqueue, refuse
 from .commands.refusals import unknown
 from .plain import Answered, PlainRun
+from .rows import CommandRow
 from .wire import encode, encode_error
 
 LARGE_BYTES = 64 * 1024
@@ -37,16 +44,17 @@ class Interpreter:
 
     def plain(self) -> PlainRun | None:
         """Begin a row of plain commands; None if this is not possible now."""
-        node, transactions = self._node, self._shared.transactions
+        node, client = self._node, self._client
         if not (
-            self._client.is_plain and self.may_do_all() and transactions.answers_alone()
+            client.is_plain and self.may_do_all() and client.runs_here(writes=False)
         ):
             return None
         return PlainRun(
-            transactions.show,
-            protocol=self._client.protocol,
+            self._shared.session.show,
+            protocol=client.protocol,
             wall_us=node.runtime.wall_us(),
             value_bytes_max=node.settings.value_bytes_max,
+            may_write=not client.readonly or client.runs_here(writes=True),
         )
 
     def may_do_all(self) -> bool:
@@ -61,12 +69,31 @@ class Interpreter:
         """Write what a row of plain commands has to write."""
         try:
             self._client.check_waits()
-            await self._shared.transactions.write(writes)
+            await self._shared.session.write(writes)
         except Exception as error:
             return run.fail(self._known(error))
         return run.read()
 
     # All commands.
+
+    async def run_row(self, row: CommandRow) -> Answered:
+        """Run the commands of a row, at least the first one; errors are replies."""
+        outcomes: Sequence[Reply]
+        try:
+            outcomes = await self._client.run(row.bundle)
+        except Exception as error:
+            # A damaged value concerns only the first step; the others have not run.
+            count = 1 if isinstance(error, ValueDamaged) else len(row.kinds)
+            outcomes = [self._known(error)] * count
+        answers = []
+        for outcome, kind in zip(outcomes, row.kinds, strict=False):
+            try:
+                reply = outcome[0] if isinstance(outcome, list) else outcome
+                answers.append(self._answered(reply, kind))
+            except Overloaded as error:
+                answers.append(self._answered(error, kind))
+        replies = b"".join([answered.replies for answered in answers])
+        return Answered(replies, [answered.results[0] for answered in answers])
 
     def run(self, args: list[bytes]) -> Answered | Deferred[Answered]:
         """Run a command; its errors are replies."""
@@ -93,6 +120,8 @@ class Interpreter:
 
     def _answered(self, reply: Reply, kind: Kind) -> Answered:
         status = 404 if reply is None and kind is Kind.GET else 200
+        if isinstance(reply, KVSError):
+            status = reply.status
         encoded = encode(reply, self._client.protocol)
         if len(encoded) > LARGE_BYTES and kind in {Kind.GET, Kind.LIST}:
             # Many such commands may have begun while there was room.
@@ -133,10 +162,12 @@ class Interpreter:
         return call
 
     def _begin(self, call: RedisCall) -> Reply | Later:
-        client, known = self._client, call.command
-        if known.keys is None:
-            reply: Reply | Later = known.run(client, call.args())
+        if call.command.keys is None:
+            reply: Reply | Later = call.command.run(self._client, call.args())
             return reply
-        return client.reply_to(
-            lambda keyspace: known.run(keyspace, call.args()), writes=known.writes
-        )
+        return self._run_alone(call)
+
+    async def _run_alone(self, call: RedisCall) -> Reply:
+        replies = await self._client.run_step([call])
+        assert replies is not None, "no key was watched"
+        return replies[0]

@@ -38,7 +38,7 @@ its client must read them."""
 
 
 class Show(Protocol):
-    """Shows what a key has, as ``Transactions.show`` does."""
+    """Shows what a key has, as ``RedisSession.show`` does."""
 
     def __call__(self, key: str, *, wall_us: int) -> Version | None:
         """Return a version with a value, or None."""
@@ -56,10 +56,17 @@ class PlainRun:
     """Plain commands in a row, while the node answers alone."""
 
     def __init__(
-        self, show: Show, *, protocol: int, wall_us: int, value_bytes_max: int
+        self,
+        show: Show,
+        *,
+        protocol: int,
+        wall_us: int,
+        value_bytes_max: int,
+        may_write: bool,
     ) -> None:
         """Begin a row; it must end in this turn of the reactor."""
         self._show = show
+        self._writes_max = WRITES_MAX if may_write else 0
         self._nil = NIL[protocol]
         self._wall_us = wall_us
         self._value_bytes_max = value_bytes_max
@@ -107,7 +114,7 @@ class PlainRun:
         return True
 
     def _set(self, key: str, content: bytes) -> bool:
-        if len(self._writes) == WRITES_MAX or key in RESERVED:
+        if len(self._writes) == self._writes_max or key in RESERVED:
             return False
         try:
             value = to_stored(content, self._value_bytes_max)

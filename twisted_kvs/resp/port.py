@@ -14,7 +14,6 @@ from twisted_kvs.limits.port import Port
 from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.tls import TlsServer
-from twisted_kvs.requests.transactions import Transactions
 
 from .channels import Channels
 from .client import Access, Shared
@@ -23,6 +22,7 @@ from .connection import RedisConnection
 from .master import Master
 from .pace import TimeSlice
 from .request_log import RequestLog
+from .session import RedisSession
 
 
 class RedisPort(Port, Factory):
@@ -53,12 +53,6 @@ class RedisPort(Port, Factory):
         """
         runtime = node.runtime
         super().__init__(state, runtime.clock)
-        transactions = Transactions(
-            runtime,
-            node.group,
-            keys=node.reads,
-            changes=node.writes,
-        )
         pace = TimeSlice(runtime.clock)
         channels = Channels(node, pace)
         self._certificates = certificates
@@ -66,7 +60,7 @@ class RedisPort(Port, Factory):
         self.shared = Shared(
             node=node,
             commands=COMMANDS,
-            transactions=transactions,
+            session=RedisSession(node),
             channels=channels,
             master=Master(node, state, channels, address or RedisAddress()),
             pace=pace,

@@ -8,7 +8,6 @@ from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
     Several,
-    Status,
     Verbatim,
 )
 from twisted_kvs.core.errors import (
@@ -34,8 +33,8 @@ def encode(reply: Reply, protocol: int) -> bytes:
             return b"$%d\r\n%b\r\n" % (len(reply), reply)
         case int():
             return b":%d\r\n" % reply
-        case Status(text):
-            return b"+%b\r\n" % text.encode()
+        case str():
+            return b"+%b\r\n" % reply.encode()
         case Verbatim(text):
             if protocol == 2:
                 return encode(text, protocol)
@@ -56,7 +55,6 @@ def encode(reply: Reply, protocol: int) -> bytes:
             return _many(b"*", len(parts), parts, protocol)
         case list():
             return _many(b"*", len(reply), reply, protocol)
-    raise AssertionError(f"{reply} must be settled first")
 
 
 def _many(mark: bytes, count: int, items: list[Reply], protocol: int) -> bytes:

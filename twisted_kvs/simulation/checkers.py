@@ -189,7 +189,7 @@ class Witness:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
             again = self.given_up.is_copy(version)
-            if not (version.is_seal or again):
+            if not (version.is_seal or again or self.oracle.renews(version.dot)):
                 self._check_stamp(version)
         if version.value in self.conditions and not again:
             with checking("conditions"):

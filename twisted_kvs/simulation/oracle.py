@@ -58,6 +58,11 @@ def after(later: Write, earlier: Write) -> bool:
     return later is not earlier and covered(earlier, later.past)
 
 
+def twins(one: Write, other: Write) -> bool:
+    """Return whether both are the same write, or renewals of it (R31)."""
+    return one.value is not None and (one.value, one.ts) == (other.value, other.ts)
+
+
 def covered(write: Write, vector: VersionVector) -> bool:
     """Return whether a vector covers a write."""
     return vector.get(write.actor, 0) >= write.counter
@@ -68,10 +73,13 @@ def above(dot: Dot, cuts: VersionVector) -> bool:
     return dot[0] in cuts and dot[1] > cuts[dot[0]]
 
 
-def shown_of(live: Iterable[Write]) -> Write | None:
+def shown_of(live: Sequence[Write]) -> Write | None:
     """Return the winner among live versions; None if that is no value."""
     won = max(live, key=lambda w: w.rank, default=None)
-    return None if won is None or won.value is None else won
+    if won is None or won.value is None:
+        return None
+    same = [write for write in live if twins(write, won)]
+    return max(same, key=lambda w: (not w.expires, w.expires, w.rank))
 
 
 def _not_replaced(writes: Sequence[Write]) -> list[Write]:
@@ -186,6 +194,12 @@ class Oracle:
         :param seals: False: as if no deletion had been sealed.
         """
         return shown_of(self.live(key, vector, seals=seals))
+
+    def renews(self, dot: Dot) -> bool:
+        """Return whether a write has the value and the timestamp of an earlier one."""
+        write = self.writes[dot]
+        first = next((w for w in self.by_key[write.key] if twins(w, write)), write)
+        return first is not write
 
     def may_hide(self, write: Write) -> bool:
         """Return whether a write may show nothing: a delete, or an expired value."""

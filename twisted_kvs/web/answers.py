@@ -28,6 +28,7 @@ from twisted_kvs.core.results import (
     Changed,
     Examined,
     Followed,
+    Listed,
     Read,
     Rejected,
     Result,
@@ -178,6 +179,7 @@ class Answers:
         if isinstance(result, Examined):
             body = versions_of(result, token, options.dot)
         else:
+            assert isinstance(result, Listed), result
             body = Listing(
                 keys=[state_of(entry) for entry in result.entries],
                 prefixes=result.folders,

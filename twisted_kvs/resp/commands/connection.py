@@ -122,6 +122,7 @@ def reset(client: RedisClient, args: Args) -> Reply:
     leave_all(client)
     client.forget_transaction()
     client.protocol, client.name, client.password = 2, b"", b""
+    client.readonly = False
     return Status("RESET")
 
 

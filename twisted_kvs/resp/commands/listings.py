@@ -11,7 +11,7 @@ from twisted_kvs.commands.replies import (
     Reply,
 )
 from twisted_kvs.core.errors import Forbidden
-from twisted_kvs.core.requests import LISTED_MAX, WRITES_MAX, Selection, Write
+from twisted_kvs.core.requests import LISTED_MAX, WRITES_MAX, Needs, Selection
 from twisted_kvs.core.results import Listed
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.globs import Matcher, fixed_beginning, literal, matcher
@@ -31,8 +31,7 @@ async def _page(client: RedisClient, selection: Selection) -> Listed:
                 f"the token of {token.name} allows only patterns that begin with "
                 f"{token.prefix!r}"
             )
-    recent = await client.catch_up()
-    return await client.shared.transactions.list(selection, recent=recent)
+    return await client.shared.session.page(selection, client.way(Needs.READS))
 
 
 async def scan(client: RedisClient, args: Args) -> Reply:
@@ -145,8 +144,5 @@ async def flush(client: RedisClient, args: Args) -> Reply:
         pattern = literal(token.prefix) + b"*"
     found = await _find(client, pattern, FLUSHED_MAX)
     for at in range(0, len(found), WRITES_MAX):
-        some = found[at : at + WRITES_MAX]
-        writes = tuple([Write(key.decode()) for key in some])
-        client.check_waits()
-        await client.shared.transactions.write(writes)
+        await client.run_step([client.call(b"DEL", found[at : at + WRITES_MAX])])
     return OK

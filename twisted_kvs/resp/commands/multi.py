@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from functools import partial
 
 from twisted_kvs.commands.args import Args, Quota
 from twisted_kvs.commands.command import RedisCall
-from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.queue import run_queue
-from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
+from twisted_kvs.commands.replies import OK, NoArray, RedisError, Reply, Status
 from twisted_kvs.core.errors import KVSError, TooLarge
+from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
 from twisted_kvs.resp.wire import encode, encode_error
 
@@ -57,25 +55,45 @@ def refuse(client: RedisClient, name: bytes, error: KVSError) -> KVSError:
 
 
 async def execute(client: RedisClient, args: Args) -> Reply:
-    """Run the commands since MULTI: those with keys together, then the others."""
+    """
+    Run the commands since MULTI: those with keys together, then the others.
+
+    A command that lists keys takes several turns, so it ends a part that is atomic.
+    """
     queue, spoilt, watched = client.queue, client.spoilt, client.watched
     if queue is None:
         raise RedisError("ERR EXEC without MULTI")
     client.forget_transaction()
     if spoilt:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
-    calls = [call for call in queue if call.command.keys]
-    replies = await client.reply_to(
-        partial(run_queue, calls=calls, watched=watched),
-        writes=any(call.command.writes for call in calls),
-    )
-    if not isinstance(replies, list):
-        return replies
-    of_keys, quota = iter(replies), Quota()
-    return [
-        next(of_keys) if call.command.keys else await _without_keys(client, call, quota)
-        for call in queue
-    ]
+    replies: list[Reply] = []
+    quota = Quota()
+    for part in _parts(queue):
+        calls = [call for call in part if call.command.keys]
+        try:
+            outcome = await client.run_step(calls, None if replies else watched)
+        except KVSError as error:
+            if not replies:
+                raise
+            outcome = [error] * len(calls)
+        if outcome is None:
+            return NoArray()
+        of_keys = iter(outcome)
+        for call in part:
+            if call.command.keys:
+                replies.append(next(of_keys))
+            else:
+                replies.append(await _without_keys(client, call, quota))
+    return replies
+
+
+def _parts(queue: list[RedisCall]) -> list[list[RedisCall]]:
+    parts: list[list[RedisCall]] = [[]]
+    for call in queue:
+        parts[-1].append(call)
+        if not call.command.keys and call.command.kind is not Kind.OTHER:
+            parts.append([])
+    return parts
 
 
 async def _without_keys(client: RedisClient, call: RedisCall, quota: Quota) -> Reply:
@@ -85,10 +103,11 @@ async def _without_keys(client: RedisClient, call: RedisCall, quota: Quota) -> R
         quota.spend(0)
         reply: Reply | Later = call.command.run(client, call.args())
         if isinstance(reply, Coroutine):
-            reply.close()
-            raise RedisError(
-                f"ERR {call.command.name.upper()} is not possible in MULTI"
-            )
+            if call.command.kind is Kind.OTHER:
+                reply.close()
+                name = call.command.name.upper()
+                raise RedisError(f"ERR {name} is not possible in MULTI")
+            reply = await reply
         quota.spend(len(encode(reply, client.protocol)))
     except KVSError as error:
         return error
@@ -107,15 +126,13 @@ async def watch(client: RedisClient, args: Args) -> Reply:
     """Let EXEC do nothing if one of these keys changes."""
     if client.queue is not None:
         raise RedisError("ERR WATCH inside MULTI is not allowed")
-    keys = args.keys()
+    call = client.call(b"WATCH", args.rest())
+    keys = call.named()
     if len(client.watched) + len(set(keys).difference(client.watched)) > WATCHED_MAX:
         raise TooLarge(f"the limit for watched keys is {WATCHED_MAX}")
-
-    def look(keyspace: Keyspace) -> dict[str, str]:
-        keyspace.will_read(keys)
-        return {key: keyspace.etag(key) for key in keys}
-
-    found, _ = await client.run(look)
+    [marks] = await client.run_step([call]) or [None]
+    assert isinstance(marks, list), marks
+    found = dict(zip(keys, map(str, marks), strict=True))
     # A key that is watched already keeps its first state.
     client.watched = found | client.watched
     return OK

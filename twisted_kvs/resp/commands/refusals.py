@@ -40,7 +40,7 @@ _GROUPS = {
     _OPERATORS: (
         b"SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN REPLICAOF SLAVEOF FAILOVER "
         b"PSYNC SYNC REPLCONF CLUSTER ACL DEBUG MEMORY LATENCY SLOWLOG SWAPDB MOVE "
-        b"MIGRATE READONLY"
+        b"MIGRATE"
     ),
 }
 REASONS = {name: why for why, names in _GROUPS.items() for name in names.split()}

@@ -6,9 +6,11 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.replies import (
+    OK,
+    RedisError,
     Reply,
 )
-from twisted_kvs.core.causality import leq, own_writes
+from twisted_kvs.core.causality import join, leq, own_writes
 from twisted_kvs.resp.client import RedisClient
 
 LOOK_S, LOOK_MAX_S = 0.002, 0.05
@@ -17,32 +19,48 @@ WAIT_MAX_S = 30.0
 
 
 async def wait(client: RedisClient, args: Args) -> Reply:
-    """Wait until other replicas have all writes of this node; return how many have."""
+    """
+    Wait until replicas have all writes of this node's clients; return how many have.
+
+    As in Redis, the one that has taken the writes is not counted.
+    """
     node, wanted, limit_s = client.shared.node, args.integer(), args.integer() / 1000
+    if limit_s < 0:
+        raise RedisError("ERR timeout is negative")
     now, me = node.runtime.now, node.me
     until, pause_s = now() + min(limit_s or WAIT_MAX_S, WAIT_MAX_S), LOOK_S
-    # A node that has none has let a replica write.
     own = own_writes(node.replica.durable.vv, me)
-    vector = own or client.shared.transactions.past.vector
+    vector = join(own, client.shared.session.written)
     while True:
-        others = [name for name in node.members.replicas() if name != me]
-        have = sum(leq(vector, node.group.of(name).vv) for name in others)
+        replicas = node.members.replicas()
+        behind = [name for name in replicas if not leq(vector, node.group.vv_of(name))]
+        have = max(len(replicas) - len(behind) - 1, 0)
         has_left = client.number not in client.shared.clients
         if have >= wanted or now() >= until or has_left:
             return have
+        # Replicas confirm writes only to the node that has made them.
+        for name in behind if vector != own else ():
+            if name != me and name not in node.exchanges.under_way:
+                node.exchanges.start(name)
         await deferLater(node.runtime.clock, min(pause_s, until - now()))
         pause_s = min(2 * pause_s, LOOK_MAX_S)
 
 
-async def session(client: RedisClient, args: Args) -> Reply:
+async def move_session(client: RedisClient, args: Args) -> Reply:
     """Return a causal payload, or wait until this node has all that one covers."""
     shared = client.shared
     client.token()
-    transactions, tokens = shared.transactions, shared.node.tokens
+    session, tokens = shared.session, shared.node.tokens
     if not args:
-        transactions.answers_alone()
-        return tokens.encode(transactions.past).encode()
+        session.answers_alone()
+        return tokens.encode(session.past).encode()
     payload = tokens.decode(args.take().decode("latin-1"))
-    transactions.learn(payload)
+    session.learn(payload)
     await shared.node.reads.wait_for(payload)
-    return int(transactions.answers_alone())
+    return int(session.answers_alone())
+
+
+def choose_reads(client: RedisClient, args: Args, *, here: bool) -> Reply:
+    """Read at this node from now on, or again at the replica that decides (R30)."""
+    client.readonly = here
+    return OK

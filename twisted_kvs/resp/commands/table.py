@@ -47,6 +47,8 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("sentinel", -2, sentinel.sentinel),
     Command("role", 1, sentinel.role),
     Command("wait", 3, sessions.wait),
-    Command("kvs.session", -1, sessions.session),
+    Command("kvs.session", -1, sessions.move_session),
+    Command("readonly", 1, partial(sessions.choose_reads, here=True)),
+    Command("readwrite", 1, partial(sessions.choose_reads, here=False)),
 )
 COMMANDS: dict[bytes, Command[Any, Any]] = {**KEY_COMMANDS, **_OF_CLIENTS}

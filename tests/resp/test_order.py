@@ -1,0 +1,249 @@
+"""All Redis commands have one order while the replica that decides answers (R30)."""
+
+from __future__ import annotations
+
+from itertools import product
+
+from tests.resp.redis_case import RedisCase
+from twisted_kvs.core.causality import Name
+from twisted_kvs.limits.admission import PortState
+from twisted_kvs.resp.port import RedisPort
+from twisted_kvs.simulation.cluster import SimulatedCluster
+from twisted_kvs.simulation.redis_client import RedisLine, encode_command
+
+NODES = range(4)
+
+
+class OrderCase(RedisCase):
+    """Three replicas and a proxy, with a client at each."""
+
+    def setUp(self) -> None:
+        self.begin()
+
+    def begin(self, **tuned: object) -> None:
+        """Start the cluster, and let each client send its first command."""
+        self.start(**tuned)
+        self.cluster.advance(2)
+        self.lines = [self.connect(at) for at in NODES]
+        self.everywhere("GET", "k")
+        self.first = self.names.index(self.node(3).deciders.queue()[0])
+        self.other = (self.first + 1) % 3
+
+    def everywhere(self, *command: str) -> list[object]:
+        """Ask all nodes, one after the other."""
+        return [line.ask(*command) for line in self.lines]
+
+    def forwarded(self) -> int:
+        """Return how many requests nodes have sent to each other."""
+        return sum(self.cluster.network.forwards.values())
+
+    def pipeline(self, line: RedisLine, *commands: str) -> list[object]:
+        """Send commands at once, and return their replies."""
+        line.write(b"".join([encode_command(*one.split()) for one in commands]))
+        self.cluster.advance(0.5)
+        return line.received()
+
+
+class HealthyTests(OrderCase):
+    """A client cannot tell the cluster from one Redis."""
+
+    def test_no_write_is_undone(self) -> None:
+        """In whichever order Redis runs these pairs, the plain write remains."""
+        pairs = [
+            ("DEL k", "EXPIRE k 100"),
+            ("SET k new{}", "EXPIRE k 100"),
+            ("DEL k", "SET k other{} XX"),
+        ]
+        for n, ((plain, other), one, two) in enumerate(product(pairs, NODES, NODES)):
+            rival = self.connect(two)
+            rival.ask("SET", "k", f"old{n}")
+            left = b"new%d" % n if "SET" in plain else None
+            self.lines[one].send(*plain.format(n).split())
+            rival.send(*other.format(n).split())
+            self.cluster.advance(0.1)
+            self.assertIn(self.lines[one].received(), (["OK"], [1]))
+            self.assertEqual(self.everywhere("GET", "k"), [left] * 4, (other, one, two))
+
+    def test_reads_follow_writes(self) -> None:
+        """A replica that has not received a write yet shows it all the same."""
+        self.cluster.network.cut(self.names[self.first], self.names[self.other])
+        self.lines[self.first].ask("SET", "k", "new")
+        self.cluster.network.heal()
+        self.assertEqual(self.lines[self.other].ask("GET", "k"), b"new")
+
+    def test_a_key_that_all_renew(self) -> None:
+        """No client is refused because others renew the same key."""
+        self.lines[0].ask("SET", "k", "v")
+        lines = [self.connect(at % 4) for at in range(40)]
+        for seconds, line in enumerate(lines, 100):
+            line.send("EXPIRE", "k", seconds)
+        self.cluster.advance(0.5)
+        self.assertEqual([line.received() for line in lines], [[1]] * 40)
+
+    def test_many_keys_at_one_moment(self) -> None:
+        """An MGET at a proxy shows all of an MSET or nothing of it."""
+        keys = [f"k{number}" for number in range(300)]
+        for value in range(10):
+            self.lines[1].send("MSET", *[w for key in keys for w in (key, value)])
+            self.cluster.advance(0.001 * value)
+            shown = self.lines[3].ask("MGET", *keys)
+            assert isinstance(shown, list)
+            self.assertEqual(len(set(shown)), 1)
+            self.lines[1].answer()
+
+    def test_watch_of_an_absent_key(self) -> None:
+        """A SET with a DEL ends the transaction; compaction of a delete does not."""
+        line, rival = self.lines[3], self.lines[1]
+        transaction = "MULTI", "SET x 1", "EXEC"
+        line.ask("WATCH", "k")
+        self.assertEqual(self.pipeline(rival, "SET k v", "DEL k"), ["OK", 1])
+        self.assertIsNone(self.pipeline(line, *transaction)[-1])
+        line.ask("WATCH", "k")
+        self.cluster.advance(15)
+        self.assertEqual(self.node(0).replica.chains.durable("k"), ())
+        self.assertEqual(self.pipeline(line, *transaction)[-1], ["OK"])
+
+    def test_shared_requests(self) -> None:
+        """A pipeline, and the commands of one turn, take one hop together."""
+        before = self.forwarded()
+        self.lines[3].send("SET", "other", "v")
+        commands = [f"SET k{number} v EX 100" for number in range(100)]
+        self.assertEqual(self.pipeline(self.lines[3], *commands), ["OK"] * 101)
+        self.assertEqual(self.forwarded() - before, 2)
+        lines = [self.connect(3) for _ in range(20)]
+        for line in lines:
+            line.send("GET", "k1")
+        self.cluster.advance(0.1)
+        self.assertEqual([line.received() for line in lines], [[b"v"]] * 20)
+        self.assertEqual(self.forwarded() - before, 3)
+
+    def test_steps_fail_alone(self) -> None:
+        """A refused step writes nothing, and does not concern those beside it."""
+        self.begin(value_bytes_max=10)
+        one, refused, three = self.pipeline(
+            self.lines[3], "SET a 1", f"MSET b 1 c {'x' * 11}", "SET d 1"
+        )
+        self.assertEqual((one, three), ("OK", "OK"))
+        self.assert_refused(refused, "the limit is 10")
+        self.assertEqual(self.lines[0].ask("EXISTS", "a", "b", "c", "d"), 2)
+
+    def test_large_replies(self) -> None:
+        """Steps for whose replies a request has no room run later, in their order."""
+        values = [bytes([letter]) * 900_000 for letter in b"abcd"]
+        for key, value in enumerate(values):
+            self.lines[0].ask("SET", key, value)
+        lines = [self.connect(3) for _ in range(3)]
+        for line in lines:
+            line.write(b"".join([encode_command("STRLEN", key) for key in range(5)]))
+        self.cluster.advance(1)
+        for line in lines:
+            self.assertEqual(line.received(), [900_000] * 4 + [0])
+        self.assertEqual(self.lines[3].ask("MGET", *[0, 1] * 15), values[:2] * 15)
+
+    def test_readonly(self) -> None:
+        """After READONLY a client reads at its node, also its own writes."""
+        line = self.lines[self.other]
+        self.assertEqual(line.ask("READONLY"), "OK")
+        before = self.forwarded()
+        replies = self.pipeline(line, "GET k", "SET k v", "GET k", "TTL k", "KEYS *")
+        self.assertEqual(replies, [None, "OK", b"v", -1, [b"k"]])
+        self.assertEqual(self.forwarded() - before, 1)
+        self.assertEqual(self.pipeline(line, "READWRITE", "GET k"), ["OK", b"v"])
+        self.assertEqual(self.forwarded() - before, 2)
+
+    def test_distant_sites(self) -> None:
+        """With KVS_REDIS_LOCAL only commands with a condition leave a replica."""
+        self.begin(redis_local=True)
+        line, before = self.lines[self.other], self.forwarded()
+        replies = self.pipeline(line, "SET k v", "EXPIRE k 9", "GET k", "DEL k")
+        self.assertEqual(replies, ["OK", 1, b"v", 1])
+        self.assertEqual(self.forwarded(), before)
+        self.assertEqual(line.ask("SET", "k", "v", "NX"), "OK")
+        self.assertEqual(self.forwarded() - before, 1)
+
+
+class FailureTests(OrderCase):
+    """Plain commands go on when the replica that decides does not answer."""
+
+    def assert_available(self) -> None:
+        """Check that old and new clients of all other nodes are answered in time."""
+        for at in set(NODES) - {self.first}:
+            for line in self.connect(at), self.lines[at]:
+                self.assertEqual(line.ask("SET", at, "v", limit_s=1), "OK")
+                self.assertEqual(line.ask("EXPIRE", at, 9, limit_s=1), 1)
+                self.assertEqual(line.ask("GET", at, limit_s=1), b"v")
+                self.assertEqual(line.ask("DEL", at, limit_s=1), 1)
+
+    def test_killed(self) -> None:
+        """It is killed; WAIT counts only the replicas that are left."""
+        self.cluster.kill(self.names[self.first])
+        self.assert_available()
+        self.assertEqual(self.lines[self.other].ask("SET", "k", "v", "NX"), "OK")
+        self.assertEqual(self.lines[self.other].ask("WAIT", 2, 300), 1)
+
+    def test_suspended(self) -> None:
+        """It stands still; a command with a condition has an unknown result."""
+        process = self.cluster.process(self.node(self.first))
+        assert process is not None
+        self.cluster.pause(process)
+        self.assert_refused(self.lines[3].ask("SETNX", "k", "v"), "UNKNOWN")
+        self.assert_available()
+
+    def test_cut_off(self) -> None:
+        """It is cut off, and answers its own clients."""
+        self.storm.weather.partition(1 << self.first)
+        self.assert_available()
+        self.assertEqual(self.lines[self.first].ask("SET", "k", "v", limit_s=1), "OK")
+
+    def test_lost_answer(self) -> None:
+        """The next replica knows the reply of the step, and does not run it again."""
+        self.lines[3].ask("SET", "k", "v")
+        self.lines[3].send("DEL", "k")
+        first = self.node(self.first).replica
+        self.cluster.advance(0.1, until=lambda: not first.idle)
+        self.cluster.network.cut(self.names[self.first], self.names[3])
+        self.assertEqual(self.lines[3].answer(), 1)
+
+
+class NewClusterTests(RedisCase):
+    """A new cluster runs steps at once."""
+
+    def test_a_member_has_never_started(self) -> None:
+        """Degraded mode does not wait for it, and renewals keep their timestamp."""
+        cluster = SimulatedCluster(1)
+        view = [Name(f"10.0.0.{number}:8080") for number in (1, 2, 3)]
+        cluster.start(view[:1], view=view)
+        node = cluster.nodes[view[0]]
+        state = PortState(node.settings, node.runtime.clock)
+        line = RedisLine(cluster, RedisPort(node, state=state))
+        self.assertEqual(line.ask("SET", "k", "v"), "OK")
+        [written] = node.replica.chains.durable("k")
+        self.assertEqual(line.ask("EXPIRE", "k", 100), 1)
+        self.assertEqual(node.replica.chains.durable("k")[0].ts, written.ts)
+
+
+class UpdatingTests(OrderCase):
+    """While a node of the last release runs, a client's node reads and then writes."""
+
+    older = True
+
+    def test_commands(self) -> None:
+        """Each kind of step works at each node."""
+        keys = " ".join(f"k{number}" for number in range(250))
+        for line in self.lines:
+            replies = self.pipeline(
+                line, "SET k 1", "SETNX k 2", "EXPIRE k 9", "RENAME k k7", "TTL k7"
+            )
+            self.assertEqual(replies, ["OK", 0, 1, "OK", 9])
+            self.assertEqual(self.pipeline(line, f"EXISTS {keys}", "DEL k7 x"), [1, 1])
+            replies = self.pipeline(line, "MULTI", "SETNX k 1", "GETDEL k", "EXEC")
+            self.assertEqual(replies[-1], [1, b"1"])
+
+    def test_one_winner(self) -> None:
+        """Of transactions that watch the same key, one succeeds."""
+        self.everywhere("WATCH", "k")
+        for line in self.lines:
+            for command in ("MULTI",), ("SET", "k", "v"), ("EXEC",):
+                line.send(*command)
+        self.cluster.advance(1)
+        self.assertEqual(sum(bool(line.received()[-1]) for line in self.lines), 1)

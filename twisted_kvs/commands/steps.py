@@ -1,0 +1,104 @@
+"""
+Runs steps: commands that see the keys at one moment, and write all or nothing (R30).
+
+The caller mints what they have written in the same turn, so no step runs twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
+from twisted_kvs.core.requests import WRITES_MAX, Needs, Step
+
+from .args import Args
+from .command import RedisCall
+from .keyspace import Edit, Keyspace, Stock
+from .replies import RedisError, Reply, pack_reply
+from .table import KEY_COMMANDS
+
+WORK_BYTES_MAX = 4 * 2**20
+"""When steps have read and replied so much, the rest of their request does not run."""
+
+
+class StepPlan(NamedTuple):
+    """A step, with what the node that has its client needs to know of it."""
+
+    step: Step
+    keys: list[str]
+    needs: Needs
+
+
+def plan(
+    calls: Sequence[RedisCall], watched: Mapping[str, str], token: AccessToken | None
+) -> StepPlan:
+    """
+    Return the step for commands that use keys.
+
+    :raises KVSError: if this store cannot have one of the keys.
+    """
+    keys, needs = list(watched), {Needs.READS} if watched else set()
+    for call in calls:
+        keys += call.named()
+        needs.add(call.needs())
+    commands = [(call.command.name.encode(), call.words) for call in calls]
+    limit = calls[0].value_bytes_max if calls else 0
+    # Writes that go with reads are as good as conditional: the client acts on both.
+    need = needs.pop() if len(needs) == 1 else Needs.DECISION
+    return StepPlan(Step(commands, limit, dict(watched), token), keys, need)
+
+
+def run_steps(
+    steps: Iterable[Step], stock: Stock
+) -> tuple[list[bytes], dict[str, Edit]]:
+    """
+    Run steps in their order, at least the first one.
+
+    :returns: the packed outcome of each step that has run, and what they write.
+        An outcome is a list with the reply to each command; None if a watched key has
+        changed; or an error, and then the step writes nothing.
+    :raises ValueDamaged: if the first step should run at another replica.
+    """
+    outcomes: list[bytes] = []
+    edits: dict[str, Edit] = {}
+    size = 0
+    for step in steps:
+        keyspace = Keyspace(stock, edits, step.token)
+        outcome: Reply
+        try:
+            outcome = _run(step, keyspace)
+        except ValueDamaged:
+            if outcomes:
+                break
+            raise
+        except KVSError as error:
+            outcome = error
+        else:
+            edits.update(keyspace.edits)
+        outcomes.append(pack_reply(outcome))
+        size += len(outcomes[-1]) + keyspace.loaded.spent + keyspace.used.spent
+        if size > WORK_BYTES_MAX:
+            break
+    return outcomes, edits
+
+
+def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
+    if any(keyspace.has_changed(key, mark) for key, mark in step.watched.items()):
+        return None
+    replies: list[Reply] = []
+    for name, words in step.commands:
+        command = KEY_COMMANDS.get(name.upper())
+        if command is None:
+            raise BadRequest(f"the replica does not know the command {name!r}")
+        try:
+            args = Args(command.name, words, step.value_bytes_max, keyspace.used)
+            replies.append(command.run(keyspace, args))
+        except RedisError as error:
+            replies.append(error)
+    if len(keyspace.edits) > WRITES_MAX:
+        raise BadRequest(
+            f"this takes {len(keyspace.edits)} keys at once; the limit is {WRITES_MAX}"
+        )
+    return replies

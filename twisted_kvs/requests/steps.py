@@ -1,0 +1,84 @@
+"""Makes requests of the steps of clients: a read or a write (R30)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.steps import StepPlan
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.protocol import STEPS_PROTOCOL
+from twisted_kvs.core.requests import Needs, Operation, RequestOptions, Write
+from twisted_kvs.core.results import Changed, Rejected, Replied
+from twisted_kvs.replication.deciders import Deciders
+
+from .optimistic import OptimisticSteps
+from .reads import ReadRequests
+from .writes import WriteRequests
+
+
+class Way(NamedTuple):
+    """How steps are run; those with the same way can share a request."""
+
+    needs: Needs
+    ordered: bool
+    """Whether the replica that decides is asked, although no decision is needed."""
+    recent: bool = False
+    """Whether the replica first asks the members for what they have acknowledged."""
+
+
+class StepRequests:
+    """Runs steps, here or at another replica."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        protocol: CommonProtocol,
+        deciders: Deciders,
+        *,
+        reads: ReadRequests,
+        writes: WriteRequests,
+    ) -> None:
+        self._protocol = protocol
+        self._deciders = deciders
+        self._reads = reads
+        self._writes = writes
+        self._optimistic = OptimisticSteps(runtime, reads=reads, writes=writes)
+
+    def travel(self, way: Way) -> bool:
+        """Return whether steps will probably be sent to another node."""
+        if self._protocol.version < STEPS_PROTOCOL:
+            return False
+        if way.ordered or way.needs is Needs.DECISION:
+            return not self._deciders.leads
+        return not self._reads.answers_alone
+
+    async def run(
+        self, plans: Sequence[StepPlan], way: Way, payload: Payload
+    ) -> Replied | Changed:
+        """
+        Run steps in their order, at least the first one; see ``run_steps``.
+
+        :param plans: unless there is only one, they write at most ``WRITES_MAX`` keys.
+        :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
+        """
+        staleness_s = 0.0 if way.recent else None
+        if self._protocol.version < STEPS_PROTOCOL:
+            return await self._optimistic.run(plans, payload, staleness_s)
+        options = RequestOptions(
+            steps=tuple([one.step for one in plans]),
+            decided=way.needs is Needs.DECISION,
+            ordered=way.ordered and not self._deciders.leads,
+            max_staleness_s=staleness_s,
+        )
+        keys = tuple(map(Write, dict.fromkeys([k for one in plans for k in one.keys])))
+        if way.needs is Needs.READS:
+            result = await self._reads.query(keys, payload, options)
+        else:
+            result = await self._writes.change(Operation.STEPS, keys, payload, options)
+        if isinstance(result, Rejected):
+            raise result.error
+        assert isinstance(result, Replied | Changed), result
+        return result

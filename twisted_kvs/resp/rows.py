@@ -1,0 +1,43 @@
+"""Commands of a pipeline that run together: one commit, and one hop if any (R30)."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.steps import plan
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.metrics import Kind
+
+from .client import RedisClient
+from .session import Bundle
+
+
+class CommandRow:
+    """Commands that follow each other, use keys, and need the same; each is a step."""
+
+    def __init__(self, client: RedisClient) -> None:
+        self._client = client
+        self.commands: list[list[bytes]] = []
+        self.kinds: list[Kind] = []
+        self.bundle = Bundle()
+
+    def add(self, args: list[bytes]) -> bool:
+        """Add a command if it fits and is valid so far; return whether it was added."""
+        client, plans = self._client, self.bundle.plans
+        known = client.shared.commands.get(args[0].upper())
+        if known is None or known.keys is None or not client.is_plain:
+            return False
+        try:
+            known.check(len(args))
+            call = RedisCall(
+                known, args[1:], client.shared.node.settings.value_bytes_max
+            )
+            step = plan([call], {}, client.token())
+        except KVSError:
+            return False
+        if plans and step.needs is not plans[0].needs:
+            return False
+        if not self.bundle.add(Bundle.of(step)):
+            return False
+        self.commands.append(args)
+        self.kinds.append(known.kind)
+        return True
