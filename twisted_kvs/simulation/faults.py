@@ -303,6 +303,7 @@ _ROWS = (
         {"update": (NODE,), "downgrade": (NODE,), "overhaul": (NODE, NODE)},
         _of_all("update"),
         at_end=True,
+        along={"lost-disk": {"reinstall": (NODE,)}},
     ),
     Fault(
         "broken-disk",

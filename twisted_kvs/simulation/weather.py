@@ -226,6 +226,13 @@ class Weather:
             self.events["updated"] += 1
 
     @operation
+    def reinstall(self, node: int) -> None:
+        """All nodes but this one are updated, and the next one gets an empty disk."""
+        for offset in range(1, len(self.names)):
+            self.update(node + offset)
+        self.replace(node + 1)
+
+    @operation
     def relieve(self, node: int) -> None:
         """A process is down until a proxy has replaced it, and returns."""
         self.end(node)
