@@ -32,6 +32,7 @@ from twisted_kvs.core.messages import (
     PullAnswer,
     Push,
     PushAnswer,
+    RedisAddress,
     Refused,
     Standing,
     Tell,
@@ -67,6 +68,7 @@ def headers() -> SearchStrategy[Header]:
         retired=st.sampled_from(["", "0123456789abcdef"]),
         wall_us=NATURALS,
         uses=NATURALS,
+        redis=st.none() | st.builds(RedisAddress, name=st.none() | kvs.KNOWN_NAMES),
     )
 
 
