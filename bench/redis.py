@@ -15,6 +15,7 @@ from .alternatives import installed, start_redis
 from .load import Order, Outcome, write_requests
 from .observing import median
 from .processes import Node, RunFailed, Sandbox
+from .redis_hop import measure_hop
 from .report import Row, row, without
 from .wire import Client, RedisReader
 
@@ -80,6 +81,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
                     yield _row(other_name, kind, pipelined, mine, theirs)
     if not installed("Redis"):
         yield without("redis", "GET and SET, Redis", "Redis")
+    yield from measure_hop(sandbox, turns=plan.turns // 2, seconds=plan.seconds)
 
 
 def _cases(orders: dict[str, Order]) -> dict[tuple[str, str, int], Order]:

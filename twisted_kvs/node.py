@@ -222,7 +222,7 @@ class Node:
             running=self.running,
         )
         self.steps = StepRequests(
-            runtime, self.protocol, deciders, reads=self.reads, writes=self.writes
+            runtime, deciders, forwarder=forwarder, reads=self.reads, writes=self.writes
         )
         self._forwarded = ForwardedRequests(
             runtime,

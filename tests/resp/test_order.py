@@ -239,6 +239,14 @@ class UpdatingTests(OrderCase):
             replies = self.pipeline(line, "MULTI", "SETNX k 1", "GETDEL k", "EXEC")
             self.assertEqual(replies[-1], [1, b"1"])
 
+    def test_an_empty_disk(self) -> None:
+        """A new store assumes steps, but its first command already goes the old way."""
+        self.lines[0].ask("SET", "k", "v")
+        self.cluster.kill(self.names[3], keep_disk=False)
+        del self.cluster.speaks[self.names[3]]
+        self.cluster.start([self.names[3]], view=self.names)
+        self.assertEqual(self.connect(3).ask("GETSET", "k", "w"), b"v")
+
     def test_one_winner(self) -> None:
         """Of transactions that watch the same key, one succeeds."""
         self.everywhere("WATCH", "k")

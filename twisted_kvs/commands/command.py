@@ -22,6 +22,8 @@ class Runs(Flag):
     BEFORE_LOGIN = auto()
     IN_MULTI = auto()
     SUBSCRIBED = auto()
+    WAITING = auto()
+    """It waits for others without a bound, so EXEC cannot run it."""
     ALWAYS = BEFORE_LOGIN | IN_MULTI | SUBSCRIBED
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.payload import Payload
@@ -14,6 +13,7 @@ from twisted_kvs.core.requests import Needs, Operation, RequestOptions, Write
 from twisted_kvs.core.results import Changed, Rejected, Replied
 from twisted_kvs.replication.deciders import Deciders
 
+from .forwarding import Forwarder
 from .optimistic import OptimisticSteps
 from .reads import ReadRequests
 from .writes import WriteRequests
@@ -35,13 +35,13 @@ class StepRequests:
     def __init__(
         self,
         runtime: Runtime,
-        protocol: CommonProtocol,
         deciders: Deciders,
         *,
+        forwarder: Forwarder,
         reads: ReadRequests,
         writes: WriteRequests,
     ) -> None:
-        self._protocol = protocol
+        self._forwarder = forwarder
         self._deciders = deciders
         self._reads = reads
         self._writes = writes
@@ -49,7 +49,7 @@ class StepRequests:
 
     def travel(self, way: Way) -> bool:
         """Return whether steps will probably be sent to another node."""
-        if self._protocol.version < STEPS_PROTOCOL:
+        if self._forwarder.version < STEPS_PROTOCOL:
             return False
         if way.ordered or way.needs is Needs.DECISION:
             return not self._deciders.leads
@@ -64,8 +64,10 @@ class StepRequests:
         :param plans: unless there is only one, they write at most ``WRITES_MAX`` keys.
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
+        # A node with a new store learns the version of its cluster meanwhile (R29).
+        await self._forwarder.ready()
         staleness_s = 0.0 if way.recent else None
-        if self._protocol.version < STEPS_PROTOCOL:
+        if self._forwarder.version < STEPS_PROTOCOL:
             return await self._optimistic.run(plans, payload, staleness_s)
         options = RequestOptions(
             steps=tuple([one.step for one in plans]),

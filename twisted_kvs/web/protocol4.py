@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 
 from twisted_kvs.core.causality import Actor, Dot, Name
 from twisted_kvs.core.errors import (
@@ -22,6 +22,7 @@ from twisted_kvs.core.errors import (
     IdempotencyMismatch,
     KVSError,
     NotServing,
+    PeerUnreachable,
     TooLarge,
 )
 from twisted_kvs.core.forwards import (
@@ -154,6 +155,9 @@ class TextReadingTransport:
             return ask(
                 peer, request, connect_s=connect_s, total_s=total_s, version=version
             )
+        if request.options.steps or request.options.ordered or request.options.skipped:
+            # The version has fallen since the request began (R29).
+            return fail(PeerUnreachable(f"{peer} may not know this request"))
         sent = _exact(request)
         asked = ask(peer, sent, connect_s=connect_s, total_s=total_s, version=version)
         return asked.addCallback(self._from_text, request)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 
 from twisted_kvs.commands.args import Args, Quota
-from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.command import RedisCall, Runs
 from twisted_kvs.commands.replies import OK, NoArray, RedisError, Reply, Status
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.metrics import Kind
@@ -101,12 +101,11 @@ async def _without_keys(client: RedisClient, call: RedisCall, quota: Quota) -> R
     await client.shared.pace.keep()
     try:
         quota.spend(0)
+        if Runs.WAITING in call.command.runs:
+            name = call.command.name.upper()
+            raise RedisError(f"ERR {name} is not possible in MULTI")
         reply: Reply | Later = call.command.run(client, call.args())
         if isinstance(reply, Coroutine):
-            if call.command.kind is Kind.OTHER:
-                reply.close()
-                name = call.command.name.upper()
-                raise RedisError(f"ERR {name} is not possible in MULTI")
             reply = await reply
         quota.spend(len(encode(reply, client.protocol)))
     except KVSError as error:

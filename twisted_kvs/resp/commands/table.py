@@ -14,6 +14,7 @@ from twisted_kvs.resp.client import Later, RedisClient
 from . import connection, listings, multi, sentinel, server, sessions
 from .subscriptions import subscribe, unsubscribe
 
+_JOINS = Runs.SUBSCRIBED | Runs.WAITING
 _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("ping", -1, connection.ping, runs=Runs.SUBSCRIBED),
     Command("echo", 2, connection.echo),
@@ -34,8 +35,8 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("randomkey", 1, listings.randomkey, Kind.LIST),
     Command("flushdb", -1, listings.flush, Kind.BATCH),
     Command("flushall", -1, listings.flush, Kind.BATCH),
-    Command("subscribe", -2, subscribe, runs=Runs.SUBSCRIBED),
-    Command("psubscribe", -2, partial(subscribe, pattern=True), runs=Runs.SUBSCRIBED),
+    Command("subscribe", -2, subscribe, runs=_JOINS),
+    Command("psubscribe", -2, partial(subscribe, pattern=True), runs=_JOINS),
     Command("unsubscribe", -1, unsubscribe, runs=Runs.SUBSCRIBED),
     Command(
         "punsubscribe", -1, partial(unsubscribe, pattern=True), runs=Runs.SUBSCRIBED
@@ -46,8 +47,8 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("command", -1, server.command),
     Command("sentinel", -2, sentinel.sentinel),
     Command("role", 1, sentinel.role),
-    Command("wait", 3, sessions.wait),
-    Command("kvs.session", -1, sessions.move_session),
+    Command("wait", 3, sessions.wait, runs=Runs.WAITING),
+    Command("kvs.session", -1, sessions.move_session, runs=Runs.WAITING),
     Command("readonly", 1, partial(sessions.choose_reads, here=True)),
     Command("readwrite", 1, partial(sessions.choose_reads, here=False)),
 )
