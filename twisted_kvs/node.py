@@ -173,6 +173,7 @@ class Node:
         self.tokens = ClientTokens(replica, payloads)
         self.fetch = CausalFetch(*base, pulls=self.pulls)
         forwarder = Forwarder(*base, standing=standing, messenger=messenger)
+        self.forwarder = forwarder
         lookups = Lookups(*base)
         pace = Pace(runtime, self.running)
         self.watches = Watches(

@@ -10,7 +10,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.backup import _pieces, _place, arriving, choose, read_backup
+from twisted_kvs.cli.backup import arriving
+from twisted_kvs.cli.backup_files import choose, pieces_of, place_of, read_backup
 from twisted_kvs.client.http1 import BODY_BYTES_MAX
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec
@@ -56,7 +57,8 @@ class FileTests(SynchronousTestCase):
 
     def test_files_of_other_programs(self) -> None:
         """Files saved by editors or gzip are read; errors name the damage."""
-        good = "\n".join([RESET, key("a"), end("c1"), ""]).encode()
+        line = '{"type":"key","key":"\u00e4\u2028\U0001f600","value":1}'
+        good = "\n".join([RESET, line, end("c1"), ""]).encode()
         more = self.file(end("c1"), key("b"), end("c2"))
         mark = "\ufeff".encode()
         for saved in (
@@ -64,15 +66,21 @@ class FileTests(SynchronousTestCase):
             good + b"\n \n",
             mark + good,
             good.replace(b"\n", b"\r\n"),
+            good.replace(b"\n", b"\r"),
             gzip.compress(mark + good),
+            *[good.decode().encode(f"utf-{n}") for n in ("16", "16-le", "16-be", "32")],
+            gzip.compress(good.replace(b"\n", b"\r\n").decode().encode("utf-16")),
         ):
             path = self.save(saved)
             chosen = choose([read_backup(path), read_backup(more)])
-            lines = b"".join(_pieces(chosen)).splitlines()
+            lines = b"".join(pieces_of(chosen)).splitlines()
             sent = [json.loads(line) for line in lines if line.strip()]
-            self.assertEqual(len(sent), 5)
+            self.assertEqual((len(sent), sent[0]), (5, json.loads(line)))
         for damaged, word in (
-            (good.decode().encode("utf-16"), "UTF-16"),
+            (good.decode().encode("utf-16")[:-1], "UTF-16 from line 3 on: it is cut"),
+            (good.decode().encode("cp1252", "ignore"), "UTF-8 from line 2 on"),
+            (good[:-9], "its end is missing"),
+            (good + b"Done.\n", "ends with 'Done.'"),
             (lzma.compress(good), "unpack"),
             (gzip.compress(good)[:-1], "end"),
             (gzip.compress(good)[:-9] + b"x" * 9, "damaged"),
@@ -80,12 +88,36 @@ class FileTests(SynchronousTestCase):
             with self.assertRaisesRegex(BadRequest, word):
                 read_backup(self.save(damaged))
 
+    def test_files_of_other_stores(self) -> None:
+        """The message says what a file is, and what is expected."""
+        consul = '[\n\t{\n\t\t"key": "a",\n\t\t"flags": 0,\n\t\t"value": ""\n\t}\n]'
+        for content, words in (
+            (consul.encode(), "Consul"),
+            (consul.encode("utf-16"), "Consul"),
+            (gzip.compress(consul.encode("utf-8-sig")), "Consul"),
+            (b'{"header":{"revision":2},"kvs":[{"key":"YQ=="}],"count":1}', "etcd"),
+            (bytes(16) + b"\xed\xda\x0c\xed", "snapshot of etcd"),
+            (b"REDIS0011\xfa\x09redis-ver", "RDB"),
+            (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "append-only"),
+            (b'{"db":0,"key":"a","ttl":-1,"type":"string","value":"b"}', "redis-dump"),
+            (b"SQLite format 3\0\x10\0", "SQLite"),
+            (b"key;value\r\ncolour;gr\xfcn\r\n", "CSV"),
+            (b'{\n  "type": "reset"\n}\n', "indented"),
+            (b'{"key": "colour", "value": "green"}\n', "bulk load"),
+            (b"hello", "no backup"),
+            (b"\n", "empty"),
+        ):
+            with self.subTest(words), self.assertRaises(BadRequest) as caught:
+                read_backup(self.save(content))
+            self.assertRegex(str(caught.exception), f"{words}.*kvs import -")
+
     def test_file_without_line_breaks(self) -> None:
         """A file without line breaks is not read into memory as a whole."""
         path = Path(self.mktemp())
         with path.open("wb") as file:
-            file.truncate(BODY_BYTES_MAX + 1)
-        with self.assertRaisesRegex(BadRequest, "line 1 is too long"):
+            file.write(f"{RESET}\n".encode())
+            file.truncate(len(RESET) + BODY_BYTES_MAX + 1)
+        with self.assertRaisesRegex(BadRequest, "line 2 is too long"):
             read_backup(str(path))
 
     def test_pipes(self) -> None:
@@ -116,11 +148,11 @@ class FileTests(SynchronousTestCase):
         more = self.file(end("c2"), key("b"), end("c3"))
         chosen = choose([read_backup(path) for path in (old, new, more)])
         self.assertEqual([backup.path for backup in chosen], [new, more])
-        lines = b"".join(_pieces(chosen)).decode().splitlines()
+        lines = b"".join(pieces_of(chosen)).decode().splitlines()
         self.assertEqual(lines, [key("a"), end("c2"), end("c2"), key("b"), end("c3")])
-        self.assertEqual(_place(chosen, 1), (new, 4))
-        self.assertEqual(_place(chosen, 4), (more, 2))
-        self.assertEqual(_place(chosen, 6), (more, 4))
+        self.assertEqual(place_of(chosen, 1), (new, 4))
+        self.assertEqual(place_of(chosen, 4), (more, 2))
+        self.assertEqual(place_of(chosen, 6), (more, 4))
 
     def test_gaps(self) -> None:
         """Changes are refused if those before them are missing."""

@@ -11,11 +11,12 @@ from functools import partial
 from subprocess import PIPE, Popen
 from threading import Event, Thread
 
-from twisted_kvs.client import Client, Value
+from twisted_kvs.client import Client, Value, backup
 
 from .asking import ask
 from .commands import CommandCase
-from .harness import MIB, free_names, wait_until
+from .harness import MIB, free_names, wait_serving, wait_until
+from .released import ReleasedCase
 
 KEYS = 5000
 WRITE = re.compile(rb'"etag":.*?"node_id":[0-9]+,|,"siblings":[0-9]+')
@@ -30,6 +31,8 @@ VALUES = (
     '"' + "x" * 2 * MIB + '"',
 )
 """As JSON text.  Python does not convert the number."""
+HIDDEN = b'"hidden":[{"value":"red"},{"deleted":true}]'
+SIBLINGS = b'{"key":"k","value":"blue",%b}\n' % HIDDEN
 
 
 class BackupTests(CommandCase):
@@ -122,6 +125,15 @@ class BackupTests(CommandCase):
         os.killpg(running.pid, signal.SIGINT)
         self.assertIn(b"2 keys written", running.communicate(timeout=20)[0])
 
+    def test_siblings(self) -> None:
+        """The commands restore and save them, unless only winners are wanted."""
+        names = free_names(2)
+        self.cluster(names, 1)
+        self.environ = {"KVS_NODE": names[1]}
+        self.kvs("import", "-", text=SIBLINGS)
+        self.assertIn(HIDDEN, self.kvs("export"))
+        self.assertNotIn(b"hidden", self.kvs("export", "--winners"))
+
     def test_lower_limits(self) -> None:
         """Whatever a cluster has stored, another one takes, also through a proxy."""
         [old], new = free_names(1), free_names(2)
@@ -148,3 +160,32 @@ class BackupTests(CommandCase):
             saved.append([WRITE.sub(b"", one) for one in lines if b'"key"' in one])
         self.assertEqual(len(saved[0]), len(VALUES) + 8)
         self.assertTrue(saved[0] == saved[1], "a value differs")
+
+
+class UpdateTests(ReleasedCase):
+    """Backups while a member runs the last release."""
+
+    def test_what_is_not_kept_is_said(self) -> None:
+        """The older node stores restored siblings, but cannot export or import them."""
+        names = free_names(2)
+        new, old = (self.node(name, K="2", VIEW=",".join(names)) for name in names)
+        said: list[str] = []
+        self.start_current(new)
+        with Client(new.name) as updated, Client(old.name) as older:
+            backup.load(updated, [SIBLINGS], warn=said.append)
+            self.start_released(old)
+
+            def shown() -> list[object]:
+                fields = ask(old.name, "GET", "/v1/versions/k").fields
+                return [version.get("value") for version in fields["versions"]]
+
+            wait_until("it has the key", lambda: shown() == ["blue", "red", None])
+            wait_serving(new.name)
+            wait_serving(old.name)
+            self.assertIn(HIDDEN, b"".join(backup.export(updated, warn=said.append)))
+            self.assertEqual(said, [])
+            winners = b"".join(backup.export(older, warn=said.append))
+            self.assertIn("lacks concurrent versions", said.pop())
+            self.assertEqual(backup.load(updated, [winners]).written, 1)
+            backup.load(updated, [SIBLINGS], warn=said.append)
+            self.assertIn("2 concurrent versions", said.pop())

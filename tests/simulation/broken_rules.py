@@ -489,6 +489,16 @@ RULES = (
         ),
     ),
     Mutation(
+        "R21",
+        "a restored sibling comes after its winner",
+        (("first.actor: first.counter - 1}", "first.actor: writer.counter}"),),
+    ),
+    Mutation(
+        "R21",
+        "a restored sibling has the timestamp of its winner",
+        (("max(won.version.ts - place, 0)", "won.version.ts"),),
+    ),
+    Mutation(
         "R22",
         "a repeated request is executed again",
         (("executed.find(name) if name else None", "executed.find('')"),),

@@ -1,57 +1,24 @@
-"""
-The commands for backups: files with the lines of ``GET /v1/watch``.
-
-A backup ends with a checkpoint that says ``live``.  One that was made with ``--since``
-has only what has changed, and begins with the checkpoint of the backup before it.  So
-``import`` notices if a file is missing.
-"""
+"""The commands for backups: files with the lines of ``GET /v1/watch?all=true``."""
 
 from __future__ import annotations
 
-import gzip
 import json
-import re
 import select
 import sys
-import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from io import BufferedReader
-from itertools import pairwise
-from typing import NamedTuple, cast
+from typing import cast
 
 import click
 
 from twisted_kvs.client import Client, KVSError, backup
-from twisted_kvs.client.http1 import BODY_BYTES_MAX
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.payload import checkpoint_prefix
 
 from .asking import asks
+from .backup_files import PIECE_BYTES, Backup, choose, pieces_of, place_of, read_backup
+from .foreign_files import HEAD_BYTES, describe
 from .terminal import echo
-
-PIECE_BYTES = 2**17
-_RESET = re.compile(rb'(?:\xef\xbb\xbf)?\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
-
-
-class Backup(NamedTuple):
-    """A complete file."""
-
-    path: str
-    start: int
-    """Where its last reset ends, in bytes; 0 if it has none."""
-    lines_before: int
-    lines: int
-    """All of them."""
-    follows: str
-    """The checkpoint in its first line; empty if it begins otherwise."""
-    checkpoint: str
-    """The one in its last line."""
-
-    @property
-    def prefix(self) -> str:
-        """All of its keys begin with this."""
-        return checkpoint_prefix(self.checkpoint)
 
 
 @click.command()
@@ -62,8 +29,15 @@ class Backup(NamedTuple):
     type=click.Path(exists=True, dir_okay=False),
     help="Only what has changed after this earlier backup of the same PREFIX.",
 )
+@click.option(
+    "--winners",
+    is_flag=True,
+    help="Only what reads show, without concurrent versions; 0.2.0 can import that.",
+)
 @asks
-def export(client: Client, prefix: str, since: str | None, as_json: bool) -> None:
+def export(
+    client: Client, prefix: str, since: str | None, winners: bool, as_json: bool
+) -> None:
     """
     Print a backup of the keys that begin with PREFIX.
 
@@ -83,7 +57,9 @@ def export(client: Client, prefix: str, since: str | None, as_json: bool) -> Non
         # Not live: if no node answers, this line alone must be no complete backup.
         line = {"type": "checkpoint", "checkpoint": checkpoint, "live": False}
         click.echo(json.dumps(line).encode())
-    for piece in backup.export(client, prefix, since=checkpoint):
+    for piece in backup.export(
+        client, prefix, since=checkpoint, everything=not winners, warn=_warn
+    ):
         echo(piece, nl=False)
 
 
@@ -107,21 +83,24 @@ def import_(client: Client, files: Sequence[str], keep: bool, as_json: bool) -> 
     kvs watch --json | kvs import --node HOST:PORT -
     """
     backups: Sequence[Backup] = ()
+    head = bytearray()
     if "-" not in files:
         backups = choose([read_backup(path) for path in files])
         if not backups[0].lines_before:
-            echo(f"kvs: {backups[0].path} has only changes", err=True)
-        pieces = _pieces(backups)
+            _warn(f"{backups[0].path} has only changes")
+        pieces = pieces_of(backups)
     elif len(files) > 1:
         raise click.UsageError("standard input cannot be combined with files")
     else:
-        pieces = arriving(cast(BufferedReader, sys.stdin.buffer))
+        pieces = _noting(arriving(cast(BufferedReader, sys.stdin.buffer)), head)
     try:
-        loaded = backup.load(client, pieces, only_new=keep)
+        loaded = backup.load(client, pieces, only_new=keep, warn=_warn)
     except KVSError as error:
         if error.at is None:
             raise
-        path, number = _place(backups, error.at)
+        if error.at == 1 and (fault := describe(bytes(head))):
+            raise BadRequest(f"standard input {fault}") from None
+        path, number = place_of(backups, error.at)
         # The node counts the lines that were sent to it.
         reason = str(error).removeprefix(f"line {error.at}: ")
         raise type(error)(
@@ -131,108 +110,15 @@ def import_(client: Client, files: Sequence[str], keep: bool, as_json: bool) -> 
     click.echo(json.dumps(loaded._asdict()) if as_json else shown)
 
 
-def read_backup(path: str) -> Backup:
-    """
-    Examine a file.
-
-    :raises BadRequest: if it is no complete backup.
-    """
-    try:
-        return _examine(path)
-    except (EOFError, gzip.BadGzipFile, zlib.error) as error:
-        raise BadRequest(f"{path} is damaged, or its end is missing: {error}") from None
+def _warn(message: str) -> None:
+    echo(f"kvs: {message}", err=True)
 
 
-def _examine(path: str) -> Backup:
-    start = before = count = at = 0
-    first = last = b""
-    with _open(path) as file:
-        while line := file.readline(BODY_BYTES_MAX):
-            if len(line) == BODY_BYTES_MAX:
-                raise BadRequest(f"{path} is no backup: line {count + 1} is too long")
-            count, at = count + 1, at + len(line)
-            # Editors leave empty lines at the end.
-            last = last if line.isspace() else line
-            first = first or last
-            if len(line) < 100 and _RESET.fullmatch(line):
-                start, before = at, count
-    checkpoint, live = _checkpoint(last)
-    if not live:
-        raise BadRequest(f"{path} {_fault(first)}")
-    return Backup(path, start, before, count, _checkpoint(first)[0], checkpoint)
-
-
-def _open(path: str) -> BufferedReader | gzip.GzipFile:
-    """Open a file, which may be compressed by gzip."""
-    with open(path, "rb") as file:
-        if not file.seekable():
-            raise BadRequest(f"{path} is a pipe, but it is read twice; save it first")
-        packed = file.read(2) == b"\x1f\x8b"
-    return gzip.open(path) if packed else open(path, "rb")
-
-
-def _fault(first: bytes) -> str:
-    """Return why a file with this first line is no complete backup."""
-    if b"\0" in first[:4]:
-        return "is UTF-16; convert it to UTF-8: iconv -f UTF-16 -t UTF-8"
-    try:
-        first.decode()
-    except UnicodeDecodeError:
-        return "is no text in UTF-8; if it is compressed, unpack it"
-    return "is no complete backup: its end is missing; make it again, or use another"
-
-
-def _checkpoint(line: bytes) -> tuple[str, bool]:
-    try:
-        fields = json.loads(line)
-        if fields["type"] == "checkpoint":
-            return str(fields["checkpoint"]), fields["live"] is True
-    except (ValueError, KeyError, TypeError):
-        pass
-    return "", False
-
-
-def choose(backups: Sequence[Backup]) -> Sequence[Backup]:
-    """
-    Return the backups that are needed: the last one with all keys, and later ones.
-
-    :raises BadRequest: if one of them does not continue the one before it, or changes
-        that belong to them would be left out.
-    """
-    for one in backups:
-        if one.prefix != backups[0].prefix:
-            raise BadRequest(
-                f"{backups[0].path} and {one.path} have keys with different prefixes; "
-                "import them one after the other"
-            )
-    first = max([0, *(n for n, one in enumerate(backups) if one.start)])
-    chosen = backups[first:]
-    ends = {one.checkpoint for one in chosen}
-    for one in backups[:first]:
-        if one.follows in ends and one.follows != one.checkpoint:
-            raise BadRequest(
-                f"{one.path} is newer than {chosen[0].path}; name the backups from the "
-                "oldest to the newest"
-            )
-    for earlier, later in pairwise(chosen):
-        if later.follows != earlier.checkpoint:
-            raise BadRequest(
-                f"{later.path} does not continue {earlier.path}; name the backups from "
-                "the oldest to the newest, without a gap"
-            )
-    return chosen
-
-
-def _pieces(backups: Sequence[Backup]) -> Iterator[bytes]:
-    piece = b""
-    for one in backups:
-        if piece and not piece.endswith(b"\n"):
-            yield b"\n"
-        with _open(one.path) as file:
-            file.seek(one.start)
-            while read := file.read(PIECE_BYTES):
-                piece = read
-                yield piece
+def _noting(pieces: Iterator[bytes], head: bytearray) -> Iterator[bytes]:
+    """Yield pieces, and keep their beginning in ``head``."""
+    for piece in pieces:
+        head += piece[: HEAD_BYTES - len(head)]
+        yield piece
 
 
 def arriving(file: BufferedReader) -> Iterator[bytes]:
@@ -245,16 +131,3 @@ def arriving(file: BufferedReader) -> Iterator[bytes]:
             if piece == b"":
                 return
             yield piece or b""
-
-
-def _place(backups: Sequence[Backup], at: int) -> tuple[str, int]:
-    """Return the file and the line in it of a line that was sent."""
-    if not backups:
-        return "standard input", at
-    for one in backups:
-        sent = one.lines - one.lines_before
-        # After the last line of all: the node has failed at the very end.
-        if at <= sent or one is backups[-1]:
-            break
-        at -= sent
-    return one.path, one.lines_before + at

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import warnings
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from typing import cast
 
@@ -11,7 +12,7 @@ from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 from .blocking import BlockingConnection, Client, WatchStream
 from .http1 import BadResponse
 from .pool import reason
-from .results import Loaded, encode_fields
+from .results import Loaded, Value, encode_fields
 from .session import PAYLOAD_HEADER_BYTES_MAX, Call
 from .watching import ChangeFeed
 
@@ -21,7 +22,12 @@ RESET = b'{"type":"reset"}'
 
 
 def export(
-    client: Client, prefix: str = "", *, since: str | None = None
+    client: Client,
+    prefix: str = "",
+    *,
+    since: str | None = None,
+    everything: bool = True,
+    warn: Callable[[str], object] = warnings.warn,
 ) -> Iterator[bytes]:
     """
     Yield a backup of a prefix, in pieces of whole lines; ``load`` reads them.
@@ -29,16 +35,47 @@ def export(
     The last line is a checkpoint.  If the iterator ends, the backup is complete.
 
     :param since: a checkpoint: only what has changed after it.
+    :param everything: False: only what reads show, without concurrent versions.  Nodes
+        of 0.2.0 can load only such a backup.
+    :param warn: called with a sentence if the backup lacks concurrent versions.
     :raises NoNodeReached: if no node answers at the beginning.
     """
-    feed = ChangeFeed(
-        client._session, prefix, since=since, values=True, read=lambda _, line: line
-    )
+
+    def read(fields: dict[str, Value], line: bytes) -> bytes:
+        if "omitted" in fields:
+            warn(
+                f"the backup lacks {fields['omitted']} of the concurrent versions of "
+                f"{fields['key']!r}: they are too large together, or too many"
+            )
+        return line
+
+    def follow(since: str | None, *, everything: bool) -> ChangeFeed:
+        return ChangeFeed(
+            client._session,
+            prefix,
+            since=since,
+            values=True,
+            read=read,
+            everything=everything,
+        )
+
+    feed = follow(since, everything=everything)
     with closing(WatchStream(client._carry_out, client._open)) as stream:
         live = False
         while not live:
-            changes = stream.run(feed.next())
-            live = changes.live
+            try:
+                changes = stream.run(feed.next())
+            except BadRequest as refused:
+                if not everything:
+                    raise
+                # If the request had another fault, this one is refused, too.
+                feed, everything = follow(since, everything=False), False
+                changes = stream.run(feed.next())
+                warn(
+                    "the backup has what reads show, but lacks concurrent versions; "
+                    f"for these, ask a replica of 0.3.0 or later ({refused})"
+                )
+            since, live = changes.checkpoint, changes.live
             end = {"checkpoint": changes.checkpoint, "live": live}
             lines = [
                 *([RESET] if changes.reset else []),
@@ -48,7 +85,13 @@ def export(
             yield b"%b\n" % b"\n".join(lines)
 
 
-def load(client: Client, pieces: Iterable[bytes], *, only_new: bool = False) -> Loaded:
+def load(
+    client: Client,
+    pieces: Iterable[bytes],
+    *,
+    only_new: bool = False,
+    warn: Callable[[str], object] = warnings.warn,
+) -> Loaded:
     """
     Write any number of keys, as fast as the nodes store them.
 
@@ -56,6 +99,7 @@ def load(client: Client, pieces: Iterable[bytes], *, only_new: bool = False) -> 
         ``POST /v1/bulk``.  With each, even an empty one, the load ends if a node has
         refused a line.
     :param only_new: leave keys alone that have a value.
+    :param warn: called with a sentence if concurrent versions were not written.
     :raises KVSError: if it ends early; ``at`` is the number of the first line that is
         not stored, from 1.
     """
@@ -79,6 +123,11 @@ def load(client: Client, pieces: Iterable[bytes], *, only_new: bool = False) -> 
     if isinstance(answer, KVSError):
         raise answer
     fields = session.accept(answer).fields
+    if "omitted" in fields:
+        warn(
+            f"{fields['omitted']} concurrent versions that reads do not show were not "
+            "written; import again when all members run 0.3.0 or later"
+        )
     return Loaded(fields["lines"], fields["written"], fields["skipped"])
 
 

@@ -80,6 +80,7 @@ class ChangeFeed:
         since: str | None,
         values: bool,
         read: Callable[[dict[str, Value], bytes], Any] | None = None,
+        everything: bool = False,
     ) -> None:
         """
         Connect when the first changes are wanted.
@@ -88,6 +89,7 @@ class ChangeFeed:
         :param values: whether values are transferred, too.
         :param read: returns what ``Changes.keys`` has for a key, from the fields of its
             line and the line itself.
+        :param everything: whether to ask for what only a backup needs, too.
         """
         self._found = read or _found
         # Of a line that is passed on, only texts are used, and Python refuses to
@@ -97,6 +99,7 @@ class ChangeFeed:
         self._prefix = optional_text("prefix", prefix)
         self._since = optional_text("since", since)
         self._values = values
+        self._all = "true" if everything else ""
         self._begun = False
         """Whether a checkpoint has ever arrived."""
         self._failures = 0
@@ -160,6 +163,7 @@ class ChangeFeed:
         payload = yield from session.join(self._prefix)
         values = "" if self._values else "false"
         query = {"prefix": self._prefix, "since": self._since, "values": values}
+        query["all"] = self._all
         given = "&".join(
             f"{name}={quote(text)}" for name, text in query.items() if text
         )

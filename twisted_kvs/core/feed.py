@@ -24,7 +24,7 @@ from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
 from .outcomes import Frontier
 from .payload import Checkpoint
 from .pending import PendingChains
-from .versions import Antichain, visible
+from .versions import Antichain, has_any_value, visible
 
 EXAMINED_MAX = 500
 """Limit for the changes that one page examines.  Each of their keys is read by itself,
@@ -82,6 +82,7 @@ class Feed:
         since: Checkpoint | None = None,
         *,
         values: bool = True,
+        hidden: bool = False,
         bytes_max: int = PAGE_BYTES_MAX,
         examined_max: int = EXAMINED_MAX,
     ) -> None:
@@ -92,6 +93,7 @@ class Feed:
         :param since: None: report everything.  To report future changes only, begin
             where ``done`` and ``seen`` are the durable VV.
         :param values: False: the reader needs none, so ``UNREAD`` may take their place.
+        :param hidden: whether the listing has keys whose values a deletion hides.
         :param bytes_max: limit for the keys and values of a page; a larger value comes
             alone.
         :param examined_max: limit for the changes that a page examines, > 0; see
@@ -100,6 +102,7 @@ class Feed:
         self.prefix = prefix
         self._since = since
         self._values = values
+        self._listed = has_any_value if hidden else visible
         self._bytes_max = bytes_max
         self._examined_max = examined_max
         self._round: VersionVector | None = None
@@ -181,7 +184,7 @@ class Feed:
                 break
             if len(chains_read) == self._examined_max or (
                 # The reader has no copy of a deleted key.
-                visible(chain) and not page.add(key, chain, values=self._values)
+                self._listed(chain) and not page.add(key, chain, values=self._values)
             ):
                 return after, join_upto(chains_read)
             chains_read.append(chain)

@@ -18,6 +18,8 @@ a message or lose a part of it."""
 
 STEPS_PROTOCOL = 5
 """The first one in which replicas run steps (R30), and rank renewals (R31)."""
+ALL_PROTOCOL = 5
+"""The first one with ``Following.all`` and ``RequestOptions.hidden`` (R21)."""
 
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]
 """Also older ones: stores name them, and so does a new node of the last release."""

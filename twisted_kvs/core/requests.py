@@ -77,6 +77,17 @@ class Write(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return not self.checks_only and status != NOTHING_TO_DELETE
 
 
+class Hidden(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A version that has lost against a concurrent one, as a backup has it (R21)."""
+
+    value: Value | None = None
+    """As it is stored; None if it is a deletion."""
+    expires: Natural = 0
+
+
+HIDDEN_MAX = 100
+"""Hidden versions of one key."""
+
 ANY_VALUE = ("*",)
 CREATED, DONE, NOTHING_TO_DELETE = 201, 200, 404
 """What a write has done."""
@@ -140,6 +151,8 @@ class Following(
     since: str = ""
     """A checkpoint; empty: begin with all keys; ``NOW``: with future changes."""
     values: bool = True
+    all: bool = False
+    """Also what ordinary readers are not shown, and a backup needs."""
     may_reset: bool = False
     """Begin anew if the node lacks what the reader has received; else refuse."""
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
@@ -207,6 +220,8 @@ class RequestOptions(
     max_staleness_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """Of a read: ask the other members first if this node may lack writes that they
     have acknowledged longer ago (R25)."""
+    hidden: dict[str, tuple[Hidden, ...]] | None = None
+    """Of a BATCH, by key: siblings that lose against its write, the greatest first."""
     bare: bool = False
     """Only ``web/`` reads it: the client wants a value in its own media type."""
     # From protocol version 5 on.

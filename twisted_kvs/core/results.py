@@ -15,7 +15,7 @@ import msgspec
 from .causality import Dot
 from .errors import KVSError, error_of
 from .payload import EMPTY_PAYLOAD, Payload
-from .requests import Executed
+from .requests import Executed, Hidden
 from .versions import Version
 from .wire import Natural
 
@@ -57,6 +57,10 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     node: Natural = 0
     """The number of the node that has taken the write."""
     siblings: Natural = 0
+    hidden: tuple[Hidden, ...] = ()
+    """For ``Following.all``: the other versions, also if the key shows no value."""
+    omitted: Natural = 0
+    """How many of them are missing, because one message would not hold them."""
 
 
 class Listed(_Result, frozen=True, kw_only=True):

@@ -174,6 +174,11 @@ def visible(chain: Antichain, *, wall_us: int = 0) -> Version | None:
     return None if won is None or won.is_over(wall_us) else won
 
 
+def has_any_value(chain: Antichain) -> bool:
+    """Return whether one of these siblings has a value, shown or not."""
+    return any(version.value is not None for version in chain)
+
+
 def count_siblings(chain: Antichain) -> int:
     """Return the number of concurrent versions that clients know of."""
     if len(chain) < 2:

@@ -30,6 +30,7 @@ from twisted_kvs.core.errors import (
     SlowDisk,
     StorageFull,
 )
+from twisted_kvs.core.hidden import put_hidden
 from twisted_kvs.core.outcomes import Minted
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import (
@@ -197,6 +198,10 @@ class Execution:
         statuses = [_status(write, made) for write in request.writes]
         first = written[0].version
         executed = Executed(request.options.id, digest, first.dot, first.ts, statuses)
+        if request.options.hidden:
+            more = put_hidden(self._group.replica, written, request.options.hidden)
+            self._group.committer.expect([one.version for one in more])
+            written += more
         return self._confirm(request, executed, written, unread)
 
     def _run_steps(
@@ -277,7 +282,7 @@ class Execution:
             self._group.replica.executed.add(executed)
         confirmed = self._confirmations.confirmed(request, written[-1])
         return confirmed.addCallback(
-            self._changed, executed, written[0].payload, unread
+            self._changed, executed, written[-1].payload, unread
         )
 
     def _changed(
@@ -306,7 +311,9 @@ class Execution:
         """Whether a write has to make a tombstone (R9)."""
         # Also if the value has expired here: other nodes may still show it (R27).
         return not write.checks_only and (
-            self._group.replica.has_value(write.key) or self.lacks(request)
+            self._group.replica.has_value(write.key)
+            or self.lacks(request)
+            or write.key in (request.options.hidden or ())
         )
 
     def _settle(

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.keyspace import Stock
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
+from twisted_kvs.core.hidden import hidden_versions
 from twisted_kvs.core.listing import find_page, join_upto, read_keys
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.requests import Hidden
 from twisted_kvs.core.results import (
     Entry,
     Examined,
@@ -111,6 +115,18 @@ class Lookups:
             self._number(version.origin),
             count_siblings(chain),
         )
+
+    def whole_entry(self, key: str, chain: Antichain) -> Entry:
+        """Return what ``entry`` does, with the values of all siblings (R21)."""
+        entry = self.entry(key, chain, values=True)
+        if len(chain) < 2:
+            return entry
+        versions, omitted = hidden_versions(chain)
+        hidden = [
+            Hidden() if one.value is None else Hidden(_intact(one), one.expires)
+            for one in versions
+        ]
+        return replace(entry, hidden=tuple(hidden), omitted=omitted)
 
     def list_versions(self, request: KeyRequest) -> Examined:
         """

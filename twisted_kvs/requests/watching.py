@@ -20,9 +20,10 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, join, leq
-from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
+from twisted_kvs.core.errors import BadRequest, NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.feed import Feed, FeedPage, Place, from_reader
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
+from twisted_kvs.core.protocol import ALL_PROTOCOL
 from twisted_kvs.core.recent import Recent
 from twisted_kvs.core.requests import (
     NOW,
@@ -31,6 +32,7 @@ from twisted_kvs.core.requests import (
     RequestOptions,
 )
 from twisted_kvs.core.results import (
+    Entry,
     Followed,
     Rejected,
 )
@@ -121,6 +123,7 @@ class Watches:
         :param ends: whether the stream ends when the reader has received everything.
         :raises NotServing: if neither this node nor one that it reaches serves.
         :raises BadCheckpoint: if it cannot continue there.
+        :raises BadRequest: as ``ask`` does.
         """
         if following.since not in {"", NOW}:
             self._tokens.read_checkpoint(following.since, prefix=following.prefix)
@@ -153,7 +156,11 @@ class Watches:
             since = self._tokens.read_checkpoint(token, prefix=prefix)
             since = from_reader(since, self.group.replica.durable)
         return Feed(
-            following.prefix, since, values=following.values, bytes_max=PIECE_BYTES
+            following.prefix,
+            since,
+            values=following.values,
+            hidden=_wants_hidden(following),
+            bytes_max=PIECE_BYTES,
         )
 
     async def catch_up(self, feed: Feed, until: float) -> bool:
@@ -168,10 +175,10 @@ class Watches:
                 await deferLater(self.runtime.clock, RETRY_S)
         return True
 
-    def read(self, feed: Feed, payload: Payload, *, values: bool) -> Followed:
+    def read(self, feed: Feed, payload: Payload, following: Following) -> Followed:
         """Return the next page, which readers at the same place share."""
         now, begin = self.runtime.now(), feed.place
-        key = feed.prefix, values, _identity(begin)
+        key = feed.prefix, following.values, following.all, _identity(begin)
         replica, shared = self.group.replica, self._pages.get(key)
         if (
             shared is not None
@@ -184,7 +191,7 @@ class Watches:
                 feed.go_on(shared.end)
                 return shared.page
         found = feed.read(replica.chains, replica.durable)
-        page = self._finish(found, payload, values=values)
+        page = self._finish(found, payload, following)
         end = feed.place
         if (
             # Without progress, a reader would get the same page again.
@@ -201,14 +208,21 @@ class Watches:
         now, vv = self.runtime.now(), self.group.replica.durable.vv
         return max((reader.lag_s(vv, now) for reader in self.readers), default=0.0)
 
-    def _finish(self, page: FeedPage, payload: Payload, *, values: bool) -> Followed:
+    def _finish(
+        self, page: FeedPage, payload: Payload, following: Following
+    ) -> Followed:
         """Return a page for a reader that has sent ``payload``."""
-        replica, entry = self.group.replica, self._lookups.entry
+        replica, lookups = self.group.replica, self._lookups
+        if _wants_hidden(following):
+            entries = [lookups.whole_entry(key, chain) for key, chain in page.keys]
+        else:
+            entry, values = lookups.entry, following.values
+            entries = [entry(key, chain, values=values) for key, chain in page.keys]
         # The clock is closed, and covers everything that was ever reported here.
         vector = join(replica.durable.clock, payload.vector)
         return Followed(
             reset=page.reset,
-            entries=[entry(key, chain, values=values) for key, chain in page.keys],
+            entries=entries,
             checkpoint=self._tokens.checkpoint(page.checkpoint),
             live=page.live,
             payload=replica.seen((), Payload(vector, payload.lamport)),
@@ -226,7 +240,7 @@ class Watches:
             )
         if following.wait_s and feed.is_live(vv):
             await self.live.wait(following.prefix, feed, following.wait_s)
-        return self.read(feed, request.payload, values=following.values)
+        return self.read(feed, request.payload, following)
 
     # Pages of other nodes.
 
@@ -235,7 +249,13 @@ class Watches:
         Return a page that another node has read; None if it lacks writes for that.
 
         :raises NotServing: if this node reaches no replica that serves.
+        :raises BadRequest: if other nodes cannot be asked for all versions yet (R29).
         """
+        if following.all and self._forwarder.version < ALL_PROTOCOL:
+            raise BadRequest(
+                "until all members are updated, only an updated replica that serves "
+                "answers all=true"
+            )
         request = KeyRequest(
             operation=Operation.WATCH,
             writes=(),
@@ -350,7 +370,7 @@ class Watch:
         if not owner.serves:
             return None
         try:
-            page = owner.read(feed, self._payload, values=self._following.values)
+            page = owner.read(feed, self._payload, self._following)
         except ValueDamaged as damaged:
             try:
                 return await self._read_elsewhere()
@@ -394,6 +414,10 @@ class Watch:
         return page
 
 
+def _wants_hidden(following: Following) -> bool:
+    return following.all and following.values
+
+
 def _identity(place: Place) -> object:
     """Return what tells a place from all others while its vectors exist."""
     since, upto = place
@@ -409,4 +433,11 @@ def _covers(given: Payload, wanted: Payload) -> bool:
 
 def _size(page: Followed) -> int:
     """Return about how many bytes the entries take; the same again as a port's text."""
-    return sum([ENTRY_BYTES + len(entry.value or b"") for entry in page.entries])
+    return sum(map(_entry_size, page.entries))
+
+
+def _entry_size(entry: Entry) -> int:
+    size = ENTRY_BYTES + len(entry.value or b"")
+    for one in entry.hidden:
+        size += ENTRY_BYTES + len(one.value or b"")
+    return size

@@ -13,6 +13,7 @@ The checkers know nothing of the faults.  Each has a name, which a violation car
 * ``sessions``: payloads grow; every answer without the stale mark shows what its client
   has written and read, or something later; a write comes after what its client knows.
 * ``unseen``: what a write replaces; see ``unseen.py``.
+* ``hidden``: restored siblings lose against their winner; see ``hidden.py``.
 * ``repeats``: no node executes a request that it has heard of.
 * ``conditions``: a condition held at the node of its write, and one replica decides.
 * ``feed``: a reader has what its node shows; see ``readers.py``.
@@ -47,6 +48,7 @@ from twisted_kvs.web.api import Answer
 from .cluster import SimulatedCluster
 from .disk import SimulatedDisk
 from .given_up import GivenUp
+from .hidden import check_hidden, is_hidden
 from .invariants import Invariants, minted
 from .oracle import Oracle, Write, covered, joined, shown_of
 from .queues import check_queues
@@ -64,6 +66,7 @@ CHECKERS = (
     "durability",
     "sessions",
     "unseen",
+    "hidden",
     "repeats",
     "conditions",
     "feed",
@@ -189,7 +192,8 @@ class Witness:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
             again = self.given_up.is_copy(version)
-            if not (version.is_seal or again or self.oracle.renews(version.dot)):
+            dated = self.oracle.renews(version.dot) or is_hidden(self.oracle, version)
+            if not (version.is_seal or again or dated):
                 self._check_stamp(version)
         if version.value in self.conditions and not again:
             with checking("conditions"):
@@ -419,8 +423,10 @@ class Witness:
         parts = [name.rpartition(":") for name in named]
         dots = [(Actor(actor), int(counter)) for actor, _, counter in parts]
         dot = dots[-1]
+        with checking("hidden"):
+            hidden = check_hidden(self.oracle, asking, dots)
         with checking("durability"):
-            for one in dots:
+            for one in (*dots, *hidden):
                 assert self.on_disk(one) or one in self.lost, (
                     f"{one} was acknowledged but is on no disk"
                 )
@@ -437,7 +443,7 @@ class Witness:
                 )
             else:
                 stale = "KVS-Stale" in headers
-                self._check_write(asking, dot, payload, stale=stale)
+                self._check_write(asking, [dot, *hidden], payload, stale=stale)
         if "KVS-Repeated" not in headers:
             with checking("unseen"):
                 self.unseen.check(asking, dots)
@@ -449,11 +455,16 @@ class Witness:
         self.reads.acknowledged.update(dict.fromkeys(dots, now))
 
     def _check_write(
-        self, asking: Asking, dot: Dot, payload: Payload, *, stale: bool
+        self, asking: Asking, dots: Sequence[Dot], payload: Payload, *, stale: bool
     ) -> None:
-        """Check the payload of a write that was executed for this answer."""
+        """
+        Check the payload of a write that was executed for this answer.
+
+        :param dots: that of the write, then those of hidden versions.
+        """
+        dot = dots[0]
         write = self.oracle.writes[dot]
-        wanted = own = self.oracle.upto([dot])
+        wanted = own = self.oracle.upto(dots)
         if not leq(asking.given.vector, write.past):
             # A write cannot come after a payload that its node cannot expand.  The
             # answer is flagged, and only this client is given its payload back (R20).
@@ -463,7 +474,8 @@ class Witness:
             self.events["written with an unread payload"] += 1
             wanted = joined(own, asking.given.vector)
         assert payload.vector == wanted, "a write's payload must be its past and dot"
-        self.reads.tokens[dot] = Payload(own, payload.lamport)
+        # The payload of a load covers more than any one of its keys does.
+        self.reads.tokens[dot] = Payload(self.oracle.upto([dot]), payload.lamport)
 
 
 def _etags(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
@@ -21,8 +22,10 @@ from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
+from twisted_kvs.core.protocol import ALL_PROTOCOL
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
+    Hidden,
     Operation,
     RequestOptions,
     Selection,
@@ -147,6 +150,21 @@ class Clients:
         self._ask(client, self.at(node), Operation.BATCH, *writes)
 
     @operation
+    def reload(self, client: int, node: int, key: int) -> None:
+        """A client imports all keys, and one of them with siblings (R21)."""
+        if any(n.forwarder.version < ALL_PROTOCOL for n in self.cluster.nodes.values()):
+            return
+        name, writes = self.key(key), []
+        for one in self.keys:
+            self.serial += 1
+            deletes = one == name and self.serial % 3 == 0
+            writes.append(Write(one, None if deletes else f'"{self.serial}"'.encode()))
+        self.serial += 1
+        hidden = Hidden(f'"{self.serial}"'.encode()), Hidden()
+        options = RequestOptions(hidden={name: hidden})
+        self._ask(client, self.at(node), Operation.BATCH, *writes, options=options)
+
+    @operation
     def swap(self, client: int, node: int, key: int) -> None:
         """A client writes only if a key is as this client has last read it."""
         session, name = self.sessions[client % len(self.sessions)], self.key(key)
@@ -243,7 +261,7 @@ class Clients:
             # Every other client gives its writes an id, and keeps it when it retries.
             if not operation.reads and self.sessions.index(session) % 2:
                 self._ids += 1
-                options = RequestOptions(id=f"client-{self._ids}")
+                options = replace(options, id=f"client-{self._ids}")
             self._send(session, node, operation, writes, options)
 
     def _serving(self, at: Name) -> Node | None:
@@ -282,7 +300,9 @@ class Clients:
         session.asking = asking
         if options.id:
             session.repeatable = operation, writes, options
-        self.witness.repeats.sent(writes, options.id)
+        hidden = (options.hidden or {}).items()
+        siblings = [Write(key, one.value) for key, some in hidden for one in some]
+        self.witness.repeats.sent((*writes, *siblings), options.id)
         for write in writes:
             if write.expects is not None and write.value is not None:
                 self.witness.conditions[write.value] = write.expects

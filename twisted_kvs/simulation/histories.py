@@ -34,6 +34,7 @@ CLIENTS: Ops = {
     "list": (CLIENT, NODE, KEY),
     "recent": (CLIENT, NODE, KEY),
     "batch": (CLIENT, NODE, KEY),
+    "reload": (CLIENT, NODE, KEY),
     "swap": (CLIENT, NODE, KEY),
     "contest": (CLIENT, KEY),
     "burst": (CLIENT, NODE, KEY),

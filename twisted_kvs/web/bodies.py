@@ -11,6 +11,7 @@ from typing import Annotated, Literal, TypeAlias, TypedDict, TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.results import Entry, Examined, FateName
@@ -51,6 +52,16 @@ class DetailedError(Error, frozen=True):
     """Number of the item that is to blame, if there are several."""
 
 
+class ValueFields(TypedDict, total=False):
+    """The fields of a value, which several bodies have."""
+
+    value: msgspec.Raw
+    base64: bytes
+    content_type: str
+    deleted: Literal[True]
+    expires: str
+
+
 class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The state of a key."""
 
@@ -75,6 +86,11 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 class KeyLine(KeyState, frozen=True, kw_only=True, tag_field="type", tag="key"):
     """A line of the feed: the state of a key."""
+
+    hidden: Optional[list[ValueFields]] = UNSET
+    """With ``all=true``: the concurrent versions that have lost, the greatest first."""
+    omitted: Optional[int] = UNSET
+    """How many of them are missing, because the line would be too long."""
 
 
 class ResetLine(msgspec.Struct, frozen=True, tag_field="type", tag="reset"):
@@ -185,6 +201,8 @@ class Loaded(Success, frozen=True, kw_only=True):
     written: int
     skipped: int
     """Lines that changed nothing; ``lines`` contains them."""
+    omitted: Optional[int] = UNSET
+    """Hidden versions that were not written, because not all members are updated."""
     causal_payload: str
 
 
@@ -210,18 +228,17 @@ class ViewUpdated(Success, frozen=True, kw_only=True):
     """Live members."""
 
 
-class ValueFields(TypedDict, total=False):
-    """The fields of a value, which several bodies have."""
-
-    value: msgspec.Raw
-    base64: bytes
-    content_type: str
-    deleted: Literal[True]
-    expires: str
+def line_of(entry: Entry) -> KeyState:
+    """Return the state of a key as a line of the feed."""
+    line = state_of(entry, KeyLine)
+    if not (entry.hidden or entry.omitted):
+        return line
+    hidden = [_of_value(one.value, one.expires) for one in entry.hidden]
+    return replace(line, hidden=hidden or UNSET, omitted=entry.omitted or UNSET)
 
 
 def state_of(entry: Entry, body: type[KeyState] = KeyState) -> KeyState:
-    """Return the state of a key, in a list or as a line of the feed."""
+    """Return the state of a key."""
     if entry.value is None:
         return body(key=entry.key, deleted=True)
     return body(

@@ -4,18 +4,20 @@ Parse the body of a bulk load: lines, each with a JSON object.
 The lines of ``GET /v1/watch`` are valid here, and so those of a backup.  What they say
 about the write that they come from is ignored.  But a line with an ``etag`` has a value
 that a cluster has stored.  Whatever the limits were there, this cluster takes it, too.
+The same holds for the versions in ``hidden``.
 """
 
 from __future__ import annotations
 
 from codecs import BOM_UTF8
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from typing import Annotated, NamedTuple
 
 import msgspec
 
-from twisted_kvs.core.errors import BadRequest, UnsupportedBody
+from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, UnsupportedBody
 from twisted_kvs.core.keys import RESERVED, check_key
-from twisted_kvs.core.requests import Write
+from twisted_kvs.core.requests import HIDDEN_MAX, Hidden, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from . import parsing
@@ -34,9 +36,29 @@ class BulkLine(KeyWrite, frozen=True):
     timestamp: msgspec.Raw = msgspec.Raw()
     node_id: msgspec.Raw = msgspec.Raw()
     siblings: msgspec.Raw = msgspec.Raw()
+    omitted: msgspec.Raw = msgspec.Raw()
+    hidden: Annotated[tuple[msgspec.Raw, ...], msgspec.Meta(max_length=HIDDEN_MAX)] = ()
+
+
+class HiddenWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An item of ``hidden``; the fields are those of ``KeyWrite``."""
+
+    value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
+    base64: bytes | msgspec.UnsetType = msgspec.UNSET
+    content_type: str | msgspec.UnsetType = msgspec.UNSET
+    expires: str | msgspec.UnsetType = msgspec.UNSET
+    deleted: bool = False
+
+
+class KeyVersions(NamedTuple):
+    """What a line says about a key."""
+
+    write: Write
+    hidden: tuple[Hidden, ...]
 
 
 _LINE = msgspec.json.Decoder(BulkLine)
+_HIDDEN = msgspec.json.Decoder(HiddenWrite)
 
 
 def check_type(headers: Mapping[bytes, bytes]) -> None:
@@ -48,11 +70,25 @@ def check_type(headers: Mapping[bytes, bytes]) -> None:
         )
 
 
-def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> Write | None:
+def check_line_nesting(text: bytes) -> Iterator[None]:
+    """Check that no value is nested too deeply; like ``parsing.check_nesting``."""
+    try:
+        yield from parsing.check_nesting(text)
+    except BadRequest as too_deep:
+        # A hidden value is two levels deeper: in an object, and that in a list.
+        try:
+            yield from parsing.check_nesting(text, parsing.JSON_DEPTH_MAX + 2)
+            members = parsing.parse_json(text.removeprefix(BOM_UTF8), depth_max=None)
+        except BadRequest:
+            raise too_deep from None
+        yield from parsing.check_nesting(b"[%b]" % bytes(members.get("value", b"")))
+
+
+def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> KeyVersions | None:
     """
     Return what a line says; None if it is empty or not about a key.
 
-    :param text: ``check_nesting`` has accepted it.
+    :param text: ``check_line_nesting`` has accepted it.
     :param first: whether it is the first line.
     :param value_bytes_max: limit for values that no cluster has stored yet.
     :raises KVSError: if it is invalid.
@@ -80,10 +116,34 @@ def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> Write | Non
     key = check_key(item.key)
     if key in RESERVED:
         raise BadRequest(f"{key} is a reserved name, not a key")
-    value = parse_value(item, None if item.etag else value_bytes_max)
+    write = _write_of(item, None if item.etag else value_bytes_max)
+    return KeyVersions(write, _hidden_of(item, write) if item.hidden else ())
+
+
+def _write_of(item: KeyWrite, value_bytes_max: int | None) -> Write:
+    value = parse_value(item, value_bytes_max)
     if isinstance(value, msgspec.UnsetType):
         raise BadRequest("there is neither value nor deleted: true")
-    return expiring(Write(key, value), item)
+    return expiring(Write(item.key, value), item)
+
+
+def _hidden_of(item: BulkLine, won: Write) -> tuple[Hidden, ...]:
+    hidden = []
+    for at, text in enumerate(item.hidden):
+        try:
+            parsing.parse_json(bytes(text), depth_max=None, what="it")
+            fields = msgspec.structs.asdict(_HIDDEN.decode(text))
+            write = _write_of(KeyWrite(item.key, **fields), None)
+        except (KVSError, msgspec.ValidationError) as error:
+            kind = type(error) if isinstance(error, KVSError) else BadRequest
+            raise kind(f"hidden[{at}]: {error}") from None
+        hidden.append(Hidden(write.value, write.expires))
+    size = len(won.value or b"") + sum(len(one.value or b"") for one in hidden)
+    if size > VALUE_BYTES_MAX:
+        raise TooLarge(
+            f"the versions have {size} bytes together; the limit is {VALUE_BYTES_MAX}"
+        )
+    return tuple(hidden)
 
 
 class LineSplitter:

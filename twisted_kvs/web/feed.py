@@ -13,7 +13,7 @@ from twisted_kvs.requests.tokens import ClientTokens
 from twisted_kvs.requests.watching import Watch
 
 from .api import Stream
-from .bodies import CheckpointLine, KeyLine, ResetLine, state_of
+from .bodies import CheckpointLine, ResetLine, line_of
 
 LINES = "application/x-ndjson"
 _encode = msgspec.json.Encoder().encode
@@ -40,7 +40,7 @@ class FeedLines:
     def _write(self, page: Followed) -> bytes:
         lines = [_encode(ResetLine())] if page.reset else []
         for entry in page.entries:
-            line = _encode(state_of(entry, KeyLine))
+            line = _encode(line_of(entry))
             # Only between the parts of a stored value: in texts they are escaped.
             lines.append(line.replace(b"\n", b" ").replace(b"\r", b" "))
         end = CheckpointLine(

@@ -71,7 +71,7 @@ def parse_following(query: bytes) -> tuple[Following, bool, str]:
     :raises TooLarge: if the prefix is longer than a key can be.
     """
     fields = parsing.parse_query(
-        query, "prefix", "since", "values", "follow", "causal_payload"
+        query, "prefix", "since", "values", "all", "follow", "causal_payload"
     )
     if fields.get("prefix"):
         _check("prefix", fields["prefix"])
@@ -79,12 +79,13 @@ def parse_following(query: bytes) -> tuple[Following, bool, str]:
         prefix=fields.get("prefix", ""),
         since=fields.get("since", ""),
         values=_boolean(fields, "values"),
+        all=_boolean(fields, "all", default="false"),
     )
     return following, not _boolean(fields, "follow"), fields.get("causal_payload", "")
 
 
-def _boolean(fields: Mapping[str, str], name: str) -> bool:
-    value = _BOOLEANS.get(fields.get(name, "true"))
+def _boolean(fields: Mapping[str, str], name: str, *, default: str = "true") -> bool:
+    value = _BOOLEANS.get(fields.get(name, default))
     if value is None:
         raise BadRequest(f"{name} must be true or false")
     return value

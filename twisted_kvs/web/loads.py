@@ -34,10 +34,12 @@ from twisted_kvs.core.errors import (
     TooLarge,
 )
 from twisted_kvs.core.payload import Payload, join_payloads
+from twisted_kvs.core.protocol import ALL_PROTOCOL
 from twisted_kvs.core.requests import (
     KEYS_MAX,
     NOTHING_TO_DELETE,
     WRITES_MAX,
+    Hidden,
     Operation,
     RequestOptions,
     Selection,
@@ -49,8 +51,7 @@ from twisted_kvs.node import Node
 from .answers import error_answer
 from .api import Answer
 from .bodies import Loaded, to_json
-from .bulk_lines import LINE_BYTES_MAX, LineSplitter, parse_line
-from .parsing import check_nesting
+from .bulk_lines import LINE_BYTES_MAX, LineSplitter, check_line_nesting, parse_line
 from .port.incoming import IncomingBody
 
 BATCH_BYTES = 2**20
@@ -78,15 +79,16 @@ class _Batch:
         self.first = first
         """The number of its first line."""
         self.writes: dict[str, Write] = {}
-        self.size = 0
+        self.hidden: dict[str, tuple[Hidden, ...]] = {}
+        self.versions = self.size = 0
         self.until = 0.0
         """How long it waits for more lines."""
         self.written: Deferred[None] | None = None
 
-    def takes(self, write: Write, size: int) -> bool:
-        """Return whether one more write fits."""
+    def takes(self, write: Write, *, versions: int, size: int) -> bool:
+        """Return whether one more line fits."""
         return (
-            len(self.writes) < WRITES_MAX
+            self.versions + versions <= WRITES_MAX
             and self.size + size <= BATCH_BYTES
             and write.key not in self.writes
         )
@@ -126,7 +128,7 @@ class Load:
         self._long_line, self._has_long_line = long_line, False
         self._name = secrets.token_hex(8)
         self._batches = 0
-        self._number = self._written = self._skipped = 0
+        self._number = self._written = self._skipped = self._omitted = 0
         self._batch = _Batch(1)
         self._in_flight: deque[_Batch] = deque()
         self._failed: KVSError | None = None
@@ -157,11 +159,13 @@ class Load:
                 lines=self._number,
                 written=self._written,
                 skipped=self._skipped,
+                omitted=self._omitted or msgspec.UNSET,
                 causal_payload=token,
             )
             answer = Answer(200, to_json(loaded))
         else:
             counts = {"written": self._written, "causal_payload": token}
+            counts |= {"omitted": self._omitted} if self._omitted else {}
             answer = error_answer(error, detailed=True, more=counts)
         return answer._replace(headers=(*self._flags(token), *answer.headers))
 
@@ -222,29 +226,34 @@ class Load:
         try:
             if len(line) > bytes_max:
                 raise _too_long(bytes_max)
-            for _ in check_nesting(line):
+            for _ in check_line_nesting(line):
                 await deferLater(self._clock, 0)
-            write = parse_line(
+            parsed = parse_line(
                 line,
                 first=number == 1,
                 value_bytes_max=self._node.settings.value_bytes_max,
             )
-            if self._token is not None and write is not None:
-                self._token.check_key(write.key)
+            if self._token is not None and parsed is not None:
+                self._token.check_key(parsed.write.key)
         except KVSError as error:
             raise _at(number, error) from None
-        if write is None:
+        if parsed is None:
             self._number, self._skipped = number, self._skipped + 1
             return
+        write, hidden = parsed
         if 0 < write.expires <= self._wall_us():
             write = Write(write.key)
-        size = len(line)
-        if not self._batch.takes(write, size) and self._batch.writes:
+        versions, size = 1 + len(hidden), len(line)
+        fits = self._batch.takes(write, versions=versions, size=size)
+        if not fits and self._batch.writes:
             await self._write_batch()
         if not self._batch.writes:
             self._batch.first = number
             self._batch.until = self._clock.seconds() + BATCH_WAIT_S
         self._batch.writes[write.key] = write
+        if hidden:
+            self._batch.hidden[write.key] = hidden
+        self._batch.versions += versions
         self._batch.size += size
         self._number = number
 
@@ -295,7 +304,7 @@ class Load:
                     self._batches += 1
                     name = f"bulk-{self._name}-{self._batches}"
                 if chosen:
-                    await self._change(chosen, name)
+                    await self._change(chosen, batch.hidden, name)
                 self._skipped += len(writes) - len(chosen)
                 return
             except ConditionFailed:
@@ -310,9 +319,22 @@ class Load:
             await deferLater(self._clock, wait_s)
             wait_s = min(2 * wait_s, RETRY_WAIT_MAX_S)
 
-    async def _change(self, writes: tuple[Write, ...], name: str) -> None:
+    async def _change(
+        self,
+        writes: tuple[Write, ...],
+        hidden: dict[str, tuple[Hidden, ...]],
+        name: str,
+    ) -> None:
+        hidden = {w.key: hidden[w.key] for w in writes if w.key in hidden}
+        omitted = 0
+        if hidden:
+            # A new node knows the version of its cluster only then (R29).
+            await self._node.forwarder.ready()
+            if self._node.forwarder.version < ALL_PROTOCOL:
+                hidden, omitted = {}, sum(map(len, hidden.values()))
+        options = RequestOptions(id=name, hidden=hidden or None)
         result = await self._node.writes.change(
-            Operation.BATCH, writes, self._payload, RequestOptions(id=name)
+            Operation.BATCH, writes, self._payload, options
         )
         if isinstance(result, Rejected):
             raise result.error
@@ -327,6 +349,7 @@ class Load:
                 number = numbers.get(actor_name(done.first[0]), 0)
                 self._own.add((number, done.ts))
         self._written += written
+        self._omitted += omitted
         self._skipped += len(writes) - written
         self._payload = join_payloads([self._payload, payload])
 

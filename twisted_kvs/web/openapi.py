@@ -82,6 +82,11 @@ PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
         {"type": "string", "format": "kvs-checkpoint"},
         "Only what changed after this checkpoint; `now`: only future changes.",
     ),
+    "all": (
+        "query",
+        {"type": "boolean", "default": False},
+        "`true`: also what only a backup needs, such as concurrent versions.",
+    ),
     "follow": (
         "query",
         {"type": "boolean", "default": True},
@@ -288,7 +293,9 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
         {200: bodies.Listing},
         ("prefix", "after", "limit", "delimiter", "values", "key"),
     ),
-    "GET /v1/watch": RouteFacts({200: LINES}, ("prefix", "since", "values", "follow")),
+    "GET /v1/watch": RouteFacts(
+        {200: LINES}, ("prefix", "since", "values", "all", "follow")
+    ),
     "POST /v1/batch": RouteFacts({200: bodies.BatchStored}, bodies={JSON: Batch}),
     "POST /v1/bulk": RouteFacts({200: bodies.Loaded}, bodies={LINES: None}),
     "GET /v1/versions/{key}": RouteFacts({200: bodies.Versions}, ("dot",)),

@@ -1,0 +1,316 @@
+"""The law of backups: what any client can store, export and import restore."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Iterable
+from typing import Any
+from urllib.parse import quote
+
+from hypothesis import example, given
+from hypothesis import strategies as st
+from twisted.internet.defer import ensureDeferred
+
+from tests.resp.redis_case import RedisCase
+from tests.web.fakes import RawClient, Received, match_of
+from twisted_kvs.core.causality import COUNTER_MAX
+from twisted_kvs.core.errors import BadRequest, TooLarge
+from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.requests import HIDDEN_MAX, TTL_S_MAX
+from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, to_stored
+from twisted_kvs.core.versions import Version, rank, winner
+from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.bodies import stamp
+from twisted_kvs.web.listings import parse_following
+
+REPLICA, PROXY = 0, 3
+JSON, LINES = "application/json", "application/x-ndjson"
+FUTURE_US = 2 * 10**15
+DEEP = b"[" * 100 + b"]" * 100
+
+KEYS = st.text(st.characters(exclude_categories=["Cc", "Cs"]), min_size=1, max_size=200)
+SCALARS = st.none() | st.booleans() | st.integers() | st.text()
+TREES = st.recursive(SCALARS, lambda s: st.lists(s) | st.dictionaries(st.text(), s))
+JSON_TEXTS = st.sampled_from([DEEP, b"1e400", b"9" * 5000, b'{"a":1,\r\n"a":2}']) | (
+    TREES.map(lambda tree: json.dumps(tree, ensure_ascii=False).encode())
+)
+MEDIA_TYPES = st.sampled_from([JSON, "text/plain", 'a/b; c="\\"', "x" * 100])
+EXPIRIES = st.sampled_from([0, COUNTER_MAX]) | st.integers(FUTURE_US, COUNTER_MAX)
+TTLS = st.sampled_from([0, 3600, TTL_S_MAX])
+FIELDS = JSON_TEXTS.map(b'"value":%b'.__mod__) | st.builds(
+    lambda content, kind: (
+        b'"base64":"%b","content_type":%b'
+        % (b64encode(content), json.dumps(kind).encode())
+    ),
+    st.binary(),
+    MEDIA_TYPES,
+)
+WRITES = st.one_of(
+    st.tuples(st.just("json"), JSON_TEXTS, TTLS),
+    st.tuples(st.just("raw"), st.binary(), MEDIA_TYPES, TTLS),
+    st.tuples(st.sampled_from(["batch", "bulk"]), FIELDS, EXPIRIES),
+    st.tuples(
+        st.just("redis"),
+        st.binary() | st.text().map(str.encode),
+        st.just(0) | st.integers(FUTURE_US // 1000, COUNTER_MAX),
+    ),
+    st.just(("delete",)),
+)
+CONTENTS = st.dictionaries(
+    KEYS.filter(lambda key: key not in RESERVED),
+    st.lists(WRITES, min_size=1, max_size=3),
+    min_size=1,
+    max_size=3,
+)
+"""For each key the writes of nodes that do not reach each other."""
+NODES = st.sampled_from([REPLICA, PROXY])
+
+
+class BackupCase(RedisCase):
+    """Three replicas and a proxy, which do not compact."""
+
+    def begin(self, *, older: bool = False) -> None:
+        """Start an empty cluster."""
+        self.start(4, k=3, compact_interval_s=3600.0)
+        if older:
+            self.storm = Storm(self.cluster.settings, older=True)
+            self.cluster = self.storm.cluster
+
+    def http(
+        self, at: int, method: str, path: str, body: bytes = b"", **headers: str
+    ) -> Received:
+        """Send a request to the port of a node."""
+        clock = self.cluster.clock
+        client = RawClient(match_of(self.node(at), clock=clock), clock)
+        client.send(method.encode(), path.encode(), body, **headers)
+        self.cluster.advance(5, until=lambda: client.received() is not None)
+        received = client.received()
+        assert received is not None
+        return received
+
+    def load(self, at: int, backup: bytes, **headers: str) -> dict[str, Any]:
+        """Import lines, and wait for the other replicas; return the answer."""
+        answer = self.http(
+            at, "POST", "/v1/bulk", backup, content_type=LINES, **headers
+        )
+        self.cluster.advance(0.1)
+        return dict(answer.json)
+
+    def export(self, at: int, query: str = "all=true") -> bytes:
+        """Return the lines of the feed."""
+        following, _, _ = parse_following(query.encode())
+        opening = Answers(self.node(at)).watch(following, EMPTY_PAYLOAD, ends=True)
+        pieces, text = self.cluster.wait(opening).pieces, b""
+        while piece := self.cluster.wait(ensureDeferred(pieces.next())):
+            text += piece
+        return text
+
+    def exported(self, at: int, query: str = "all=true") -> dict[str, Any]:
+        """Return the lines about keys, by key."""
+        lines = map(json.loads, self.export(at, query).splitlines())
+        return {line["key"]: line for line in lines if line["type"] == "key"}
+
+    def stored(self, at: int, keys: Iterable[str]) -> dict[str, object]:
+        """Return the versions on a disk, the winner first, of keys with any value."""
+        found: dict[str, object] = {}
+        for key in keys:
+            chain = self.node(at).replica.chains.durable(key)
+            ranked = sorted(chain, key=rank, reverse=True)
+            if any(version.value is not None for version in chain):
+                found[key] = [_content(one) for one in (winner(chain), *ranked)]
+        return found
+
+
+def _content(version: Version | None) -> tuple[bytes | None, int]:
+    assert version is not None
+    if version.value is None:
+        return None, 0
+    if version.value.startswith(b"\0"):
+        return version.value, version.expires
+    # A line has no line breaks between the tokens of JSON.
+    return version.value.replace(b"\r", b" ").replace(b"\n", b" "), version.expires
+
+
+class LawTests(BackupCase):
+    """Whatever is stored returns."""
+
+    def write(self, at: int, key: str, door: str, *what: Any) -> None:
+        """Write a key as a client of this kind does."""
+        name, status = quote(key, safe=""), 200
+        if door == "redis":
+            time = ("PXAT", str(what[1])) if what[1] else ()
+            self.assertEqual(self.connect(at).ask("SET", key, what[0], *time), "OK")
+        elif door == "delete":
+            self.client().put(self.names[at], key, "deleted")
+            status = self.http(at, "DELETE", f"/kv-store/{name}").status
+        elif door in {"json", "raw"}:
+            headers = {"kvs_ttl": str(what[-1])} if what[-1] else {}
+            path, body, kind = f"/kv-store/{name}", b'{"val":%b}' % what[0], JSON
+            if door == "raw":
+                path, body, kind = f"/v1/raw/{name}", what[0], what[1]
+            answer = self.http(at, "PUT", path, body, content_type=kind, **headers)
+            status = answer.status
+        else:
+            time_field = f',"expires":"{stamp(what[1])}"'.encode() if what[1] else b""
+            # One line, for a bulk load.
+            fields = b" ".join(what[0].splitlines()) + time_field
+            body, kind = b'{"key":%b,%b}' % (json.dumps(key).encode(), fields), LINES
+            if door == "batch":
+                body, kind = b'{"writes":[%b]}' % body, JSON
+            status = self.http(
+                at, "POST", f"/v1/{door}", body, content_type=kind
+            ).status
+        self.assertIn(status, (200, 201))
+
+    @given(CONTENTS, NODES, NODES)
+    @example({"k": [("json", DEEP, 0), ("json", DEEP, 0), ("delete",)]}, PROXY, PROXY)
+    @example({"k": [("delete",), ("redis", b"v", 1_800_000_000_000_000)]}, 0, 0)
+    def test_export_and_import_restore_everything(
+        self, content: dict[str, list[Any]], exports: int, imports: int
+    ) -> None:
+        """Each replica gets the same siblings and winners, also the second time."""
+        self.begin()
+        for at in range(3):
+            self.storm.weather.partition(1 << at)
+            for key, writes in content.items():
+                if at < len(writes):
+                    self.write(at, key, *writes[at])
+        self.storm.weather.heal()
+        self.cluster.advance(10, until=self.cluster.converged)
+        self.cluster.advance(2)
+        for key, writes in content.items():
+            self.assertEqual(len(self.node(0).replica.chains.durable(key)), len(writes))
+        saved, backup = self.stored(REPLICA, content), self.export(exports)
+        self.begin()
+        for _ in range(2):
+            self.assertEqual(self.load(imports, backup)["result"], "success")
+            for at in range(3):
+                self.assertEqual(self.stored(at, content), saved)
+
+
+def line(key: str, *hidden: object, **fields: object) -> bytes:
+    """Return a line of a backup."""
+    return json.dumps({"key": key, **fields, "hidden": hidden}).encode() + b"\n"
+
+
+RED, GONE = {"value": "red"}, {"deleted": True}
+BACKUP = line("both", RED, GONE, value="blue") + line("deleted", RED, deleted=True)
+
+
+class HiddenTests(BackupCase):
+    """Versions that reads do not show."""
+
+    def setUp(self) -> None:
+        self.begin()
+
+    def test_ordinary_readers_see_none(self) -> None:
+        """Without ``all=true`` the feed has what reads show, also in a shared page."""
+        self.load(PROXY, BACKUP)
+        for at in (REPLICA, PROXY):
+            whole = self.exported(at)
+            self.assertEqual(whole["both"].pop("hidden"), [RED, GONE])
+            self.assertEqual(whole.pop("deleted")["hidden"], [RED])
+            self.assertEqual(self.exported(at, ""), whole)
+
+    def test_increments(self) -> None:
+        """Changes since a checkpoint have the hidden versions, too."""
+        checkpoint = json.loads(self.export(PROXY).splitlines()[-1])["checkpoint"]
+        self.load(REPLICA, BACKUP)
+        changes = self.exported(PROXY, f"all=true&since={checkpoint}")
+        self.assertEqual(
+            [one["hidden"] for one in changes.values()], [[RED, GONE], [RED]]
+        )
+
+    def test_no_new_actors(self) -> None:
+        """The version vector does not grow with keys, siblings or loads."""
+        for _ in range(2):
+            self.load(
+                REPLICA, b"".join(line(f"k{n}", RED, GONE, value=n) for n in range(9))
+            )
+        replica = self.node(REPLICA).replica
+        self.assertEqual(replica.durable.vv, {replica.actor: 2 * 9 * 3})
+
+    def test_a_write_replaces_all(self) -> None:
+        """A later line replaces the hidden versions, at whichever replica."""
+        self.load(PROXY, BACKUP + b'{"key": "both", "value": 1}')
+        self.assertNotIn("hidden", self.exported(REPLICA)["both"])
+
+    def test_only_new(self) -> None:
+        """A key that is left alone gets no siblings."""
+        self.client().put(self.names[0], "both", "mine")
+        self.load(PROXY, BACKUP, if_none_match="*")
+        found = self.exported(REPLICA)
+        self.assertEqual([one.get("hidden") for one in found.values()], [None, [RED]])
+
+    def test_expired_winner(self) -> None:
+        """A value that has expired since the backup still hides what it had beaten."""
+        self.load(PROXY, line("k", RED, value=1, expires="1600000000"))
+        self.assertIsNone(self.client().get(self.names[0], "k"))
+        self.assertEqual(self.exported(REPLICA)["k"]["hidden"], [RED])
+
+    def test_too_large_together(self) -> None:
+        """A line counts the versions that it cannot hold."""
+        self.storm.weather.partition(0b0001)
+        for at in (0, 1):
+            self.client().put(self.names[at], "k", "x" * (VALUE_BYTES_MAX // 2))
+        self.storm.weather.heal()
+        self.cluster.advance(10, until=self.cluster.converged)
+        backup = self.export(REPLICA)
+        self.assertTrue(b'"omitted":1}' in backup)
+        self.assertEqual(self.load(REPLICA, backup)["written"], 1)
+
+    def test_bad_lines(self) -> None:
+        """An error names the hidden version that is wrong."""
+        deeper = json.loads(b"[%b]" % DEEP)
+        half = "x" * (VALUE_BYTES_MAX // 2)
+        for bad, words in (
+            (line("k", RED, {}, value=1), "hidden[1]: there is neither"),
+            (line("k", 1, value=1), "hidden[0]: it is not a JSON object"),
+            (
+                line("k", RED | {"ttl": 1}, value=1),
+                "hidden[0]: Object contains unknown",
+            ),
+            (line("k", RED | GONE, value=1), "exclude each other"),
+            (line("k", *[RED] * (HIDDEN_MAX + 1), value=1), "$.hidden"),
+            (line("k", {"value": deeper}, value=1), "the limit is 100 levels"),
+            (line("k", RED, value=deeper), "the limit is 100 levels"),
+            (line("k", {"value": half}, {"value": half}, value=1), "bytes together"),
+        ):
+            self.assertIn(words, self.load(REPLICA, bad)["msg"])
+        self.assertEqual(self.exported(REPLICA), {})
+
+    def test_while_the_last_release_runs(self) -> None:
+        """No node is sent what it would refuse, and the client is told."""
+        self.begin(older=True)
+        answer = self.load(PROXY, BACKUP)
+        self.assertEqual((answer["written"], answer["omitted"]), (1, 3))
+        self.assertEqual(list(self.exported(REPLICA)), ["both"])
+        with self.assertRaisesRegex(BadRequest, "until all members are updated"):
+            self.export(PROXY)
+
+
+class SizeTests(BackupCase):
+    """The largest values of Redis clients."""
+
+    def test_bytes(self) -> None:
+        """They return although HTTP clients cannot write so many."""
+        content = b"\xff" * (VALUE_BYTES_MAX - 26)
+        self.start(1, k=1, value_bytes_max=VALUE_BYTES_MAX)
+        self.assertEqual(self.connect().ask("SET", "k", content), "OK")
+        saved, backup = self.stored(0, "k"), self.export(0)
+        self.start(1, k=1)
+        self.assertEqual(self.load(0, backup)["written"], 1)
+        self.assertTrue(self.stored(0, "k") == saved)
+
+    def test_stored_form(self) -> None:
+        """No value is stored in a form that other nodes or an import would refuse."""
+        quotes = b'"' * (VALUE_BYTES_MAX // 2)
+        stored = to_stored(quotes, VALUE_BYTES_MAX)
+        self.assertTrue(
+            len(stored) <= VALUE_BYTES_MAX and from_stored(stored) == quotes
+        )
+        with self.assertRaises(TooLarge):
+            to_stored(b"x" * VALUE_BYTES_MAX, VALUE_BYTES_MAX)

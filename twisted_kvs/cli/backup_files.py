@@ -1,0 +1,222 @@
+"""
+Reads the files of ``kvs export``, also after gzip, an editor or a shell has saved them.
+
+A backup ends with a checkpoint that says ``live``.  One that was made with ``--since``
+has only what has changed, and begins with the checkpoint of the backup before it.  So
+``choose`` notices if a file is missing.
+"""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import json
+import re
+import zlib
+from collections.abc import Iterator, Sequence
+from io import BufferedReader, TextIOWrapper
+from itertools import islice, pairwise
+from typing import NamedTuple
+
+from twisted_kvs.client.http1 import BODY_BYTES_MAX
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.payload import checkpoint_prefix
+
+from .foreign_files import EXPECTED, HEAD_BYTES, describe
+
+PIECE_BYTES = 2**17
+_RESET = re.compile(rb'\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
+_OF_FEED = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
+_OF_LOAD = re.compile(rb'\s*\{.*?"key"\s*:')
+_ENCODINGS = (
+    (rb"\xff\xfe\0\0|\0\0\xfe\xff", "utf-32"),
+    (rb"\xff\xfe|\xfe\xff", "utf-16"),
+    (rb"\{\0", "utf-16-le"),
+    (rb"\0\{", "utf-16-be"),
+)
+"""By the first bytes.  Windows PowerShell saves the output of a command as UTF-16."""
+
+
+class Backup(NamedTuple):
+    """A complete file."""
+
+    path: str
+    lines_before: int
+    """The number of its last reset; 0 if it has none."""
+    lines: int
+    """All of them."""
+    follows: str
+    """The checkpoint in its first line; empty if it begins otherwise."""
+    checkpoint: str
+    """The one in its last line."""
+
+    @property
+    def prefix(self) -> str:
+        """All of its keys begin with this."""
+        return checkpoint_prefix(self.checkpoint)
+
+
+def read_backup(path: str) -> Backup:
+    """
+    Examine a file.
+
+    :raises BadRequest: if it is no complete backup; the message says what it is.
+    """
+    try:
+        return _examine(path)
+    except (EOFError, gzip.BadGzipFile, zlib.error) as error:
+        raise BadRequest(f"{path} is damaged, or its end is missing: {error}") from None
+
+
+def _examine(path: str) -> Backup:
+    before = count = 0
+    first = last = b""
+    try:
+        for count, line in enumerate(_lines(path), start=1):
+            # Editors leave empty lines at the end.
+            last = last if line.isspace() else line
+            first = first or last
+            if len(line) < 100 and _RESET.fullmatch(line):
+                before = count
+    except _Unreadable as error:
+        fault = "" if _OF_FEED.match(first) else describe(_head(path))
+        raise BadRequest(f"{path} {fault or error}") from None
+    checkpoint, live = _checkpoint(last)
+    if not live:
+        raise BadRequest(f"{path} {_fault(path, first, last, has_reset=before > 0)}")
+    return Backup(path, before, count, _checkpoint(first)[0], checkpoint)
+
+
+def _fault(path: str, first: bytes, last: bytes, *, has_reset: bool) -> str:
+    """Return why a file with this first and this last line is no complete backup."""
+    if not first:
+        return f"is empty; {EXPECTED}"
+    if has_reset or _OF_FEED.match(first):
+        if last.lstrip().startswith(b"{"):
+            return "is incomplete: its end is missing; export again, or use another"
+        text = last.decode().strip()[:60]
+        return f"ends with {text!r}, but a backup ends with a checkpoint"
+    if fault := describe(_head(path)):
+        return fault
+    if _OF_LOAD.match(first):
+        return (
+            "is no file of kvs export, but may have the lines of a bulk load; to write "
+            "them, give the file as standard input to: kvs import -"
+        )
+    return f"is no backup; {EXPECTED}"
+
+
+class _Unreadable(Exception):
+    """A file is no text with lines of a usual length; the message follows its name."""
+
+
+def _lines(path: str) -> Iterator[bytes]:
+    """Yield the lines of a file in UTF-8, each with a line feed."""
+    with _open(path) as file:
+        encoding = _encoding(file.peek(4))
+        # Bytes that cannot be decoded become surrogates, which name their line below.
+        errors = "surrogateescape" if encoding == "utf-8" else "surrogatepass"
+        with TextIOWrapper(file, encoding, errors) as text:
+            number = 1
+            try:
+                while line := text.readline(BODY_BYTES_MAX):
+                    if len(line) == BODY_BYTES_MAX:
+                        raise _Unreadable(f"is no backup: line {number} is too long")
+                    yield (
+                        line.removeprefix("\ufeff").removesuffix("\n").encode() + b"\n"
+                    )
+                    number += 1
+            except UnicodeError:
+                raise _Unreadable(
+                    f"is no text in {encoding.upper()} from line {number} on: it is "
+                    "cut off, damaged, or was saved in another encoding"
+                ) from None
+
+
+def _head(path: str) -> bytes:
+    """Return the beginning of a file; text is in UTF-8."""
+    with _open(path) as file:
+        head = file.read(HEAD_BYTES)
+    encoding = _encoding(head)
+    if encoding != "utf-8":
+        head = head.decode(encoding, "replace").encode()
+    return head.removeprefix(codecs.BOM_UTF8)
+
+
+def _encoding(head: bytes) -> str:
+    return next((name for mark, name in _ENCODINGS if re.match(mark, head)), "utf-8")
+
+
+def _open(path: str) -> BufferedReader | gzip.GzipFile:
+    """Open a file, which may be compressed by gzip."""
+    with open(path, "rb") as file:
+        if not file.seekable():
+            raise BadRequest(f"{path} is a pipe, but it is read twice; save it first")
+        packed = file.read(2) == b"\x1f\x8b"
+    return gzip.open(path) if packed else open(path, "rb")
+
+
+def _checkpoint(line: bytes) -> tuple[str, bool]:
+    try:
+        fields = json.loads(line)
+        if fields["type"] == "checkpoint":
+            return str(fields["checkpoint"]), fields["live"] is True
+    except (ValueError, KeyError, TypeError):
+        pass
+    return "", False
+
+
+def choose(backups: Sequence[Backup]) -> Sequence[Backup]:
+    """
+    Return the backups that are needed: the last one with all keys, and later ones.
+
+    :raises BadRequest: if one of them does not continue the one before it, or changes
+        that belong to them would be left out.
+    """
+    for one in backups:
+        if one.prefix != backups[0].prefix:
+            raise BadRequest(
+                f"{backups[0].path} and {one.path} have keys with different prefixes; "
+                "import them one after the other"
+            )
+    first = max([0, *(n for n, one in enumerate(backups) if one.lines_before)])
+    chosen = backups[first:]
+    ends = {one.checkpoint for one in chosen}
+    for one in backups[:first]:
+        if one.follows in ends and one.follows != one.checkpoint:
+            raise BadRequest(
+                f"{one.path} is newer than {chosen[0].path}; name the backups from the "
+                "oldest to the newest"
+            )
+    for earlier, later in pairwise(chosen):
+        if later.follows != earlier.checkpoint:
+            raise BadRequest(
+                f"{later.path} does not continue {earlier.path}; name the backups from "
+                "the oldest to the newest, without a gap"
+            )
+    return chosen
+
+
+def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
+    """Yield the lines of backups from their last reset on, many at a time."""
+    for one in backups:
+        piece = bytearray()
+        for line in islice(_lines(one.path), one.lines_before, None):
+            piece += line
+            if len(piece) >= PIECE_BYTES:
+                yield bytes(piece)
+                piece.clear()
+        yield bytes(piece)
+
+
+def place_of(backups: Sequence[Backup], at: int) -> tuple[str, int]:
+    """Return the file and the line in it of a line that was sent."""
+    if not backups:
+        return "standard input", at
+    for one in backups:
+        sent = one.lines - one.lines_before
+        # After the last line of all: the node has failed at the very end.
+        if at <= sent or one is backups[-1]:
+            break
+        at -= sent
+    return one.path, one.lines_before + at

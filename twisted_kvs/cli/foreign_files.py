@@ -1,0 +1,53 @@
+"""Names the files that people give to ``kvs import`` in place of a backup."""
+
+from __future__ import annotations
+
+import re
+
+HEAD_BYTES = 4096
+"""So much of its beginning tells what a file is."""
+EXPECTED = (
+    "expected a file that kvs export has written. To load other data, convert it to "
+    'lines like {"key": "colour", "value": "green"}, and pipe these into: kvs import -'
+)
+
+_PACKED = (
+    (rb"\x1f\x8b", "gzip"),
+    (rb"BZh[1-9]", "bzip2"),
+    (rb"\xfd7zXZ", "xz"),
+    (rb"\x28\xb5\x2f\xfd", "zstd"),
+    (rb"PK\x03\x04", "zip"),
+    (rb"7z\xbc\xaf", "7-Zip"),
+    (rb".{257}ustar", "tar"),
+)
+_FOREIGN = (
+    (rb"REDIS[0-9]{4}|VALKEY[0-9]{3}", "an RDB file of Redis"),
+    (rb"(#[^\n]*\n)?\*[0-9]+\r?\n\$", "an append-only file, or commands, of Redis"),
+    (rb"(?i:SELECT [0-9]+\s|SET \S+ )", "a list of Redis commands"),
+    (rb'\{\s*"db"\s*:', "a file of redis-dump"),
+    (rb"SQLite format 3\0", "an SQLite database"),
+    (rb".{16}\xed\xda\x0c\xed", "a snapshot of etcd"),
+    (rb'\{\s*"header"\s*:', "JSON of etcdctl"),
+    (rb'\[\s*\{[^}]*"(?i:flags)"\s*:', "JSON of Consul"),
+    (rb'\{\s*"result"\s*:', "an answer of a node"),
+    (rb"\[", "a JSON array"),
+    (rb"\{\s*?\n", "JSON that is indented over several lines"),
+    (rb"<", "HTML or XML"),
+    (rb".*[\x00-\x08\x0e-\x1a]", "a binary file"),
+    (rb"[^{\n][^\n]*[,;\t][^\n]*\n[^\n]*[,;\t]", "a table, such as CSV"),
+)
+
+
+def describe(head: bytes) -> str:
+    """
+    Return what a file is and what is expected, to follow its name; empty if unknown.
+
+    :param head: its first ``HEAD_BYTES``, text in UTF-8.
+    """
+    for pattern, program in _PACKED:
+        if re.match(pattern, head, re.DOTALL):
+            return f"is packed by {program}; unpack it"
+    for pattern, kind in _FOREIGN:
+        if re.match(pattern, head.lstrip(), re.DOTALL):
+            return f"is {kind}; {EXPECTED}"
+    return ""

@@ -1,0 +1,73 @@
+"""
+The siblings that reads do not show: which a backup keeps, and how they return (R21).
+
+Invariant: a hidden version is minted after its winner, by the same actor.  So a vector
+that covers it covers the winner, and no replica ever shows it in place of that one.
+
+It is still concurrent with the winner, because its past ends before the winner's dot: a
+dotted version vector (Preguica et al., arXiv 1011.5808).  No actor is added to VV.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from .outcomes import Minted
+from .replica import Replica
+from .requests import HIDDEN_MAX, Hidden
+from .values import VALUE_BYTES_MAX, shown_bytes
+from .versions import Antichain, Version, has_any_value, rank, winner
+
+
+def hidden_versions(chain: Antichain) -> tuple[list[Version], int]:
+    """
+    Return the versions that have lost against the winner, the greatest first.
+
+    :returns: also how many were left out, because one message would not hold them.
+    """
+    won = winner(chain)
+    if won is None or len(chain) == 1 or not has_any_value(chain):
+        return [], 0
+    # Renewals of a write (R34), and its copies (R28), count as one: the longest lived.
+    alike = {
+        (version.ts, version.value): version
+        for version in sorted(chain, key=lambda one: (not one.expires, one.expires))
+        if not version.is_seal
+    }
+    del alike[won.ts, won.value]
+    kept: list[Version] = []
+    room = VALUE_BYTES_MAX - shown_bytes(won.value)
+    for version in sorted(alike.values(), key=rank, reverse=True):
+        size = shown_bytes(version.value)
+        if size <= room and len(kept) < HIDDEN_MAX:
+            kept.append(version)
+            room -= size
+    return kept, len(alike) - len(kept)
+
+
+def put_hidden(
+    replica: Replica, winners: Sequence[Minted], hidden: Mapping[str, Sequence[Hidden]]
+) -> list[Minted]:
+    """
+    Mint siblings that lose against writes which were just made together.
+
+    :param winners: what ``Replica.put_together`` has returned, in this turn.
+    :param hidden: by key, the greatest first.
+    :returns: the new versions; the payload of the last one covers all writes.
+    """
+    first, writers = winners[0].version, replica.writers
+    writer = writers.first if first.actor == writers.first.actor else writers.second
+    before = {**first.past, first.actor: first.counter - 1}
+    past = {actor: counter for actor, counter in before.items() if counter}
+    minted = []
+    for won in winners:
+        key = won.version.key
+        for place, one in enumerate(hidden.get(key, ()), start=1):
+            ts = max(won.version.ts - place, 0)
+            version = writer.mint((key, one.value, one.expires), ts=ts, past=past)
+            replica.add_concurrent(version)
+            payload = won.payload._replace(vector=writer.upto)
+            minted.append(replace(won, version=version, created=False, payload=payload))
+    return minted
