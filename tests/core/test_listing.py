@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.strategies import ACTORS
@@ -13,7 +14,7 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.listing import PAGE_BYTES_MAX, KeyPage, find_page, read_keys
 from twisted_kvs.core.pending import PendingChains
 from twisted_kvs.core.requests import Selection
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Version, rank
 
 from .test_pending import Disk
 
@@ -129,3 +130,16 @@ class ListingTests(SynchronousTestCase):
         self.assertEqual(
             page, KeyPage([("b", chains.durable("b"))], [], None, page.upto)
         )
+
+    def test_equal_timestamps(self) -> None:
+        """A list without values does not take two writes for renewals of one."""
+        disk = Disk()
+        disk.state["k"] = (
+            Version(ACTORS[0], 1, "k", b"1", 7, {}),
+            Version(ACTORS[1], 1, "k", b"2", 7, {}),
+        )
+        short = replace(max(disk.state["k"], key=rank), expires=8)
+        disk.state["k"] = short, min(disk.state["k"], key=rank)
+        for values in True, False:
+            page = find_page(PendingChains(disk), Selection(values=values), wall_us=9)
+            self.assertEqual(page.keys, [])

@@ -7,12 +7,14 @@ from operator import itemgetter
 
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import Dot, VersionVector, covers, join
 from twisted_kvs.core.pending import PendingChains
 from twisted_kvs.core.reader import Change
+from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, insert, maximal
 
 KEYS = ("k", "l")
@@ -41,7 +43,10 @@ class Disk:
     ) -> Iterator[tuple[str, Antichain]]:
         """Read keys from one on; shows commits early, as a store may."""
         state = self.state if self.written is None else self.written
-        return (found for found in sorted(state.items()) if found[0] >= first)
+        for key, chain in sorted(state.items()):
+            if key >= first:
+                unread = [replace(v, value=v.value and UNREAD) for v in chain]
+                yield key, chain if values else tuple(unread)
 
     def changed(
         self, done: VersionVector, upto: VersionVector, *, examined_max: int

@@ -126,12 +126,12 @@ class PendingChains:
         Use it within one turn of the reactor; see ``VersionReader.listed``.
         """
         if not self._steps:
-            return partial(self._reader.listed, values=values)
+            return partial(self._listed, values=values)
         # The store may already show commits that are not published.
         pending = sorted(self._steps)
 
         def listed(first: str) -> Iterator[tuple[str, Antichain]]:
-            stored = self._reader.listed(first, values=values)
+            stored = self._listed(first, values=values)
             places = range(bisect_left(pending, first), len(pending))
             return heapq.merge(
                 ((pending[at], self._steps[pending[at]][0][1]) for at in places),
@@ -140,6 +140,17 @@ class PendingChains:
             )
 
         return listed
+
+    def _listed(self, first: str, *, values: bool) -> Iterator[tuple[str, Antichain]]:
+        for key, chain in self._reader.listed(first, values=values):
+            if (
+                not values
+                and len(chain) > 1
+                and len({v.ts for v in chain}) < len(chain)
+            ):
+                # Only their values say whether these are renewals of one write (R31).
+                chain = self.durable(key)
+            yield key, chain
 
     def changed(
         self, done: VersionVector, upto: VersionVector, *, examined_max: int
