@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from .clock import Stalls
 from .cluster.members import Members
 from .cluster.protocol import CommonProtocol
 from .cluster.runtime import Runtime
@@ -54,6 +55,8 @@ from .replication.pushes import Pushes
 from .replication.standing import OwnStanding
 from .requests.causal_fetch import CausalFetch
 from .requests.confirmations import Confirmations
+from .requests.deciding import Deciding
+from .requests.execution import Execution
 from .requests.forwarded import ForwardedRequests
 from .requests.forwarding import Forwarder
 from .requests.lookups import Lookups
@@ -62,6 +65,7 @@ from .requests.readiness import find_obstacle
 from .requests.reads import ReadRequests
 from .requests.recency import Recency
 from .requests.running import Running
+from .requests.steps import StepRequests
 from .requests.tokens import ClientTokens
 from .requests.view import Regrouped, ViewRequests
 from .requests.watching import Watch, Watches
@@ -97,8 +101,11 @@ class Node:
         """
         self.runtime, self.me = runtime, runtime.me
         self.payloads = payloads
+        self.stalls = Stalls(runtime.now, runtime.settings.gossip_interval_s)
         self.running = Running(runtime)
-        fresh = fresh_state(first_view, ReplicaCount.given(replica_count))
+        fresh = fresh_state(
+            first_view, ReplicaCount.given(replica_count), assumed=runtime.speaks
+        )
         self.replica = replica = Replica(
             name=self.me,
             reader=storage,
@@ -125,7 +132,7 @@ class Node:
         )
         standing = OwnStanding(runtime, members, group)
         self.protocol = CommonProtocol(runtime, members, replica)
-        deciders = Deciders(runtime, members, group, standing=standing)
+        self.deciders = deciders = Deciders(runtime, members, group, standing=standing)
         messenger = Messenger(
             runtime,
             members,
@@ -166,6 +173,7 @@ class Node:
         self.tokens = ClientTokens(replica, payloads)
         self.fetch = CausalFetch(*base, pulls=self.pulls)
         forwarder = Forwarder(*base, standing=standing, messenger=messenger)
+        self.forwarder = forwarder
         lookups = Lookups(*base)
         pace = Pace(runtime, self.running)
         self.watches = Watches(
@@ -178,30 +186,44 @@ class Node:
             lookups=lookups,
             pace=pace,
         )
+        recency = Recency(*base, pulls=self.pulls)
+        deciding = Deciding(*base, deciders=deciders, forwarder=forwarder)
         self.reads = ReadRequests(
             runtime,
             group,
             standing=standing,
             forwarder=forwarder,
             fetch=self.fetch,
+            deciding=deciding,
             lookups=lookups,
             watches=self.watches,
             pace=pace,
             lost_writes=self.lost_writes,
-            recency=Recency(*base, pulls=self.pulls),
+            recency=recency,
             running=self.running,
         )
         self._confirmations = Confirmations(
             *base, pushes=self.pushes, running=self.running
         )
-        self.writes = WriteRequests(
+        execution = Execution(
             *base,
-            forwarder=forwarder,
-            fetch=self.fetch,
-            deciders=deciders,
+            standing=standing,
             reads=self.reads,
             confirmations=self._confirmations,
+        )
+        self.writes = WriteRequests(
+            runtime,
+            group,
+            forwarder=forwarder,
+            deciders=deciders,
+            deciding=deciding,
+            fetch=self.fetch,
+            recency=recency,
+            execution=execution,
             running=self.running,
+        )
+        self.steps = StepRequests(
+            runtime, deciders, forwarder=forwarder, reads=self.reads, writes=self.writes
         )
         self._forwarded = ForwardedRequests(
             runtime,
@@ -240,9 +262,11 @@ class Node:
         """
         Do the periodic work: roles, gossip, compaction.  Returns at once, never raises.
         """
+        self.stalls.beat()
         if self.running.stopping:
             return
         try:
+            self.deciders.reconsider()
             self.standing.settle()
             self.standing.step_down()
             self.protocol.settle()

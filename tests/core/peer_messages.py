@@ -32,6 +32,7 @@ from twisted_kvs.core.messages import (
     PullAnswer,
     Push,
     PushAnswer,
+    RedisAddress,
     Refused,
     Standing,
     Tell,
@@ -66,6 +67,8 @@ def headers() -> SearchStrategy[Header]:
         ages_ms=st.dictionaries(kvs.KNOWN_NAMES, NATURALS, max_size=3),
         retired=st.sampled_from(["", "0123456789abcdef"]),
         wall_us=NATURALS,
+        uses=NATURALS,
+        redis=st.none() | st.builds(RedisAddress, name=st.none() | kvs.KNOWN_NAMES),
     )
 
 

@@ -55,12 +55,51 @@ class AccessTests(OneNodeCase):
         self.assertEqual(self.ask("DEL", "cart/1"), 1)
         self.assert_refused(self.ask("CLIENT", "LIST"), "right admin")
 
+    def test_channels_of_sentinels(self) -> None:
+        """Any token may wait for another master, but not for other keys."""
+        self.ask("AUTH", self.token("write", prefix="cart/"))
+        self.assert_refused(self.ask("PSUBSCRIBE", "*"), "NOPERM")
+        told = self.ask("SUBSCRIBE", "+switch-master")
+        self.assertEqual(told, [b"subscribe", b"+switch-master", 1])
+
     def test_expiry(self) -> None:
         """A token ends also for connections that are open."""
         self.ask("AUTH", self.token("read", "write", seconds=5))
         self.assertEqual(self.ask("SET", "a", "1"), "OK")
         self.cluster.advance(6)
         self.assert_refused(self.ask("SET", "a", "2"), "has expired")
+
+    def test_subscribers(self) -> None:
+        """A subscriber is disconnected when its token ends, with or without changes."""
+        self.ask("AUTH", self.token("write"))
+        for writes in (False, True):
+            line = self.connect()
+            line.ask("AUTH", self.token("read", seconds=5))
+            line.ask("SUBSCRIBE", "__keyevent@0__:set")
+            self.cluster.advance(5)
+            if writes:
+                self.ask("SET", "secret", "1")
+            self.cluster.advance(2)
+            (error,) = line.received()
+            self.assert_refused(error, "has expired")
+            self.assertTrue(line.closed)
+
+    def test_channels(self) -> None:
+        """The token must allow the keys of all channels, also a token sent later."""
+        self.ask("HELLO", 3, "AUTH", "default", self.token("read", prefix="cart/"))
+        self.assert_refused(self.ask("SUBSCRIBE", r"__keyspace@0__:\cart/1"), "NOPERM")
+        self.assertIsInstance(self.ask("PSUBSCRIBE", "__keyspace@0__:cart/*"), list)
+        for token in (self.token("write"), self.token("read", prefix="cart/1")):
+            self.assert_refused(self.ask("AUTH", token), "NOPERM")
+        self.assertEqual(self.ask("AUTH", self.token("read")), "OK")
+
+    def test_a_prefix_with_a_star(self) -> None:
+        """FLUSHDB deletes the keys that begin with it."""
+        self.ask("AUTH", self.token("read", "write"))
+        self.ask("MSET", "a*1", "x", "ab", "x")
+        line = self.connect()
+        line.ask("AUTH", self.token("read", "write", prefix="a*"))
+        self.assertEqual((line.ask("FLUSHDB"), self.ask("KEYS", "*")), ("OK", [b"ab"]))
 
 
 class RequestLogTests(OneNodeCase):

@@ -73,7 +73,7 @@ READS = (
     Mutation(
         "R25",
         "a Redis client that reconnects finds what its new node has",
-        (("self.used = True\n", "self.used = True\n            return False\n"),),
+        (("recent=not self.used", "recent=False"),),
     ),
     Mutation(
         "R26",
@@ -248,6 +248,11 @@ READS = (
         (("if any(actor in replica.cuts.heard for", "if any(not actor for"),),
     ),
     Mutation(
+        "R28",
+        "the delete of a write that was given up is sealed (H27)",
+        (("if value is None and self.after_missing:", "if not self.actor:"),),
+    ),
+    Mutation(
         "R29",
         "a protocol version is used as soon as all live members speak it",
         (
@@ -256,5 +261,10 @@ READS = (
                 "for name in members.alive() - {members.me}]",
             ),
         ),
+    ),
+    Mutation(
+        "R29",
+        "members follow a protocol version that a new node only assumes",
+        (("protocol=self._protocol.agreed,", "protocol=self._protocol.version,"),),
     ),
 )

@@ -14,6 +14,8 @@ from typing import TypeAlias
 from twisted_kvs.core.errors import ConditionFailed
 
 from . import batch as writes
+from . import calls
+from .arguments import Duration, Text
 from .nodes import Nodes
 from .results import Value, Versions
 from .session import Session, Steps
@@ -23,7 +25,7 @@ Merge: TypeAlias = Callable[[list[Value]], Value]
 
 
 def update(
-    session: Session, key: str, function: Merge, *, ttl_s: int | None, acks: int
+    session: Session, key: Text, function: Merge, *, ttl_s: Duration | None, acks: int
 ) -> Steps[Value]:
     """
     Read all versions of a key, and replace them; repeat both if the key has changed.
@@ -41,7 +43,7 @@ def update(
         etag = found.etag if checks and found.etag else None
         write = writes.put(key, value, etag, checks and not etag, ttl_s)
         try:
-            yield from part.write_one(write, acks)
+            yield from calls.write_one(part, write, acks)
         except ConditionFailed:
             if session.now() >= until:
                 raise
@@ -50,11 +52,11 @@ def update(
         return value
 
 
-def _look(session: Session, key: str, until: float) -> Steps[tuple[Session, Versions]]:
+def _look(session: Session, key: Text, until: float) -> Steps[tuple[Session, Versions]]:
     """Read all versions; also return the session that can replace exactly these."""
     held = session.payload
     part = session.part(held, until)
-    found = yield from part.versions(key, None)
+    found = yield from calls.versions(part, key, None)
     session.learn(part.payload, instead_of=tuple(held.split(",")), stale=part.stale)
     if part.stale:
         # The payload names writes that no node has that answers.  They may be versions
@@ -62,5 +64,5 @@ def _look(session: Session, key: str, until: float) -> Steps[tuple[Session, Vers
         # have more of them, so this one must take the write, too.
         only = Nodes((session.nodes.first,))
         part = session.part("", until, only)
-        found = yield from part.versions(key, None)
+        found = yield from calls.versions(part, key, None)
     return part, found

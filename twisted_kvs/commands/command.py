@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import Flag, auto
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from twisted_kvs.core.requests import Needs
 from twisted_kvs.metrics import Kind
 
-from .args import Args, key_of, wrong_count
+from .args import Args, Quota, key_of, wrong_count
 
 _Subject = TypeVar("_Subject")
 _Result = TypeVar("_Result")
@@ -21,6 +22,8 @@ class Runs(Flag):
     BEFORE_LOGIN = auto()
     IN_MULTI = auto()
     SUBSCRIBED = auto()
+    WAITING = auto()
+    """It waits for others without a bound, so EXEC cannot run it."""
     ALWAYS = BEFORE_LOGIN | IN_MULTI | SUBSCRIBED
 
 
@@ -43,12 +46,14 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     kind: Kind = Kind.OTHER
     keys: KeyPlaces | None = None
     """With keys the command is a function of a ``Keyspace``, else of its client."""
+    needs: Needs | Callable[[Sequence[bytes]], Needs] = Needs.READS
+    """Of a command with keys; it may depend on the arguments."""
     runs: Runs = Runs.NORMALLY
 
     @property
     def writes(self) -> bool:
         """Whether it may change the keys that it names."""
-        return self.keys is not None and self.kind is not Kind.GET
+        return self.needs is not Needs.READS
 
     def check(self, count: int) -> None:
         """Raise an error if the number of arguments, name included, is wrong."""
@@ -65,8 +70,13 @@ class RedisCall(NamedTuple):
     value_bytes_max: int
 
     def args(self) -> Args:
-        """Return a new cursor, for one run of the command."""
-        return Args(self.command.name, self.words, self.value_bytes_max)
+        """Return a new cursor."""
+        return Args(self.command.name, self.words, self.value_bytes_max, Quota())
+
+    def needs(self) -> Needs:
+        """Return what the call needs as a step."""
+        needs = self.command.needs
+        return needs if isinstance(needs, Needs) else needs(self.words)
 
     def named(self) -> list[str]:
         """

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from twisted_kvs.core.requests import Needs
 from twisted_kvs.core.values import from_stored
 
 from .args import Args, wrong_count
@@ -10,34 +13,37 @@ from .keyspace import Held, Keyspace
 from .replies import OK, Reply
 
 _OF_SET = {b"NX": 0, b"XX": 0}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
+_DEPENDENT = frozenset({b"NX", b"XX", b"GET", b"KEEPTTL"})
 _OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
 
 
-def _shown(held: Held | None) -> bytes | None:
-    return None if held is None else from_stored(held.value)
+def _shown(args: Args, held: Held | None) -> bytes | None:
+    if held is None:
+        return None
+    args.quota.spend(len(held.value))
+    return from_stored(held.value)
 
 
 def get(keyspace: Keyspace, args: Args) -> Reply:
     """Return a value."""
-    return _shown(keyspace.get(args.key()))
+    return _shown(args, keyspace.get(args.key()))
 
 
 def mget(keyspace: Keyspace, args: Args) -> Reply:
     """Return several values."""
     keys = args.keys()
-    keyspace.will_read(keys)
-    return [_shown(keyspace.get(key)) for key in keys]
+    return [_shown(args, keyspace.get(key)) for key in keys]
 
 
 def strlen(keyspace: Keyspace, args: Args) -> Reply:
     """Return the length of a value."""
-    return len(_shown(keyspace.get(args.key())) or b"")
+    return len(_shown(args, keyspace.get(args.key())) or b"")
 
 
 def getrange(keyspace: Keyspace, args: Args) -> Reply:
     """Return a part of a value; negative places count from its end."""
     key, first, last = args.key(), args.integer(), args.integer()
-    content = _shown(keyspace.get(key)) or b""
+    content = _shown(args, keyspace.get(key)) or b""
     if last < first < 0:
         return b""
     first, last = (max(at + len(content), 0) if at < 0 else at for at in (first, last))
@@ -52,10 +58,19 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     before = keyspace.get(key) if gets or keeps else None
     if b"NX" in options or b"XX" in options:
         wanted = b"XX" in options
-        if keyspace.has(key, likely=wanted) != wanted:
-            return _shown(before) if gets else None
-    keyspace.put(key, value, before.expires if keeps and before else expires)
-    return _shown(before) if gets else OK
+        if keyspace.has(key) != wanted:
+            return _shown(args, before) if gets else None
+    if 0 < expires <= keyspace.wall_us:
+        keyspace.delete(key)
+    else:
+        keyspace.put(key, value, before.expires if keeps and before else expires)
+    return _shown(args, before) if gets else OK
+
+
+def needs_of_set(words: Sequence[bytes]) -> Needs:
+    """Return what a SET with these arguments needs."""
+    blind = _DEPENDENT.isdisjoint(map(bytes.upper, words[2:]))
+    return Needs.WRITES if blind else Needs.DECISION
 
 
 def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
@@ -70,7 +85,7 @@ def getset(keyspace: Keyspace, args: Args) -> Reply:
     key, value = args.key(), args.value()
     before = keyspace.get(key)
     keyspace.put(key, value)
-    return _shown(before)
+    return _shown(args, before)
 
 
 def getdel(keyspace: Keyspace, args: Args) -> Reply:
@@ -79,7 +94,7 @@ def getdel(keyspace: Keyspace, args: Args) -> Reply:
     held = keyspace.get(key)
     if held is not None:
         keyspace.delete(key)
-    return _shown(held)
+    return _shown(args, held)
 
 
 def getex(keyspace: Keyspace, args: Args) -> Reply:
@@ -88,9 +103,9 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
     held = keyspace.get(key)
     if held is not None and options:
         expires = due_of(keyspace, args, options)
-        if expires != held.expires:
+        if expires or held.expires:
             renew(keyspace, key, held, expires or None)
-    return _shown(held)
+    return _shown(args, held)
 
 
 def _pairs(args: Args) -> dict[str, bytes]:
@@ -109,7 +124,7 @@ def mset(keyspace: Keyspace, args: Args) -> Reply:
 def msetnx(keyspace: Keyspace, args: Args) -> Reply:
     """Write values if none of their keys has one."""
     pairs = _pairs(args)
-    if any(keyspace.has(key, likely=False) for key in pairs):
+    if any(keyspace.has(key) for key in pairs):
         return 0
     for key, value in pairs.items():
         keyspace.put(key, value)

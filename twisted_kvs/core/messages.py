@@ -31,9 +31,9 @@ from .versions import Version
 from .view import Member, ReplicaCount
 from .wire import Cuts, Natural, PeerMessage, WireVector
 
-MESSAGE_BYTES_MAX = VALUE_BYTES_MAX + 4 * 2**20
+MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
-pushes (R8) stay below it."""
+pushes (R8) have one large value at most, the reply to a step two."""
 
 
 class Standing(enum.IntEnum):
@@ -45,6 +45,20 @@ class Standing(enum.IntEnum):
     """Found no replica that serves: answers by itself, flagged stale."""
     SERVING = 2
     """Has caught up, normally by a complete delta from a replica that serves."""
+
+
+class RedisAddress(
+    msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True
+):
+    """How Redis clients reach a node (R23)."""
+
+    name: Name | None = None
+    """Host and port; None if the node knows none that it could tell."""
+    announced: bool = False
+    """Whether the operator has set them, for all clients."""
+    plain: bool = True
+    """Whether the port speaks plain text."""
+    tls: bool = False
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -77,9 +91,13 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     speaks: Protocol = PROTOCOL_MIN
     """The newest protocol version that the sender knows (R29)."""
     protocol: Protocol = PROTOCOL_MIN
-    """The protocol version that the sender's cluster uses."""
+    """The protocol version that the sender's cluster has agreed on."""
     place: Natural = 0
     """The sender's place in the queue of those that decide conditions (R23)."""
+    uses: Natural = 0
+    """The protocol version that the sender uses, agreed or assumed (R29)."""
+    redis: RedisAddress | None = None
+    """None if the sender has no port for Redis clients, or is about to close it."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):

@@ -15,7 +15,7 @@ import msgspec
 from .causality import Dot
 from .errors import KVSError, error_of
 from .payload import EMPTY_PAYLOAD, Payload
-from .requests import Executed
+from .requests import Executed, Hidden
 from .versions import Version
 from .wire import Natural
 
@@ -57,6 +57,10 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     node: Natural = 0
     """The number of the node that has taken the write."""
     siblings: Natural = 0
+    hidden: tuple[Hidden, ...] = ()
+    """For ``Following.all``: the other versions, also if the key shows no value."""
+    omitted: Natural = 0
+    """How many of them are missing, because one message would not hold them."""
 
 
 class Listed(_Result, frozen=True, kw_only=True):
@@ -103,6 +107,13 @@ class Followed(_Result, frozen=True, kw_only=True, eq=False, gc=True, weakref=Tr
     """Whether the copy is now what the node shows; otherwise more follows at once."""
 
 
+class Replied(_Result, frozen=True, kw_only=True):
+    """What steps have read (R30)."""
+
+    replies: list[bytes]
+    """The packed outcome of each step that has run; see ``commands/steps.py``."""
+
+
 class Changed(_Result, frozen=True, kw_only=True):
     """A request to write that was executed, now or before."""
 
@@ -112,6 +123,8 @@ class Changed(_Result, frozen=True, kw_only=True):
     """How many replicas are known to have the write on disk."""
     repeated: bool = False
     """Whether it was executed before."""
+    replies: list[bytes] = []
+    """Of steps, as in ``Replied``."""
 
 
 class Rejected(_Result, frozen=True, kw_only=True):
@@ -138,4 +151,4 @@ class Rejected(_Result, frozen=True, kw_only=True):
         return error_of(self.code)(self.message, at=self.at)
 
 
-Result: TypeAlias = Read | Listed | Examined | Followed | Changed | Rejected
+Result: TypeAlias = Read | Listed | Examined | Followed | Replied | Changed | Rejected

@@ -1,8 +1,5 @@
 """
 A replica group: this node's replica and store, and what is known about its peers' data.
-
-A node has one group today.  Everything that a second group would need separately is
-here.
 """
 
 from __future__ import annotations
@@ -24,7 +21,7 @@ from twisted_kvs.core.causality import (
     leq,
 )
 from twisted_kvs.core.gossip import digest
-from twisted_kvs.core.messages import Standing, Vectors
+from twisted_kvs.core.messages import RedisAddress, Standing, Vectors
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.retiring import NOTHING
 from twisted_kvs.metrics import WriteAges
@@ -78,6 +75,8 @@ class PeerState:
     standing: Standing = Standing.LAGGING
     place: int = 0
     """Its place in the queue of those that decide conditions (R23); 0: none."""
+    redis: RedisAddress | None = None
+    """Where it takes Redis clients; None: nowhere."""
     holds_all: bool = False
     vv: VersionVector = field(default_factory=dict)
     """Its VV; empty after it has restarted."""
@@ -97,7 +96,7 @@ class PeerState:
         """Forget what the peer may have lost by restarting."""
         self.standing, self.place = Standing.LAGGING, 0
         self.vv = EMPTY
-        self.report = self.actor = None
+        self.report = self.actor = self.redis = None
         self.retired, self.log = NOTHING, ""
 
 
@@ -168,12 +167,11 @@ class Group:
 
     def holders(self, dot: Dot) -> list[Name]:
         """List the replicas that are known to have a write on disk."""
-        me, mine = self._members.me, self.replica.durable.vv
-        return [
-            name
-            for name in self._members.replicas()
-            if covers(mine if name == me else self.of(name).vv, dot)
-        ]
+        return [n for n in self._members.replicas() if covers(self.vv_of(n), dot)]
+
+    def vv_of(self, name: Name) -> VersionVector:
+        """Return what a node, maybe this one, is known to have on disk."""
+        return self.replica.durable.vv if name == self._members.me else self.of(name).vv
 
     def told(
         self,

@@ -8,6 +8,7 @@ are alive, what they have, and whether they serve.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TypeVar
 
 from twisted.logger import Logger
@@ -17,11 +18,17 @@ from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.messages import (
+    Exchange,
     Header,
+    Hello,
+    NextPart,
     PeerAnswer,
     PeerRequest,
+    Pull,
     Push,
     PushAnswer,
+    RedisAddress,
+    Tell,
     Vectors,
 )
 from twisted_kvs.core.retiring import NOTHING
@@ -35,6 +42,9 @@ from .standing import OwnStanding
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = Push, PushAnswer
 """Their vectors are complete: the pasts of new versions, and a few actors (R20)."""
+AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, Tell
+"""Requests that never have an assumed protocol version: they must reach older members,
+or this node would not learn of them (R29)."""
 
 
 class Messenger:
@@ -60,10 +70,15 @@ class Messenger:
         self._deciders = deciders
         self._protocol = protocol
         self._transport = transport
+        self._redis: Callable[[], RedisAddress | None] = lambda: None
+
+    def announce(self, redis: Callable[[], RedisAddress | None]) -> None:
+        """Tell peers where this node takes Redis clients; asked for each header."""
+        self._redis = redis
 
     @property
     def version(self) -> int:
-        """The protocol version that the cluster uses (R29)."""
+        """The protocol version whose features this node offers (R29)."""
         return self._protocol.version
 
     async def ask(
@@ -74,12 +89,13 @@ class Messenger:
 
         :raises PeerError: as ``PeerTransport.ask`` does.
         """
+        protocol, for_all = self._protocol, isinstance(request, AGREED_ONLY)
         reply = await self._transport.ask(
             peer,
             self.written_for(peer, request),
             connect_s=connect_s,
             total_s=total_s,
-            version=self._protocol.version,
+            version=protocol.agreed if for_all else protocol.version,
         )
         self.heard(peer, reply.boot_id)
         self._members.answered(peer)
@@ -127,8 +143,10 @@ class Messenger:
             log=durable.retired.log,
             wall_us=self._runtime.wall_us(),
             speaks=self._protocol.speaks,
-            protocol=self._protocol.version,
+            protocol=self._protocol.agreed,
             place=self._deciders.place,
+            uses=self._protocol.version,
+            redis=self._redis(),
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -148,6 +166,7 @@ class Messenger:
 
     def heard(self, peer: Name, boot_id: int) -> None:
         """Record a verified message of a peer."""
+        self._deciders.reconsider()
         if self._members.heard(peer, boot_id):
             self._group.of(peer).restarted()
             self._standing.restarted(peer)
@@ -158,7 +177,7 @@ class Messenger:
         replica, state = self._group.replica, self._group.of(peer)
         state.standing = header.standing
         state.holds_all, state.place = header.holds_all, header.place
-        state.actor = header.actor
+        state.actor, state.redis = header.actor, header.redis
         state.retired, state.log = header.retired, header.log
         state.wall_us = header.wall_us
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6

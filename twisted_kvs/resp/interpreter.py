@@ -2,24 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
-from twisted_kvs.commands.args import quoted
 from twisted_kvs.commands.command import Command, RedisCall, Runs
 from twisted_kvs.commands.replies import RedisError, Reply
-from twisted_kvs.core.errors import InternalError, KVSError, Unauthorized
+from twisted_kvs.core.errors import (
+    InternalError,
+    KVSError,
+    Overloaded,
+    Unauthorized,
+    ValueDamaged,
+)
 from twisted_kvs.core.requests import Write
 from twisted_kvs.metrics import Kind
 
 from .client import Later, RedisClient
-from .commands.multi import enqueue
-from .commands.refusals import reason
+from .commands.multi import QUEUED, enqueue, refuse
+from .commands.refusals import unknown
 from .plain import Answered, PlainRun
+from .rows import CommandRow
 from .wire import encode, encode_error
+
+LARGE_BYTES = 64 * 1024
 
 
 class Interpreter:
@@ -35,16 +43,17 @@ class Interpreter:
 
     def plain(self) -> PlainRun | None:
         """Begin a row of plain commands; None if this is not possible now."""
-        node, transactions = self._node, self._shared.transactions
+        node, client = self._node, self._client
         if not (
-            self._client.is_plain and self.may_do_all() and transactions.answers_alone()
+            client.is_plain and self.may_do_all() and client.runs_here(writes=False)
         ):
             return None
         return PlainRun(
-            transactions.show,
-            protocol=self._client.protocol,
+            self._shared.session.show,
+            protocol=client.protocol,
             wall_us=node.runtime.wall_us(),
             value_bytes_max=node.settings.value_bytes_max,
+            may_write=not client.readonly or client.runs_here(writes=True),
         )
 
     def may_do_all(self) -> bool:
@@ -59,12 +68,31 @@ class Interpreter:
         """Write what a row of plain commands has to write."""
         try:
             self._client.check_waits()
-            await self._shared.transactions.write(writes)
+            await self._shared.session.write(writes)
         except Exception as error:
             return run.fail(self._known(error))
         return run.read()
 
     # All commands.
+
+    async def run_row(self, row: CommandRow) -> Answered:
+        """Run the commands of a row, at least the first one; errors are replies."""
+        outcomes: Sequence[Reply]
+        try:
+            outcomes = await self._client.run(row.bundle)
+        except Exception as error:
+            # A damaged value concerns only the first step; the others have not run.
+            count = 1 if isinstance(error, ValueDamaged) else len(row.kinds)
+            outcomes = [self._known(error)] * count
+        answers = []
+        for outcome, kind in zip(outcomes, row.kinds, strict=False):
+            try:
+                reply = outcome[0] if isinstance(outcome, list) else outcome
+                answers.append(self._answered(reply, kind))
+            except Overloaded as error:
+                answers.append(self._answered(error, kind))
+        replies = b"".join([answered.replies for answered in answers])
+        return Answered(replies, [answered.results[0] for answered in answers])
 
     def run(self, args: list[bytes]) -> Answered | Deferred[Answered]:
         """Run a command; its errors are replies."""
@@ -72,12 +100,16 @@ class Interpreter:
         known = self._shared.commands.get(name)
         kind = Kind.OTHER if known is None else known.kind
         try:
-            result = self._begin(name, args, known)
+            call = self._accept(name, args, known)
+        except Exception as error:
+            return self._refused(refuse(self._client, name, self._known(error)), kind)
+        try:
+            result = QUEUED if call is None else self._begin(call)
+            if isinstance(result, Coroutine):
+                return ensureDeferred(self._wait(result, kind))
+            return self._answered(result, kind)
         except Exception as error:
             return self._refused(error, kind)
-        if isinstance(result, Coroutine):
-            return ensureDeferred(self._wait(result, kind))
-        return self._answered(result, kind)
 
     async def _wait(self, running: Later, kind: Kind) -> Answered:
         try:
@@ -87,11 +119,16 @@ class Interpreter:
 
     def _answered(self, reply: Reply, kind: Kind) -> Answered:
         status = 404 if reply is None and kind is Kind.GET else 200
-        return Answered(encode(reply, self._client.protocol), [(kind, status)])
+        if isinstance(reply, KVSError):
+            status = reply.status
+        encoded = encode(reply, self._client.protocol)
+        if len(encoded) > LARGE_BYTES and kind in {Kind.GET, Kind.LIST}:
+            # Many such commands may have begun while there was room.
+            self._shared.state.answers.check(1)
+        return Answered(encoded, [(kind, status)])
 
     def _refused(self, error: Exception, kind: Kind) -> Answered:
         known = self._known(error)
-        self.refused()
         return Answered(encode_error(known), [(kind, known.status)])
 
     def _known(self, error: Exception) -> KVSError:
@@ -101,32 +138,35 @@ class Interpreter:
         self._log.failure("internal error in a command of a Redis client")
         return InternalError("internal error; see this node's log")
 
-    def refused(self) -> None:
-        """Note that a command was refused: if it is part of a transaction, EXEC is."""
-        if self._client.queue is not None:
-            self._client.spoilt = True
-
-    def _begin(
+    def _accept(
         self, name: bytes, args: list[bytes], known: Command[Any, Any] | None
-    ) -> Reply | Later:
+    ) -> RedisCall | None:
+        """Return a call that may run now; None if it was queued."""
         client = self._client
         if known is None or Runs.BEFORE_LOGIN not in known.runs:
             client.token()
         if known is None:
-            raise RedisError(reason(name) or f"ERR unknown command '{quoted(args[0])}'")
+            raise unknown(args)
         known.check(len(args))
         listens = client.subscribed and client.protocol == 2
         if listens and Runs.SUBSCRIBED not in known.runs:
             raise RedisError(
-                f"ERR Can't execute '{known.name}': only (P)SUBSCRIBE, "
-                "(P)UNSUBSCRIBE, PING, QUIT and RESET are allowed in this context"
+                f"ERR Can't execute '{known.name}': only (P|S)SUBSCRIBE / "
+                "(P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             )
         call = RedisCall(known, args[1:], self._node.settings.value_bytes_max)
         if client.queue is not None and Runs.IN_MULTI not in known.runs:
-            return enqueue(client, call)
-        if known.keys is None:
-            reply: Reply | Later = known.run(client, call.args())
+            enqueue(client, call)
+            return None
+        return call
+
+    def _begin(self, call: RedisCall) -> Reply | Later:
+        if call.command.keys is None:
+            reply: Reply | Later = call.command.run(self._client, call.args())
             return reply
-        return client.reply_to(
-            lambda keyspace: known.run(keyspace, call.args()), writes=known.writes
-        )
+        return self._run_alone(call)
+
+    async def _run_alone(self, call: RedisCall) -> Reply:
+        replies = await self._client.run_step([call])
+        assert replies is not None, "no key was watched"
+        return replies[0]

@@ -8,18 +8,21 @@ from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Factory
 
 from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.messages import RedisAddress
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.port import Port
 from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.tls import TlsServer
-from twisted_kvs.requests.transactions import Transactions
 
 from .channels import Channels
 from .client import Access, Shared
 from .commands.table import COMMANDS
 from .connection import RedisConnection
+from .master import Master
+from .pace import TimeSlice
 from .request_log import RequestLog
+from .session import RedisSession
 
 
 class RedisPort(Port, Factory):
@@ -33,6 +36,7 @@ class RedisPort(Port, Factory):
         node: Node,
         *,
         state: PortState,
+        address: RedisAddress | None = None,
         decode: Callable[[bytes], AccessToken | None] | None = None,
         certificates: Certificates | None = None,
         logs_requests: bool = False,
@@ -41,6 +45,7 @@ class RedisPort(Port, Factory):
         Serve the keys of ``node``.
 
         :param state: of the HTTP port, whose limits count for both.
+        :param address: how clients reach the port; None: unknown.
         :param decode: verifies the access tokens of clients, as for the HTTP port;
             None: they need none.
         :param certificates: for TLS; None: the port speaks plain text only.
@@ -48,23 +53,27 @@ class RedisPort(Port, Factory):
         """
         runtime = node.runtime
         super().__init__(state, runtime.clock)
-        transactions = Transactions(
-            runtime,
-            node.group,
-            keys=node.reads,
-            changes=node.writes,
-        )
+        pace = TimeSlice(runtime.clock)
+        channels = Channels(node, pace)
         self._certificates = certificates
         self._log = RequestLog() if logs_requests else None
         self.shared = Shared(
             node=node,
             commands=COMMANDS,
-            transactions=transactions,
-            channels=Channels(node),
+            session=RedisSession(node),
+            channels=channels,
+            master=Master(node, state, channels, address or RedisAddress()),
+            pace=pace,
             access=Access(decode, wall_us=runtime.wall_us),
             state=state,
             began=runtime.now(),
         )
+
+    def sweep(self) -> None:
+        """Check all connections, and whether their master has changed."""
+        super().sweep()
+        clients = self.shared.clients.values()
+        self.shared.master.check(lambda: {c.deliver: c.own_address for c in clients})
 
     def buildProtocol(self, addr: IAddress | None) -> RedisConnection | TlsServer:
         """Return the protocol of a new connection."""

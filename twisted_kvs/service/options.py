@@ -70,10 +70,12 @@ class Configuration:
     first_view: tuple[Name, ...]
     """In the order of VIEW; empty for a node that waits to be added."""
     listen: str | None
-    """A Twisted server endpoint, or ``IN_CONTAINER``; None: ``default_interface`` and
-    the port of ``me``."""
+    """An address, a Twisted server endpoint, or ``IN_CONTAINER``; None:
+    ``default_interface`` and the port of ``me``."""
     redis_listen: str | None
     """The same for Redis clients; None: they are not served."""
+    redis_announce: Name | None
+    """At which all Redis clients reach this node; None: not set."""
     directory: str | None
     """Absolute path of the data directory; None: memory only."""
     secrets: Secrets
@@ -108,14 +110,28 @@ _IPPORT = Variable(
 _LISTEN = Variable(
     "listen",
     "KVS_LISTEN",
-    "Twisted server endpoint (default: the port of IPPORT, on loopback if IPPORT is a "
-    f"loopback address, else on all addresses); {IN_CONTAINER}: the same, but on all "
-    "addresses of a container if IPPORT is not set",
+    "port, ip:port or Twisted server endpoint (default: the port of IPPORT, on "
+    "loopback if IPPORT is a loopback address, else on all addresses); "
+    f"{IN_CONTAINER}: the same, but on all addresses of a container if IPPORT is not "
+    "set",
 )
 _REDIS_LISTEN = Variable(
     "redis-listen",
     "KVS_REDIS_LISTEN",
-    "Twisted server endpoint for Redis clients, such as tcp:6379 (default: none)",
+    "port, ip:port or Twisted server endpoint for Redis clients, such as 6379 "
+    "(default: none)",
+)
+_REDIS_ANNOUNCE = Variable(
+    "redis-announce",
+    "KVS_REDIS_ANNOUNCE",
+    "host:port at which Redis clients reach this node, for answers as a Sentinel "
+    "(default: the IP address of IPPORT with the port of KVS_REDIS_LISTEN)",
+)
+_REDIS_LOCAL = Variable(
+    "redis-local",
+    "KVS_REDIS_LOCAL",
+    "for distant sites: Redis commands without a condition run at the node that gets "
+    "them",
 )
 _DATA_DIR = Variable(
     "data-dir",
@@ -195,11 +211,11 @@ _LOG_REQUESTS = Variable(
 _SECRET = "KVS_SECRET"  # noqa: S105 - the name of the variable
 _VARIABLES = (
     *(_K, _VIEW, _IPPORT, _LISTEN, _DATA_DIR, _SECRET_FILE, _AUTH_FILE, _DRAIN),
-    *(_REDIS_LISTEN, _CORS_ORIGINS),
+    *(_REDIS_LISTEN, _REDIS_ANNOUNCE, _CORS_ORIGINS),
     *(_TLS_CERT, _TLS_KEY, _TLS_CA, _TLS),
     *(_LOG_FORMAT, _LOG_LEVEL),
 )
-_FLAGS = (_OPEN_UNTIL_AUTH, _SPREAD, _LOG_REQUESTS)
+_FLAGS = (_OPEN_UNTIL_AUTH, _SPREAD, _REDIS_LOCAL, _LOG_REQUESTS)
 
 
 class Options(usage.Options):
@@ -275,6 +291,7 @@ class Options(usage.Options):
             first_view=first_view,
             listen=self._text(_LISTEN),
             redis_listen=self._text(_REDIS_LISTEN),
+            redis_announce=self._redis_announce(),
             directory=str(rundir / directory) if directory else None,
             secrets=self._secrets(),
             tls=self._tls(),
@@ -346,6 +363,23 @@ class Options(usage.Options):
                     "replicas, 1 or more"
                 )
         return me, replica_count, view
+
+    def _redis_announce(self) -> Name | None:
+        text = self._text(_REDIS_ANNOUNCE)
+        if text is None:
+            return None
+        if self._given(_REDIS_LISTEN) is None:
+            raise BadConfiguration(
+                f"{_REDIS_LISTEN.shown} is not set, but {_REDIS_ANNOUNCE.name} is; "
+                "expected the port on which this node listens for Redis clients"
+            )
+        name = _parsed(_REDIS_ANNOUNCE, parse_name, text)
+        if _means_all(name):
+            raise BadConfiguration(
+                f"{_REDIS_ANNOUNCE.shown}: got {text!r}, which means all addresses; "
+                "expected the one at which Redis clients reach this node"
+            )
+        return name
 
     def _run_directory(self) -> Path:
         # Relative paths count from --rundir, but twistd changes to that directory only
@@ -427,13 +461,15 @@ class Options(usage.Options):
                 chosen[limit.field] = _number(
                     limit, text, limit.least, limit.most, whole=limit.whole
                 )
-        settings = Settings()
+        settings = Settings(
+            spread=self._flag(_SPREAD), redis_local=self._flag(_REDIS_LOCAL)
+        )
         if dead_after_s := chosen.get("dead_after_s"):
             # Keep the ratio of the defaults: a silent node is probed at half the time.
             part = settings.probe_after_s / settings.dead_after_s
             chosen["probe_after_s"] = dead_after_s * part
         # The constructor of Settings checks how the values relate to each other.
-        settings = replace(settings, spread=self._flag(_SPREAD), **chosen)  # type: ignore[arg-type] # whole ones are ints
+        settings = replace(settings, **chosen)  # type: ignore[arg-type] # whole ones are ints
         if settings.gossip_interval_s > settings.dead_after_s / 2:
             raise BadConfiguration(
                 f"KVS_GOSSIP_INTERVAL_S (--gossip-interval-s): got "
@@ -493,10 +529,15 @@ def _quoted(text: str) -> str:
     return repr(text if len(text) <= 100 else text[:100] + "...")
 
 
+def _means_all(name: Name) -> bool:
+    host, _ = split_name(name)
+    return bool(is_ip(name)) and ipaddress.ip_address(host).is_unspecified
+
+
 def _own_name(text: str) -> Name:
     """Parse this node's name; refuse ``0.0.0.0`` and ``::``, which name no host."""
     name = parse_name(text)
-    if is_ip(name) and ipaddress.ip_address(split_name(name)[0]).is_unspecified:
+    if _means_all(name):
         raise BadName(
             f"got {text!r}, which means all addresses; expected the one at which other "
             "nodes reach this node (to listen on all, set KVS_LISTEN)"

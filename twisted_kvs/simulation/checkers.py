@@ -13,6 +13,7 @@ The checkers know nothing of the faults.  Each has a name, which a violation car
 * ``sessions``: payloads grow; every answer without the stale mark shows what its client
   has written and read, or something later; a write comes after what its client knows.
 * ``unseen``: what a write replaces; see ``unseen.py``.
+* ``hidden``: restored siblings lose against their winner; see ``hidden.py``.
 * ``repeats``: no node executes a request that it has heard of.
 * ``conditions``: a condition held at the node of its write, and one replica decides.
 * ``feed``: a reader has what its node shows; see ``readers.py``.
@@ -47,8 +48,9 @@ from twisted_kvs.web.api import Answer
 from .cluster import SimulatedCluster
 from .disk import SimulatedDisk
 from .given_up import GivenUp
+from .hidden import check_hidden, is_hidden
 from .invariants import Invariants, minted
-from .oracle import Oracle, Write, covered, joined
+from .oracle import Oracle, Write, covered, joined, shown_of
 from .queues import check_queues
 from .races import Races
 from .repeats import Repeats
@@ -64,6 +66,7 @@ CHECKERS = (
     "durability",
     "sessions",
     "unseen",
+    "hidden",
     "repeats",
     "conditions",
     "feed",
@@ -115,7 +118,10 @@ class Witness:
         self.oracle = Oracle()
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
-        self.stability = Stability(cluster, self.oracle, self._exists)
+        self.given_up = GivenUp(cluster, self.oracle, events)
+        self.stability = Stability(
+            cluster, self.oracle, self._exists, given_up=self.given_up
+        )
         self.skewed: set[Name] = set()
         """Nodes whose wall clock was set."""
         self.slowest_s = 0.0
@@ -128,8 +134,9 @@ class Witness:
         """By boot id, as of the end of the last step."""
         self.repeats = Repeats(cluster, events)
         self.unseen = UnseenChecks(self.oracle, events)
-        self.given_up = GivenUp(cluster, self.oracle, events)
-        self.reads = ReadChecks(cluster, self.oracle, events, on_disk=self.on_disk)
+        self.reads = ReadChecks(
+            cluster, self.oracle, events, on_disk=self.on_disk, given_up=self.given_up
+        )
         self.races = Races(cluster, events, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
         """Of conditional writes, by their values."""
@@ -185,7 +192,8 @@ class Witness:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
             again = self.given_up.is_copy(version)
-            if not (version.is_seal or again):
+            dated = self.oracle.renews(version.dot) or is_hidden(self.oracle, version)
+            if not (version.is_seal or again or dated):
                 self._check_stamp(version)
         if version.value in self.conditions and not again:
             with checking("conditions"):
@@ -195,13 +203,10 @@ class Witness:
         """
         Check that a condition held at the node of its write (R23).
 
-        Only if that node had no other news of the key in this step, and no write of the
-        key was ever given up.
+        Only if that node had no other news of the key in this step.
         """
         assert version.value is not None
         expects = self.conditions[version.value]
-        if any(w.dot in self.oracle.given_up for w in self.oracle.by_key[version.key]):
-            return
         for process in self.cluster.processes:
             if not _writes_as(process.node, version.actor):
                 continue
@@ -215,11 +220,12 @@ class Witness:
             ]
             if len(news) > 1:
                 continue
-            live = [w.dot for w in self.oracle.live(key, before) if w.ts >= 0]
-            won = self.oracle.winner(key, before)
-            shows = won is not None and not 0 < won.expires <= version.ts
-            found = (etag(live),) if shows else ()
-            assert found == expects, f"{version.dot} expected {expects}, not {found}"
+            cuts = self.given_up.cuts_at(process)
+            found = [
+                _etags(live, version.ts)
+                for live in self.oracle.live_under(key, before, cuts)
+            ]
+            assert expects in found, f"{version.dot} expected {expects}, not {found}"
             self.events["condition held"] += 1
 
     def _exists(self, dot: Dot) -> bool:
@@ -417,8 +423,10 @@ class Witness:
         parts = [name.rpartition(":") for name in named]
         dots = [(Actor(actor), int(counter)) for actor, _, counter in parts]
         dot = dots[-1]
+        with checking("hidden"):
+            hidden = check_hidden(self.oracle, asking, dots)
         with checking("durability"):
-            for one in dots:
+            for one in (*dots, *hidden):
                 assert self.on_disk(one) or one in self.lost, (
                     f"{one} was acknowledged but is on no disk"
                 )
@@ -435,7 +443,7 @@ class Witness:
                 )
             else:
                 stale = "KVS-Stale" in headers
-                self._check_write(asking, dot, payload, stale=stale)
+                self._check_write(asking, [dot, *hidden], payload, stale=stale)
         if "KVS-Repeated" not in headers:
             with checking("unseen"):
                 self.unseen.check(asking, dots)
@@ -447,11 +455,16 @@ class Witness:
         self.reads.acknowledged.update(dict.fromkeys(dots, now))
 
     def _check_write(
-        self, asking: Asking, dot: Dot, payload: Payload, *, stale: bool
+        self, asking: Asking, dots: Sequence[Dot], payload: Payload, *, stale: bool
     ) -> None:
-        """Check the payload of a write that was executed for this answer."""
+        """
+        Check the payload of a write that was executed for this answer.
+
+        :param dots: that of the write, then those of hidden versions.
+        """
+        dot = dots[0]
         write = self.oracle.writes[dot]
-        wanted = own = self.oracle.upto([dot])
+        wanted = own = self.oracle.upto(dots)
         if not leq(asking.given.vector, write.past):
             # A write cannot come after a payload that its node cannot expand.  The
             # answer is flagged, and only this client is given its payload back (R20).
@@ -461,7 +474,16 @@ class Witness:
             self.events["written with an unread payload"] += 1
             wanted = joined(own, asking.given.vector)
         assert payload.vector == wanted, "a write's payload must be its past and dot"
-        self.reads.tokens[dot] = Payload(own, payload.lamport)
+        # The payload of a load covers more than any one of its keys does.
+        self.reads.tokens[dot] = Payload(self.oracle.upto([dot]), payload.lamport)
+
+
+def _etags(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
+    """Return the condition that these live versions meet."""
+    won = shown_of(live)
+    if won is None or 0 < won.expires <= wall_us:
+        return ()
+    return (etag(w.dot for w in live if w.ts >= 0),)
 
 
 def _writes_as(node: Node, actor: Actor) -> bool:

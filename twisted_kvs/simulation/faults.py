@@ -281,7 +281,12 @@ _ROWS = (
         "exile",
         "a removed member returns after the others have compacted deletes",
         "exiled",
-        {"exile": (NODE, NODE), "relic": (NODE, NODE), "divorce": (NODE, NODE)},
+        {
+            "exile": (NODE, NODE),
+            "relic": (NODE, NODE),
+            "divorce": (NODE, NODE),
+            "revenant": (NODE, NODE),
+        },
         (*_MEMBERS, ("advance", 3000), ("exile", 0, 0)),
     ),
     Fault(
@@ -298,6 +303,7 @@ _ROWS = (
         {"update": (NODE,), "downgrade": (NODE,), "overhaul": (NODE, NODE)},
         _of_all("update"),
         at_end=True,
+        along={"lost-disk": {"reinstall": (NODE,)}},
     ),
     Fault(
         "broken-disk",

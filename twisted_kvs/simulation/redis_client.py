@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted.internet.error import ConnectionDone
+from twisted.internet.interfaces import IAddress
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
@@ -20,9 +21,11 @@ class RefusedCommand(Exception):
 class RedisLine:
     """One connection to the port of one node."""
 
-    def __init__(self, cluster: SimulatedCluster, port: RedisPort) -> None:
+    def __init__(
+        self, cluster: SimulatedCluster, port: RedisPort, *, at: IAddress | None = None
+    ) -> None:
         self._cluster = cluster
-        self.transport = StringTransport()
+        self.transport = StringTransport(hostAddress=at)
         self.protocol = port.buildProtocol(None)
         self.protocol.makeConnection(self.transport)
         self._at = 0
@@ -96,7 +99,7 @@ def read_reply(data: bytes, at: int = 0) -> tuple[object, int]:
             return int(text), at
         case b"_":
             return None, at
-        case b"$":
+        case b"$" | b"=":
             end = at + int(text)
             if end < at:
                 return None, at

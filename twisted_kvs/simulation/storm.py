@@ -33,6 +33,7 @@ from .faults import FAULTS, Fault, Op
 from .looking import at_ease, still_kept
 from .oracle import Write
 from .reconnecting import Reconnecting
+from .returns import Returns
 from .scene import OPERATIONS, Scene, spell
 from .sessions import stamp_of
 from .stories import Stories
@@ -84,6 +85,7 @@ class Storm:
         self.reconnecting = Reconnecting(scene, self.clients)
         self.weather = Weather(scene, self.clients)
         self.stories = Stories(scene, self.clients, self.weather)
+        self.returns = Returns(scene, self.clients, self.weather)
         self.operations = 0
         self.converged_s = 0.0
         """Time until the cluster had converged after the end of all faults."""
@@ -122,7 +124,7 @@ class Storm:
         self.operations += 1
         method = OPERATIONS[str(name)]
         clients = (self.clients, self.reconnecting)
-        parts = (*clients, self.weather, self.stories)
+        parts = (*clients, self.weather, self.stories, self.returns)
         part = next(one for one in parts if method in vars(type(one)).values())
         self.clients.healthy = self.clients.healthy and part in clients
         if self.clients.observe is not None:
@@ -224,7 +226,7 @@ class Storm:
             and node.members.replicas() == replicas
             and node.members.k == nodes[0].members.k
             and at_ease(node)
-            and node.protocol.version == PROTOCOL_VERSION
+            and node.protocol.agreed == PROTOCOL_VERSION
             and (node.me not in replicas or self._has_all(node, known))
             for node in nodes
         )
@@ -293,7 +295,7 @@ class Storm:
                 kept = dot not in self.oracle.gone or self.witness.on_disk(dot)
                 assert kept, f"{dot} was given up but not lost"
         for name, node in nodes.items():
-            used = node.protocol.version
+            used = node.protocol.agreed
             assert used == PROTOCOL_VERSION, f"{name} uses protocol version {used}"
         self._ask_all(shown)
         # A former replica may just have begun another pull.

@@ -226,6 +226,13 @@ class Weather:
             self.events["updated"] += 1
 
     @operation
+    def reinstall(self, node: int) -> None:
+        """All nodes but this one are updated, and the next one gets an empty disk."""
+        for offset in range(1, len(self.names)):
+            self.update(node + offset)
+        self.replace(node + 1)
+
+    @operation
     def relieve(self, node: int) -> None:
         """A process is down until a proxy has replaced it, and returns."""
         self.end(node)
@@ -337,7 +344,7 @@ class Weather:
     def skew(self, node: int, seconds: int) -> None:
         """A wall clock is set, perhaps back."""
         self.witness.note()
-        self.cluster.skew_us[self.at(node)] = seconds * 1_000_000
+        self.cluster.set_skew(self.at(node), seconds * 1_000_000)
         self.witness.skewed.add(self.at(node))
 
     @operation
@@ -354,7 +361,7 @@ class Weather:
         self.witness.note()
         self.witness.skewed.add(self.at(node))
         now = self.cluster.skew_us.get(self.at(node), 0)
-        self.cluster.skew_us[self.at(node)] = now - seconds * 1_000_000
+        self.cluster.set_skew(self.at(node), now - seconds * 1_000_000)
 
     # Disks.
 
