@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import product
+from typing import Any
 
 from tests.resp.redis_case import RedisCase
 from twisted_kvs.core.causality import Name
@@ -20,7 +21,7 @@ class OrderCase(RedisCase):
     def setUp(self) -> None:
         self.begin()
 
-    def begin(self, **tuned: object) -> None:
+    def begin(self, **tuned: Any) -> None:
         """Start the cluster, and let each client send its first command."""
         self.start(**tuned)
         self.cluster.advance(2)
