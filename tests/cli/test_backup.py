@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.backup import arriving
 from twisted_kvs.cli.backup_files import choose, pieces_of, place_of, read_backup
+from twisted_kvs.cli.foreign_files import describe
 from twisted_kvs.client.http1 import BODY_BYTES_MAX
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec
@@ -80,6 +81,7 @@ class FileTests(SynchronousTestCase):
             (good.decode().encode("utf-16")[:-1], "UTF-16 from line 3 on: it is cut"),
             (good.decode().encode("cp1252", "ignore"), "UTF-8 from line 2 on"),
             (good[:-9], "its end is missing"),
+            (good[:-1] + b",", "last line is no valid checkpoint"),
             (good + b"Done.\n", "ends with 'Done.'"),
             (lzma.compress(good), "unpack"),
             (gzip.compress(good)[:-1], "end"),
@@ -110,6 +112,12 @@ class FileTests(SynchronousTestCase):
             with self.subTest(words), self.assertRaises(BadRequest) as caught:
                 read_backup(self.save(content))
             self.assertRegex(str(caught.exception), f"{words}.*kvs import -")
+
+    def test_beginning_of_standard_input(self) -> None:
+        """Lines of a backup are taken for nothing else; UTF-16 is named."""
+        text = "\n".join([key("a"), key("b"), ""])
+        self.assertEqual(describe(text.encode("utf-8-sig")), "")
+        self.assertIn("UTF-16", describe(text.encode("utf-16")))
 
     def test_file_without_line_breaks(self) -> None:
         """A file without line breaks is not read into memory as a whole."""

@@ -8,7 +8,6 @@ has only what has changed, and begins with the checkpoint of the backup before i
 
 from __future__ import annotations
 
-import codecs
 import gzip
 import json
 import re
@@ -28,6 +27,7 @@ PIECE_BYTES = 2**17
 _RESET = re.compile(rb'\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
 _OF_FEED = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
 _OF_LOAD = re.compile(rb'\s*\{.*?"key"\s*:')
+_LOOKS_LIVE = re.compile(rb'"live"\s*:\s*true[^{]*\}')
 _ENCODINGS = (
     (rb"\xff\xfe\0\0|\0\0\xfe\xff", "utf-32"),
     (rb"\xff\xfe|\xfe\xff", "utf-16"),
@@ -92,6 +92,8 @@ def _fault(path: str, first: bytes, last: bytes, *, has_reset: bool) -> str:
     if not first:
         return f"is empty; {EXPECTED}"
     if has_reset or _OF_FEED.match(first):
+        if _LOOKS_LIVE.search(last):
+            return "is damaged: its last line is no valid checkpoint"
         if last.lstrip().startswith(b"{"):
             return "is incomplete: its end is missing; export again, or use another"
         text = last.decode().strip()[:60]
@@ -138,9 +140,7 @@ def _head(path: str) -> bytes:
     with _open(path) as file:
         head = file.read(HEAD_BYTES)
     encoding = _encoding(head)
-    if encoding != "utf-8":
-        head = head.decode(encoding, "replace").encode()
-    return head.removeprefix(codecs.BOM_UTF8)
+    return head if encoding == "utf-8" else head.decode(encoding, "replace").encode()
 
 
 def _encoding(head: bytes) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 
 HEAD_BYTES = 4096
 """So much of its beginning tells what a file is."""
@@ -42,12 +43,14 @@ def describe(head: bytes) -> str:
     """
     Return what a file is and what is expected, to follow its name; empty if unknown.
 
-    :param head: its first ``HEAD_BYTES``, text in UTF-8.
+    :param head: its first ``HEAD_BYTES``.
     """
+    if head.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+        return "is UTF-16; convert it to UTF-8: iconv -f UTF-16 -t UTF-8"
     for pattern, program in _PACKED:
         if re.match(pattern, head, re.DOTALL):
             return f"is packed by {program}; unpack it"
     for pattern, kind in _FOREIGN:
-        if re.match(pattern, head.lstrip(), re.DOTALL):
+        if re.match(pattern, head.removeprefix(BOM_UTF8).lstrip(), re.DOTALL):
             return f"is {kind}; {EXPECTED}"
     return ""
