@@ -117,13 +117,6 @@ class Commands:
             words.append(b"MORE")
         return [words[0].lower(), *words[1:]] if rng.random() < 0.2 else words
 
-    def draw_rival(self) -> Words:
-        """Return a command that never creates and removes a key, which WATCH misses."""
-        while True:
-            words = self.fill(self._rng.choice(_FORMS))
-            if b"1" not in words[3:]:
-                return words
-
     def fill(self, form: str) -> Words:
         """Return a command of one form."""
         words: Words = []

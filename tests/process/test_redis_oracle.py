@@ -26,9 +26,7 @@ SEED = int(os.environ.get("KVS_ORACLE_SEED", "0"))
 HISTORIES, STEPS = 100, 40
 REPLY_S = 60.0
 _PER_SECOND = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
-_NOT_IN_MULTI = (
-    b"KEYS SCAN DBSIZE RANDOMKEY FLUSHDB FLUSHALL WAIT HELLO SUBSCRIBE PSUBSCRIBE"
-).split()
+_NOT_IN_MULTI = b"WAIT", b"SUBSCRIBE", b"PSUBSCRIBE"
 OK = "+", b"OK"
 
 Address = tuple[str, int]
@@ -153,7 +151,8 @@ def history(rng: Random) -> Iterator[tuple[int, Words]]:
         else:
             for _ in range(rng.randrange(3)):
                 yield client, commands.fill("WATCH key key*")
-            yield 1 - client, commands.draw_rival()
+            for _ in range(rng.randrange(4)):
+                yield 1 - client, commands.draw()
             yield client, [b"MULTI"]
             for _ in range(rng.randrange(6)):
                 is_watch = rng.random() < 0.05
@@ -199,8 +198,9 @@ class OracleTests(ProcessCase):
         redis, nodes = self.start_redis(spare), self.start_nodes(names)
         differences = []
         for seed in range(SEED, SEED + HISTORIES):
-            node = nodes[seed % len(nodes)]
-            differences += self.compare(seed, [redis, redis, node, node])
+            # All pairs of nodes come in turn.
+            first, second = nodes[seed % 4], nodes[seed // 4 % 4]
+            differences += self.compare(seed, [redis, redis, first, second])
         self.assertEqual(len(differences), 0, "\n\n".join(differences[:5]))
 
     def compare(self, seed: int, addresses: list[Address]) -> list[str]:

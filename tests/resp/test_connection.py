@@ -202,6 +202,11 @@ class LimitTests(OneNodeCase):
             self.assert_replies(("MULTI", "OK"), *[(command, "QUEUED")] * 33)
             self.assert_refused(self.ask("EXEC"), "the limit for what one")
         self.assertEqual(self.ask("EXISTS", "b"), 0)
+        parts = [("GET a", "QUEUED"), ("DBSIZE", "QUEUED")] * 40
+        self.assert_replies(("MULTI", "OK"), *parts)
+        replies = self.ask("EXEC")
+        assert isinstance(replies, list)
+        self.assert_refused(replies[-2], "the limit for what one")
 
     def test_reports_in_a_transaction(self) -> None:
         """Their replies have a limit, too."""

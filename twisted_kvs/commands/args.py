@@ -26,6 +26,10 @@ class Quota:
     def spend(self, length: int) -> None:
         """Count bytes, each time that they are used; raise ``TooLarge`` if too many."""
         self.spent += length
+        self.check()
+
+    def check(self) -> None:
+        """Raise ``TooLarge`` if too much was spent."""
         if self.spent > QUOTA_BYTES:
             raise TooLarge(
                 f"the limit for what one command or transaction reads is {QUOTA_BYTES} "

@@ -35,6 +35,12 @@ class Several(NamedTuple):
     replies: list[Reply]
 
 
+class Encoded(NamedTuple):
+    """A part of a long reply that is written already."""
+
+    wire: bytes
+
+
 class RedisError(KVSError):
     """An error of this protocol; its text begins with the code that clients know."""
 
@@ -50,6 +56,7 @@ Reply: TypeAlias = Union[
     Pushed,
     NoArray,
     Several,
+    Encoded,
     KVSError,
     "list[Reply]",
     "dict[bytes, Reply]",

@@ -398,7 +398,7 @@ class RedisConnection(Protocol):
                 return
         if waits:
             self._since = now
-        self._pause(waits and waiting > READ_AHEAD_BYTES and not self.outbox.full)
+        self._pause(waits and waiting > READ_AHEAD_BYTES and not self._is_unread())
         idle = self._rests() and not (self.client.subscribed or self.outbox.full)
         self._state.seats.idles(self, idle)
         self._is_ready = idle and self._log is None and self.client.is_plain
@@ -413,12 +413,16 @@ class RedisConnection(Protocol):
             or client.watched
         )
 
+    def _is_unread(self) -> bool:
+        """Return whether only the client can end the wait, by reading its replies."""
+        return self.outbox.full and self.stage is not RUNNING
+
     def _check_pipeline(self, waiting: int) -> None:
         """Raise ``TooLarge`` if the client has sent too much without reading."""
         settings = self._state.settings
         share = settings.body_bytes_in_flight_max // PIPELINE_SHARE
         most = max(share, settings.body_bytes_max)
-        if self.outbox.full and waiting > most:
+        if self._is_unread() and waiting > most:
             raise TooLarge(
                 f"the limit for a pipeline whose replies are not read is {most} bytes; "
                 "this command and all later ones were not executed"

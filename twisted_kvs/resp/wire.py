@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted_kvs.commands.replies import (
+    Encoded,
     NoArray,
     Pushed,
     RedisError,
@@ -39,6 +40,8 @@ def encode(reply: Reply, protocol: int) -> bytes:
             if protocol == 2:
                 return encode(text, protocol)
             return b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text)
+        case Encoded(wire):
+            return wire
         case NoArray():
             return b"*-1\r\n" if protocol == 2 else b"_\r\n"
         case Pushed(items):

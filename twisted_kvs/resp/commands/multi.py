@@ -6,7 +6,7 @@ from collections.abc import Coroutine
 
 from twisted_kvs.commands.args import Args, Quota
 from twisted_kvs.commands.command import RedisCall, Runs
-from twisted_kvs.commands.replies import OK, NoArray, RedisError, Reply, Status
+from twisted_kvs.commands.replies import OK, Encoded, NoArray, RedisError, Reply, Status
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
@@ -71,6 +71,7 @@ async def execute(client: RedisClient, args: Args) -> Reply:
     for part in _parts(queue):
         calls = [call for call in part if call.command.keys]
         try:
+            quota.check()
             outcome = await client.run_step(calls, None if replies else watched)
         except KVSError as error:
             if not replies:
@@ -80,10 +81,14 @@ async def execute(client: RedisClient, args: Args) -> Reply:
             return NoArray()
         of_keys = iter(outcome)
         for call in part:
-            if call.command.keys:
-                replies.append(next(of_keys))
-            else:
-                replies.append(await _without_keys(client, call, quota))
+            await client.shared.pace.keep()
+            is_done = call.command.keys is not None
+            reply = (
+                next(of_keys) if is_done else await _without_keys(client, call, quota)
+            )
+            wire = encode(reply, client.protocol)
+            replies.append(Encoded(wire))
+            quota.spent += len(wire)
     return replies
 
 
@@ -98,16 +103,14 @@ def _parts(queue: list[RedisCall]) -> list[list[RedisCall]]:
 
 async def _without_keys(client: RedisClient, call: RedisCall, quota: Quota) -> Reply:
     """Run a command without keys as a part of a transaction."""
-    await client.shared.pace.keep()
     try:
-        quota.spend(0)
+        quota.check()
         if Runs.WAITING in call.command.runs:
             name = call.command.name.upper()
             raise RedisError(f"ERR {name} is not possible in MULTI")
         reply: Reply | Later = call.command.run(client, call.args())
         if isinstance(reply, Coroutine):
             reply = await reply
-        quota.spend(len(encode(reply, client.protocol)))
     except KVSError as error:
         return error
     return reply
