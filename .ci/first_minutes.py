@@ -28,6 +28,9 @@ TYPED_PER_S = 5.0
 READING_S = 1.0
 """A person needs that long between two blocks."""
 DONE = "--- done ---"
+GET = re.compile(r"^.*\bkvs get .*$", re.M)
+UNTIL_FOUND = rf"timeout {PATIENCE_S:g} sh -c 'until \g<0>; do sleep 1; done'"
+"""A read without a payload may overtake the write at another node."""
 SECTION = re.compile(r"\A.*?^## Guarantees$", re.M | re.S)
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 
@@ -59,6 +62,19 @@ class Terminal:
             if until in line:
                 return "".join(lines)
         raise SystemExit(f"the terminal has ended; expected {until!r}")
+
+    def run(self, commands: str) -> str:
+        """Return what commands print."""
+        patient = GET.sub(UNTIL_FOUND, commands)
+        return self.type(f"{patient}echo '{DONE}'\n", until=DONE)
+
+    def poll(self, commands: str, shown: str) -> str:
+        """Repeat commands until they print this, or patience ends."""
+        give_up_at = time.monotonic() + PATIENCE_S
+        while True:
+            printed = self.run(commands)
+            if shows(printed, shown) or time.monotonic() > give_up_at:
+                return printed
 
     def signal(self, number: int) -> None:
         """Send a signal to all that runs in it."""
@@ -119,24 +135,20 @@ def main() -> None:
     too_late.start()
     try:
         # When a command fails, the terminal must end with all that still runs in it.
-        other.type(f"trap 'kill 0' EXIT; echo '{DONE}'\n", until=DONE)
+        other.run("trap 'kill 0' EXIT\n")
         printed = demo.type("", until="Ctrl-C")
         to_try = "".join(re.findall(r"^ +\S*(?:kvs|curl) .*\n", printed, re.M))
         command = ""
         for kind, text in blocks:
             time.sleep(READING_S)
             if kind == "text":
-                # A busy machine may need a longer sleep than the README has.
-                give_up_at = time.monotonic() + PATIENCE_S
-                while command.startswith("sleep") and not shows(printed, text):
-                    if time.monotonic() > give_up_at:
-                        break
-                    printed = other.type(f"{command}echo '{DONE}'\n", until=DONE)
+                if command.startswith("sleep") and not shows(printed, text):
+                    printed = other.poll(command, text)
                 check(printed, text)
             elif not kind:
                 printed = demo.type(text, until="the network")
             elif "kvs serve" in text:
-                check(other.type(f"{to_try}echo '{DONE}'\n", until=DONE), '"hello"')
+                check(other.poll(to_try, '"hello"'), '"hello"')
                 demo.interrupt()
                 demo = serve(text)
             else:
@@ -144,7 +156,7 @@ def main() -> None:
                 if kind == "python":
                     Path("first.py").write_text(text, "utf-8")
                     command = ".venv/bin/python first.py\n"
-                printed = other.type(f"{command}echo '{DONE}'\n", until=DONE)
+                printed = other.run(command)
         typing_s = (
             sum(len(text) for kind, text in blocks if kind != "text") / TYPED_PER_S
         )
