@@ -251,6 +251,21 @@ class HiddenTests(BackupCase):
         self.assertIsNone(self.client().get(self.names[0], "k"))
         self.assertEqual(self.exported(REPLICA)["k"]["hidden"], [RED])
 
+    def test_renewals_count_as_one(self) -> None:
+        """Of concurrent renewals of a value, a backup has the longest."""
+        self.connect(0).ask("SET", "k", "v")
+        self.cluster.advance(0.1)
+        self.storm.weather.partition(0b0001)
+        for at, time in enumerate(("1900000000", "1800000000")):
+            self.assertEqual(self.connect(at).ask("EXPIREAT", "k", time), 1)
+        self.storm.weather.heal()
+        self.cluster.advance(10, until=self.cluster.converged)
+        self.assertEqual(len(self.node(REPLICA).replica.chains.durable("k")), 2)
+        found = self.exported(REPLICA)["k"]
+        self.assertEqual(
+            (found["expires"], found.get("hidden")), ("1900000000.000000", None)
+        )
+
     def test_too_large_together(self) -> None:
         """A line counts the versions that it cannot hold."""
         self.storm.weather.partition(0b0001)

@@ -30,7 +30,7 @@ def hidden_versions(chain: Antichain) -> tuple[list[Version], int]:
     won = winner(chain)
     if won is None or len(chain) == 1 or not has_any_value(chain):
         return [], 0
-    # Renewals of a write (R34), and its copies (R28), count as one: the longest lived.
+    # Renewals of a write (R31), and its copies (R28), count as one: the longest lived.
     alike = {
         (version.ts, version.value): version
         for version in sorted(chain, key=lambda one: (not one.expires, one.expires))
