@@ -31,6 +31,7 @@ GATE = (
     "tests.process.test_redis.RedisCase.test_both_ports",
     "tests.process.test_redis.RedisCase.test_tls",
     "tests.process.test_redis_oracle",
+    "tests.process.test_redis_order",
     "tests.process.test_start.DaemonTests",
     "tests.process.test_start.RefusalTests.test_what_others_use",
     "tests.process.test_start.SingleTests.test_memory_only",
@@ -189,7 +190,11 @@ def seeds(session: nox.Session) -> None:
 @with_tools
 def histories(session: nox.Session) -> None:
     """Run the tests that repeat most, with five times their usual number of rounds."""
-    names = ("tests.simulation.test_convergence", "tests.requests.test_deciding")
+    names = (
+        "tests.simulation.test_convergence",
+        "tests.simulation.test_racing",
+        "tests.requests.test_deciding",
+    )
     run_tests(session, "env", "HYPOTHESIS_PROFILE=long", PYTHON, *TWO_AT_ONCE, *names)
 
 
@@ -209,7 +214,7 @@ def bench(session: nox.Session) -> None:
 def gate_process(session: nox.Session) -> None:
     """Run the most telling tests with real processes; needs a C compiler."""
     switch = ("env", "KVS_PROCESS_TESTS=1", "KVS_WORST_TESTS=1", "KVS_KILLS=20")
-    run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *GATE)
+    run_tests(session, *switch, "KVS_RACES=40", PYTHON, *TWO_AT_ONCE, *GATE)
 
 
 @with_tools

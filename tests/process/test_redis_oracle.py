@@ -7,11 +7,8 @@ Random commands get the same replies from our nodes as from a real Redis.
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 import socket
-import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from random import Random
@@ -19,17 +16,14 @@ from typing import Any
 
 from twisted_kvs.simulation.redis_client import encode_command
 
-from .harness import ProcessCase, free_names, start_all, wait_serving, wait_until
+from .harness import free_names
 from .redis_commands import ALL_KEYS, APART_S, FAR_S, Commands, Words
+from .redis_servers import REPLY_S, SEED, Address, RedisServersCase
 
-SEED = int(os.environ.get("KVS_ORACLE_SEED", "0"))
 HISTORIES, STEPS = 100, 40
-REPLY_S = 60.0
 _PER_SECOND = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
 _NOT_IN_MULTI = b"WAIT", b"SUBSCRIBE", b"PSUBSCRIBE"
 OK = "+", b"OK"
-
-Address = tuple[str, int]
 
 
 class Line:
@@ -160,37 +154,8 @@ def history(rng: Random) -> Iterator[tuple[int, Words]]:
             yield client, [b"EXEC" if rng.random() < 0.9 else b"DISCARD"]
 
 
-class OracleTests(ProcessCase):
+class OracleTests(RedisServersCase):
     """Three replicas and a proxy, beside a Redis."""
-
-    def start_redis(self, name: str) -> Address:
-        """Start a Redis that keeps nothing on disk."""
-        program = shutil.which("redis-server")
-        self.assertIsNotNone(program, "this test needs redis-server 7.0")
-        host, port = name.split(":")
-        options = ["--bind", host, "--port", port, "--save", "", "--databases", "1"]
-        server = subprocess.Popen(
-            [str(program), *options, "--protected-mode", "no"],
-            cwd=self.directory,
-            stdout=subprocess.DEVNULL,
-        )
-        self.addCleanup(server.wait)
-        self.addCleanup(server.kill)
-        wait_until("Redis listens", lambda: Line((host, int(port))), REPLY_S).close()
-        return host, int(port)
-
-    def start_nodes(self, names: list[str]) -> list[Address]:
-        """Start a cluster, and return its ports for Redis clients."""
-        ports = []
-        for name in names:
-            host, port = name.split(":")
-            ports.append((host, int(port) + 50))
-            listen = f"tcp:{int(port) + 50}:interface={host}"
-            self.node(name, K="3", VIEW=",".join(names), KVS_REDIS_LISTEN=listen)
-        start_all(self.nodes)
-        for name in names[:3]:
-            wait_serving(name)
-        return ports
 
     def test_same_replies(self) -> None:
         """Each node answers as Redis does, in RESP2, RESP3 and to lines of text."""

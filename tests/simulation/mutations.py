@@ -24,11 +24,12 @@ from pathlib import Path
 
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
+from tests.simulation.broken_steps import STEPS
 from tests.simulation.mutation import Mutation
 from twisted_kvs.simulation.cluster import Died
 from twisted_kvs.simulation.faults import Op
 
-MUTATIONS = (*RULES, *READS)
+MUTATIONS = (*RULES, *READS, *STEPS)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
 NOT_PATCHED = "simulation"
 PROGRAM = """

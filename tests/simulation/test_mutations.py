@@ -33,7 +33,7 @@ CHECKERS = {
     "divorce": "invariants",
     "funeral": "feed",
 }
-RULES = {f"R{number}" for number in range(1, 30)}
+RULES = {f"R{number}" for number in range(1, 32)}
 
 
 class MutationTests(SynchronousTestCase):

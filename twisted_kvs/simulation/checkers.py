@@ -16,6 +16,8 @@ The checkers know nothing of the faults.  Each has a name, which a violation car
 * ``hidden``: restored siblings lose against their winner; see ``hidden.py``.
 * ``repeats``: no node executes a request that it has heard of.
 * ``conditions``: a condition held at the node of its write, and one replica decides.
+* ``order``: one Redis could have given the replies; see ``racing.py``.
+* ``renewals``: a change of the time to live undoes nothing; see ``renewals.py``.
 * ``feed``: a reader has what its node shows; see ``readers.py``.
 * ``answers``: every live node answers within a second.
 * ``staleness``: no stale mark while nothing is cut and gossip had its time; always a
@@ -53,6 +55,7 @@ from .invariants import Invariants, minted
 from .oracle import Oracle, Write, covered, joined, shown_of
 from .queues import check_queues
 from .races import Races
+from .renewals import Renewals
 from .repeats import Repeats
 from .sessions import Asking, ReadChecks
 from .stability import Stability
@@ -69,6 +72,8 @@ CHECKERS = (
     "hidden",
     "repeats",
     "conditions",
+    "order",
+    "renewals",
     "feed",
     "answers",
     "staleness",
@@ -132,7 +137,8 @@ class Witness:
         """Retired actors that the node of a write knew just before the write."""
         self._known_retired: dict[int, Retired] = {}
         """By boot id, as of the end of the last step."""
-        self.repeats = Repeats(cluster, events)
+        self.renewals = Renewals(self.oracle, events)
+        self.repeats = Repeats(cluster, events, self.renewals.rewritten)
         self.unseen = UnseenChecks(self.oracle, events)
         self.reads = ReadChecks(
             cluster, self.oracle, events, on_disk=self.on_disk, given_up=self.given_up
@@ -180,6 +186,11 @@ class Witness:
                 self._could_read[version.dot] = retired
                 self.unseen.minted(process.node, version)
                 self.given_up.minted(process.node, version)
+                if not self.given_up.is_copy(version):
+                    vv = process.node.replica.applied.vv
+                    cuts = self.given_up.cuts_at(process)
+                    with checking("renewals"):
+                        self.renewals.minted(minted(version), vv, cuts)
                 alone = not process.node.standing.serves
                 self.events["written alone with wrong clocks"] += alone and bool(
                     self.skewed
@@ -191,10 +202,12 @@ class Witness:
             if version.value is not None:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
-            again = self.given_up.is_copy(version)
-            dated = self.oracle.renews(version.dot) or is_hidden(self.oracle, version)
-            if not (version.is_seal or again or dated):
+            again = (
+                self.given_up.is_copy(version) or version.dot in self.oracle.renewals
+            )
+            if not (version.is_seal or again or is_hidden(self.oracle, version)):
                 self._check_stamp(version)
+        again = again or version.dot in self.renewals.rewritten
         if version.value in self.conditions and not again:
             with checking("conditions"):
                 self._check_condition(version)

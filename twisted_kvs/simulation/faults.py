@@ -17,6 +17,7 @@ Ops = Mapping[str, tuple[Sequence[object], ...]]
 first."""
 
 NODE = range(5)
+KEY = range(3)
 RECRUITS_MAX = 2
 """Nodes that operators add to those."""
 YES_NO = (True, False)
@@ -134,6 +135,7 @@ _ROWS = (
             "heal": (),
             "hearsay": (NODE, NODE),
             "strand": (NODE,),
+            "logout": (NODE, KEY),
         },
         (*_MEMBERS, ("partition", 1), ("advance", 4000), ("heal",)),
         lasts=True,
@@ -148,6 +150,7 @@ _ROWS = (
             "heal": (),
             "handover": (NODE, NODE),
             "blind": (NODE, NODE),
+            "leftover": (NODE, KEY),
         },
         (*_MEMBERS, ("advance", 5000), ("isolate", 0), ("advance", 4000), ("heal",)),
         lasts=True,

@@ -91,11 +91,12 @@ class GivenUp:
 
     def is_copy(self, version: Version) -> bool:
         """Return whether a node writes something again that was given up."""
-        return any(
-            (write.value, write.ts) == (version.value, version.ts)
+        return bool(self._cuts.get(version.dot, True)) and any(
+            (write.value, write.ts, write.expires)
+            == (version.value, version.ts, version.expires)
             and write.dot != version.dot
             and covered(write, version.past)
-            for write in self._oracle.by_key[version.key]
+            for write in self._oracle.by_key.get(version.key, ())
         )
 
     def look(self) -> None:

@@ -20,13 +20,12 @@ from zope.interface import implementer
 
 from twisted_kvs.core.settings import Settings
 
-from .faults import FAULTS, NODE, YES_NO, Op, Ops
+from .faults import FAULTS, KEY, NODE, YES_NO, Op, Ops
 from .scene import spell
 from .storm import Storm
 from .violation import Violation
 
 CLIENT = range(3)
-KEY = range(3)
 CLIENTS: Ops = {
     "put": (CLIENT, NODE, KEY),
     "lend": (CLIENT, NODE, KEY, (1, 5, 3600)),
@@ -42,6 +41,8 @@ CLIENTS: Ops = {
     "gather": (CLIENT, NODE, KEY),
     "roam": (CLIENT, NODE, KEY),
     "hop": (NODE, KEY),
+    "race": (range(1000), KEY, (False, True)),
+    "renew": (KEY,),
     "delete": (CLIENT, NODE, KEY),
     "erase": (CLIENT, KEY),
     "repeat": (CLIENT, NODE),
@@ -70,7 +71,14 @@ SMALL = Settings(
 """Limits so small that runs reach them: deltas in many parts, dropped queues."""
 SPREAD = Settings(spread=True, lost_after_s=3.0)
 """Replicas forward requests, too."""
-SETTINGS = {"ordinary": ORDINARY, "small limits": SMALL, "spread": SPREAD}
+LOCAL = Settings(redis_local=True, lost_after_s=3.0)
+"""Redis clients stay at their replica."""
+SETTINGS = {
+    "ordinary": ORDINARY,
+    "small limits": SMALL,
+    "spread": SPREAD,
+    "local": LOCAL,
+}
 FAILED_RUNS_MAX = 400
 """Limit for the runs that shrink one history."""
 
@@ -119,7 +127,7 @@ def draw(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     k = rng.choice((1, 2, 2, 3, 3, 3))
     keys = rng.choice((1, 1, 2, 3))
     settings = rng.choice(
-        ("ordinary", "ordinary", "small limits", "small limits", "spread")
+        ("ordinary", "ordinary", "small limits", "small limits", "spread", "local")
     )
     faults = _draw_faults(rng, sorted(allowed), k=k, spare=nodes - k)
     size = rng.choice((8, 12, 12, 18, 18, 25, 25, 60))

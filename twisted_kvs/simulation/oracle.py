@@ -79,7 +79,11 @@ def shown_of(live: Sequence[Write]) -> Write | None:
     if won is None or won.value is None:
         return None
     same = [write for write in live if twins(write, won)]
-    return max(same, key=lambda w: (not w.expires, w.expires, w.rank))
+    return max(same, key=_lasting)
+
+
+def _lasting(write: Write) -> tuple[object, ...]:
+    return not write.expires, write.expires, write.rank
 
 
 def _not_replaced(writes: Sequence[Write]) -> list[Write]:
@@ -106,6 +110,8 @@ class Oracle:
         """Writes that a node has ever given up (R28)."""
         self.gone: set[Dot] = set()
         """Those that have not returned."""
+        self.renewals: set[Dot] = set()
+        """Writes that change only the expiry of a value, as a client asked (R31)."""
         self.latest_us: Callable[[], int] = lambda: 0
         """Returns the latest time that the wall clock of any node has ever shown."""
 
@@ -195,11 +201,12 @@ class Oracle:
         """
         return shown_of(self.live(key, vector, seals=seals))
 
-    def renews(self, dot: Dot) -> bool:
-        """Return whether a write has the value and the timestamp of an earlier one."""
-        write = self.writes[dot]
-        first = next((w for w in self.by_key[write.key] if twins(w, write)), write)
-        return first is not write
+    def beats(self, one: Write, other: Write) -> bool:
+        """Return whether a read may show a write while another one is its sibling."""
+        if twins(one, other):
+            return _lasting(one) > _lasting(other)
+        same = [write for write in self.by_key[one.key] if twins(write, one)]
+        return any(write.rank > other.rank for write in (one, *same))
 
     def may_hide(self, write: Write) -> bool:
         """Return whether a write may show nothing: a delete, or an expired value."""
@@ -229,7 +236,7 @@ class Oracle:
         for write in must:
             standing = [write, *(w for w in writes if after(w, write))]
             assert any(
-                w is it or after(it, w) or (not after(w, it) and it.rank > w.rank)
+                w is it or after(it, w) or (not after(w, it) and self.beats(it, w))
                 for w in standing
                 for it in shows
             ), f"{key}: {shown} shown to a client that knows {write}, which beats it"

@@ -74,12 +74,16 @@ class Races:
         if excuses != self._excuses or stands or cluster.twins:
             self._excuses, self._quiet_since = excuses, now
 
+    def is_settled(self, since: float) -> bool:
+        """Return whether nothing has excused two winners from then on."""
+        return since >= self._quiet_since + SETTLED_S
+
     def minted(self, node: Node, version: Version) -> None:
         """Check that a node which grants a write knows all that were granted before."""
         self.look()
         granted = self._granted.setdefault(version.key, [])
         for at, rival in granted:
-            if at < self._quiet_since + SETTLED_S:
+            if not self.is_settled(at):
                 continue
             known = node.replica.applied.vv.get(rival.actor, 0) >= rival.counter
             assert known or not self._exists(rival.dot), (

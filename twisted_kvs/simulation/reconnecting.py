@@ -13,21 +13,24 @@ from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 
+from .checkers import ANSWER_S, SLACK_S
 from .clients import Clients
+from .cluster import Process
+from .racing import Racing
 from .redis_client import RedisLine, RefusedCommand
 from .scene import Scene, operation
-from .violation import Violation, checking
+from .violation import checking
 
-REPLY_S = 2.0
+REPLY_S = ANSWER_S + SLACK_S
 """A command is answered after this, also the first one of a connection."""
 
 
 class Reconnecting:
     """Redis clients of a storm."""
 
-    def __init__(self, scene: Scene, clients: Clients) -> None:
+    def __init__(self, scene: Scene, clients: Clients, racing: Racing) -> None:
         """Use the same keys as ``clients``."""
-        self._scene, self._clients = scene, clients
+        self._scene, self._clients, self._racing = scene, clients, racing
         self._cluster, self._witness = scene.cluster, scene.witness
 
     @operation
@@ -43,29 +46,37 @@ class Reconnecting:
         first = self._connect(self._scene.at(node))
         if first is None:
             return
-        wrote = first.ask("SET", key, value, limit_s=REPLY_S)
-        first.hang_up()
+        first[1].send("SET", key, value)
+        wrote = self._reply(*first, self._cluster.clock.seconds())
         self._witness.note()
         if isinstance(wrote, RefusedCommand):
-            if sure:
-                raise Violation("answers", f"a node refused a write: {wrote}")
             return
-        lines = [self._connect(name) for name in self._scene.names]
-        for line in filter(None, lines):
+        lines = list(filter(None, map(self._connect, self._scene.names)))
+        sent = self._cluster.clock.seconds()
+        for _, line in lines:
             line.send("GET", key)
-        for line in filter(None, lines):
-            found = line.answer(limit_s=REPLY_S)
-            line.hang_up()
+        for process, line in lines:
+            found = self._reply(process, line, sent)
             if sure:
                 self._check(key, self._dots(value.encode()), found)
 
-    def _connect(self, name: Name) -> RedisLine | None:
+    def _reply(self, process: Process, line: RedisLine, sent: float) -> object:
+        """Check that a plain command is answered in time, and is not refused."""
+        with checking("answers"):
+            reply = line.answer(limit_s=sent + REPLY_S - self._cluster.clock.seconds())
+            if isinstance(reply, RefusedCommand):
+                excused = self._racing.may_refuse(process, sent)
+                assert excused and not self._clients.healthy, f"refused: {reply}"
+        line.hang_up()
+        return reply
+
+    def _connect(self, name: Name) -> tuple[Process, RedisLine] | None:
         """Connect to a node; None if it does not run."""
         process = self._scene.main(name)
         if process is None or process.paused_at is not None:
             return None
         state = PortState(self._cluster.settings, process.clock)
-        return RedisLine(self._cluster, RedisPort(process.node, state=state))
+        return process, RedisLine(self._cluster, RedisPort(process.node, state=state))
 
     def _dots(self, value: bytes) -> list[Dot]:
         """Return the writes of a value; more than one if a node has repeated it."""

@@ -10,6 +10,7 @@ different, so a value that was written twice belongs to a repeated request.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Container
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, meet
@@ -25,13 +26,16 @@ BEAT_S = 1.0
 class _Execution(NamedTuple):
     dot: Dot
     at: float
-    ts: int
 
 
 class Repeats:
     """Watches which requests the nodes of one cluster execute."""
 
-    def __init__(self, cluster: SimulatedCluster, events: Counter[str]) -> None:
+    def __init__(
+        self, cluster: SimulatedCluster, events: Counter[str], rewritten: Container[Dot]
+    ) -> None:
+        """:param rewritten: renewals that have a new timestamp, and may have one."""
+        self._rewritten = rewritten
         self._cluster = cluster
         self._events = events
         self._ids: dict[bytes, str] = {}
@@ -40,6 +44,8 @@ class Repeats:
         """Values of requests without an id that a client has repeated."""
         self._first: dict[str | bytes, _Execution] = {}
         """The first execution of each request, by value and by id."""
+        self._stamps: dict[bytes, set[int]] = {}
+        """The timestamps with which each value was written."""
         self._seen: set[Dot] = set()
         self._known: dict[int, VersionVector] = {}
         """VV of each process at the end of the last step, by boot id."""
@@ -66,7 +72,7 @@ class Repeats:
             self._started = now
         versions = [v for v in replica.uncommitted() if v.dot not in self._seen]
         for request in replica.executed.of(versions):
-            execution = _Execution(request.first, now, request.ts)
+            execution = _Execution(request.first, now)
             self._first.setdefault(request.id, execution)
         # A full disk may have undone what was heard.
         heard = meet(self.known(process), replica.applied.vv)
@@ -75,16 +81,19 @@ class Repeats:
             value = version.value
             if value is None or value in self._blind:
                 continue
-            execution = _Execution(version.dot, now, version.ts)
+            execution = _Execution(version.dot, now)
             first = self._first.setdefault(value, execution)
-            # With the same timestamp it is a copy of what was given up (R28).
-            if first.dot != version.dot and first.ts != version.ts:
+            stamps = self._stamps.setdefault(value, set())
+            # With the same timestamp it is a copy (R28) or a renewal (R31).
+            is_new = version.ts not in stamps and version.dot not in self._rewritten
+            if stamps and is_new:
                 self._events["executed twice"] += 1
                 knew = covers(heard, first.dot) and not replica.cuts.above(first.dot)
                 assert not (knew and self._remembered(self._ids.get(value), first)), (
                     f"{process.name} has written {value!r} as {version.dot}, and had "
                     f"heard of {first.dot}"
                 )
+            stamps.add(version.ts)
         self._known[process.boot_id] = replica.applied.vv
 
     def _remembered(self, name: str | None, first: _Execution) -> bool:

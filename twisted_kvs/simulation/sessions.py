@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import reduce
 
 import msgspec
 
-from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name, leq
+from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name, leq, meet
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 from twisted_kvs.core.requests import Operation, RequestOptions
 from twisted_kvs.core.requests import Write as RequestedWrite
@@ -116,7 +118,7 @@ class ReadChecks:
                 )
         if self._answers_itself(asking):
             self._check_siblings(asking, shown)
-        sure = {key: dots for key, dots in shown.items() if len(dots) < 2}
+        sure = {key: dots for key, dots in shown.items() if self._is_one_write(dots)}
         if asking.options.max_staleness_s is not None:
             late_s = float(dict(answer.headers)["KVS-Staleness"])
             self._check_recent(asking, sure, late_s)
@@ -125,11 +127,28 @@ class ReadChecks:
         if asking.operation is Operation.DELETE:
             self._check_nothing_left(asking)
         # All keys of a list are shown at one moment.
-        knows = joined(session.knows, *map(self._oracle.upto, shown.values()))
+        knows = joined(session.knows, *map(self._common_past, shown.values()))
         with checking("sessions"):
             for key, dots in shown.items():
-                self._oracle.demand_shown(key, knows, dots[0] if dots else None)
+                self._demand_one(key, knows, dots)
         session.knows = knows
+
+    def _is_one_write(self, dots: Sequence[Dot]) -> bool:
+        """Return whether an answer shows no value, or one write or its renewals."""
+        return len(set(dots) - self._oracle.renewals) < 2
+
+    def _common_past(self, dots: Sequence[Dot]) -> VersionVector:
+        """Return what a client knows that was shown one of these writes."""
+        pasts: list[VersionVector] = [self._oracle.upto([dot]) for dot in dots]
+        return reduce(meet, pasts) if pasts else {}
+
+    def _demand_one(self, key: str, knows: VersionVector, dots: Sequence[Dot]) -> None:
+        """Check that one of these writes may be shown; without any, no value."""
+        for dot in dots[:-1]:
+            with suppress(AssertionError):
+                self._oracle.demand_shown(key, knows, dot)
+                return
+        self._oracle.demand_shown(key, knows, dots[-1] if dots else None)
 
     def _answers_itself(self, asking: Asking) -> bool:
         """Return whether the node has not forwarded a read; its role may change."""
@@ -186,8 +205,7 @@ class ReadChecks:
         ]
         with checking("staleness"):
             for key, dots in shown.items():
-                dot = dots[0] if dots else None
-                self._oracle.demand_shown(key, joined(*due), dot)
+                self._demand_one(key, joined(*due), dots)
 
     def _earliest(self, asking: Asking, said: float) -> float:
         """
@@ -218,7 +236,7 @@ class ReadChecks:
         """
         Return the writes that an answer may show of each key that was asked for.
 
-        There are several if a write was retried, and none if the key has no value.
+        There are several after a retry or a renewal, and none if the key has no value.
         """
         fields = msgspec.json.decode(answer.body, type=dict[str, msgspec.Raw])
         if asking.operation is not Operation.KEYS:

@@ -32,7 +32,9 @@ from .cluster import Died
 from .faults import FAULTS, Fault, Op
 from .looking import at_ease, still_kept
 from .oracle import Write
+from .racing import Racing
 from .reconnecting import Reconnecting
+from .renewing import Renewing
 from .returns import Returns
 from .scene import OPERATIONS, Scene, spell
 from .sessions import stamp_of
@@ -82,10 +84,12 @@ class Storm:
         self.events, self.witness = scene.events, scene.witness
         self.oracle = self.witness.oracle
         self.clients = Clients(scene, keys=keys, clients=clients)
-        self.reconnecting = Reconnecting(scene, self.clients)
+        self.racing = Racing(scene, self.clients)
+        self.reconnecting = Reconnecting(scene, self.clients, self.racing)
         self.weather = Weather(scene, self.clients)
         self.stories = Stories(scene, self.clients, self.weather)
         self.returns = Returns(scene, self.clients, self.weather)
+        self.renewing = Renewing(scene, self.weather, self.racing)
         self.operations = 0
         self.converged_s = 0.0
         """Time until the cluster had converged after the end of all faults."""
@@ -123,8 +127,8 @@ class Storm:
         name, *arguments = op
         self.operations += 1
         method = OPERATIONS[str(name)]
-        clients = (self.clients, self.reconnecting)
-        parts = (*clients, self.weather, self.stories, self.returns)
+        clients = (self.clients, self.reconnecting, self.racing)
+        parts = (*clients, self.weather, self.stories, self.returns, self.renewing)
         part = next(one for one in parts if method in vars(type(one)).values())
         self.clients.healthy = self.clients.healthy and part in clients
         if self.clients.observe is not None:
@@ -167,6 +171,7 @@ class Storm:
     def _look(self) -> None:
         """Check what must hold after every step, and how long clients have waited."""
         self.witness.look()
+        self.racing.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking
@@ -182,6 +187,7 @@ class Storm:
 
     def calm(self) -> None:
         """End all faults, and check that the cluster converges within ten seconds."""
+        self.racing.finish()
         self.weather.heal()
         self._count_traffic()
         self.weather.quiet()
@@ -268,6 +274,9 @@ class Storm:
         roles = tuple(n.me for n in replicas)
         assert roles == order[:wanted], f"replicas {roles} of {order}"
         known = self.scene.known()
+        if self.witness.exact:
+            with checking("renewals"):
+                self.witness.renewals.demand_no_return(replicas)
         shown: dict[str, Write | None] = {}
         for node in replicas:
             assert node.replica.durable.vv == known, f"{node.me} lacks writes"

@@ -1,0 +1,50 @@
+"""A real Redis, and a cluster with ports for Redis clients."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import subprocess
+
+from .harness import ProcessCase, start_all, wait_serving, wait_until
+
+SEED = int(os.environ.get("KVS_ORACLE_SEED", "0"))
+REPLY_S = 60.0
+Address = tuple[str, int]
+
+
+class RedisServersCase(ProcessCase):
+    """Starts servers that speak the Redis protocol."""
+
+    def start_redis(self, name: str) -> Address:
+        """Start a Redis that keeps nothing on disk."""
+        program = shutil.which("redis-server")
+        self.assertIsNotNone(program, "this test needs redis-server 7.0")
+        host, port = name.split(":")
+        options = ["--bind", host, "--port", port, "--save", "", "--databases", "1"]
+        server = subprocess.Popen(
+            [str(program), *options, "--protected-mode", "no"],
+            cwd=self.directory,
+            stdout=subprocess.DEVNULL,
+        )
+        self.addCleanup(server.wait)
+        self.addCleanup(server.kill)
+        at = host, int(port)
+        wait_until(
+            "Redis listens", lambda: socket.create_connection(at), REPLY_S
+        ).close()
+        return at
+
+    def start_nodes(self, names: list[str]) -> list[Address]:
+        """Start a cluster, and return its ports for Redis clients."""
+        ports = []
+        for name in names:
+            host, port = name.split(":")
+            ports.append((host, int(port) + 50))
+            listen = f"tcp:{int(port) + 50}:interface={host}"
+            self.node(name, K="3", VIEW=",".join(names), KVS_REDIS_LISTEN=listen)
+        start_all(self.nodes)
+        for name in names[:3]:
+            wait_serving(name)
+        return ports

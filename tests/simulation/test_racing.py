@@ -1,0 +1,65 @@
+"""Racing Redis clients cannot tell a healthy cluster from one Redis (R30)."""
+
+from __future__ import annotations
+
+import math
+
+from hypothesis import settings
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.simulation.one_redis import RaceCall, demand_order
+from twisted_kvs.simulation.storm import Storm
+
+RACES = 5
+"""In each cluster; the checks of a storm get slower with every write."""
+
+
+class HealthyTests(SynchronousTestCase):
+    """Three replicas and a proxy."""
+
+    def test_all_histories_are_linearizable(self) -> None:
+        """Each history is checked; the profile ``long`` has 500."""
+        for seed in range(settings().max_examples // RACES):
+            storm = Storm(seed=seed)
+            for draw in range(RACES):
+                storm.racing.race(seed, draw, False)
+            self.assertEqual(storm.events["order found"], RACES, seed)
+
+
+def _call(text: str, reply: object, sent: float, answered: float) -> RaceCall:
+    commands = tuple(tuple(one.split()) for one in text.split(";"))
+    return RaceCall(commands, len(commands) > 1, reply, sent, answered)
+
+
+class SearchTests(SynchronousTestCase):
+    """The search accepts what one Redis can do, and nothing else."""
+
+    def assert_no_order(self, *clients: list[RaceCall]) -> None:
+        """Check that no order explains these calls."""
+        with self.assertRaisesRegex(AssertionError, "no order"):
+            demand_order(clients)
+
+    def test_a_stale_read(self) -> None:
+        """A read may miss a write only while that runs, or after READONLY."""
+        write = _call("SET k 1", "OK", 0, 2)
+        demand_order([[write], [_call("GET k", None, 1, 4)]])
+        demand_order([[write], [_call("GET k", None, -math.inf, 4)]])
+        self.assert_no_order([write], [_call("GET k", None, 3, 4)])
+        self.assert_no_order([write, _call("GET k", None, -math.inf, 4)])
+
+    def test_a_delete_that_is_undone(self) -> None:
+        """Neither order of DEL and EXPIRE leaves the value."""
+        deleting = [_call("SET k 1", "OK", 0, 1), _call("DEL k", 1, 2, 4)]
+        renewal = _call("EXPIRE k 9", 1, 3, 5)
+        demand_order([deleting, [renewal, _call("GET k", None, 6, 7)]])
+        self.assert_no_order(deleting, [renewal, _call("GET k", b"1", 6, 7)])
+
+    def test_a_watched_key(self) -> None:
+        """A transaction fails if and only if another client has changed the key."""
+        watch, rival = _call("WATCH k", "OK", 0, 1), _call("SET k 1", "OK", 2, 3)
+        done = _call("SET k 2; GET k", ["OK", b"2"], 4, 5)
+        failed = _call("SET k 2; GET k", None, 4, 5)
+        demand_order([[watch, done]])
+        demand_order([[watch, failed], [rival]])
+        self.assert_no_order([watch, done], [rival])
+        self.assert_no_order([watch, failed])

@@ -1,0 +1,242 @@
+"""
+Redis clients at all nodes that race for a key or two (R30, R31).
+
+While ``docs/guarantees.md`` promises one order, ``one_redis.py`` must find it.  With
+faults, each command is still answered within a second, and plain ones without an error.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import count
+from random import Random
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.protocol import STEPS_PROTOCOL
+from twisted_kvs.limits.admission import PortState
+from twisted_kvs.resp.port import RedisPort
+
+from .checkers import ANSWER_S, SLACK_S
+from .clients import EXCUSED_S, Clients
+from .cluster import Process
+from .one_redis import RaceCall, demand_order
+from .redis_client import RedisLine, RefusedCommand
+from .scene import Scene, operation
+from .scripts import Racer, Scripts, is_plain, renews
+from .violation import Violation, checking
+
+ORDER_S = 0.4
+"""The order ends if the replica that decides takes longer for an answer."""
+PIPELINES = 4
+"""Of each client in a race."""
+RACE_S = 60.0
+"""Limit for a race; each reply has a limit of its own."""
+OWN_KEYS = ("r0", "r1")
+"""No HTTP client writes these."""
+
+
+@dataclass(slots=True)
+class _Connected:
+    racer: Racer
+    process: Process
+    line: RedisLine
+    since: float
+    """When it last sent or received something."""
+
+
+class Racing:
+    """The racing Redis clients of a storm; one race at a time."""
+
+    def __init__(self, scene: Scene, clients: Clients) -> None:
+        """Use the keys of ``clients``, and two more."""
+        self._scene, self._clients = scene, clients
+        self._cluster, self._witness = scene.cluster, scene.witness
+        self._tick = count().__next__
+        self._ports: dict[int, RedisPort] = {}
+        """By boot id."""
+        self._stages: deque[list[tuple[Name, Racer]]] = deque()
+        """Clients that begin when those before them are done, each with its node."""
+        self._connected: list[_Connected] = []
+        self._calls: list[list[RaceCall]] = []
+        """Of each client of this race; empty if the order is not promised for it."""
+        self._began = self._late_at = -ANSWER_S
+
+    @operation
+    def race(self, draw: int, key: int, apart: bool) -> None:
+        """
+        Redis clients at all nodes race for a key or two.
+
+        :param apart: they use keys of their own, and the history goes on meanwhile.
+        """
+        self.finish()
+        clients, names = self._clients, self._scene.names
+        rng = Random(f"{draw} {clients.serial}")
+        keys = OWN_KEYS if apart else (clients.key(key), OWN_KEYS[0])
+        scripts = Scripts(rng, keys[: rng.randint(1, 2)], self._serial)
+        if not apart:
+            # Plain HTTP writes are not part of the order.
+            for session in clients.sessions:
+                clients.until_answered(session)
+        self._began = self._cluster.clock.seconds()
+        quiet = apart or not any(session.asking for session in clients.sessions)
+        checked = quiet and self._is_promised()
+        stages = [[self._racer(name, scripts.draw(PIPELINES)) for name in names]]
+        pipelines = scripts.draw(PIPELINES, watches=False)
+        stages[0].append(self._racer(rng.choice(names), pipelines, readonly=True))
+        if checked:
+            stages.insert(0, [self._racer(rng.choice(names), scripts.opening())])
+            stages.append([self._racer(name, scripts.closing()) for name in names])
+            self._calls = [racer.calls for stage in stages for _, racer in stage]
+        self._stages += stages
+        self.look()
+        if apart:
+            self._cluster.advance(rng.choice((0.005, 0.02, 0.05)))
+        else:
+            self.finish()
+
+    @operation
+    def renew(self, key: int) -> None:
+        """Redis clients at all nodes give a value different times to live."""
+        for node in range(len(self._scene.names)):
+            self.ask(node, "EXPIRE key life", key)
+
+    def ask(self, node: int, form: str, key: int) -> object:
+        """Let a new client send one command; return its reply, if there is one."""
+        self.finish()
+        call = Scripts(Random(0), [self._clients.key(key)], self._serial).call(form)
+        self._began = self._cluster.clock.seconds()
+        self._stages.append([self._racer(self._scene.at(node), [[call]])])
+        self.look()
+        self.finish()
+        return call.reply
+
+    def finish(self) -> None:
+        """Wait for the end of the race."""
+        if self._connected:
+            self._cluster.advance(RACE_S, until=lambda: not self._connected)
+
+    def _serial(self) -> int:
+        self._clients.serial += 1
+        return self._clients.serial
+
+    def _racer(
+        self,
+        at: Name,
+        pipelines: Sequence[Sequence[RaceCall]],
+        *,
+        readonly: bool = False,
+    ) -> tuple[Name, Racer]:
+        return at, Racer(pipelines, self._tick, readonly=readonly)
+
+    def look(self) -> None:
+        """Take the replies of this step, and send what comes next."""
+        if not (self._connected or self._stages):
+            return
+        if self._calls and not self._is_promised():
+            self._calls = []
+        # All replies first: the next commands must see what these have shown.
+        self._connected = [one for one in self._connected if self._receive(one)]
+        while self._stages and not self._connected:
+            for name, racer in self._stages.popleft():
+                self._connect(name, racer)
+        for one in self._connected:
+            if not one.racer.awaited:
+                self._send(one)
+        if self._calls and not self._connected:
+            self._check_order()
+
+    def _connect(self, name: Name, racer: Racer) -> None:
+        process = self._scene.main(name)
+        if process is None or process.paused_at is not None:
+            return
+        if process.boot_id not in self._ports:
+            state = PortState(self._cluster.settings, process.clock)
+            self._ports[process.boot_id] = RedisPort(process.node, state=state)
+        line = RedisLine(self._cluster, self._ports[process.boot_id])
+        if racer.readonly:
+            line.send("READONLY")
+            assert line.received() == ["OK"]
+        self._connected.append(_Connected(racer, process, line, self._began))
+
+    def _send(self, one: _Connected) -> None:
+        for call in one.racer.pipelines[0]:
+            for words in filter(renews, call.commands):
+                self._witness.renewals.sent(words, updated=self._is_updated())
+        one.since = self._cluster.clock.seconds()
+        one.line.write(one.racer.send())
+        self._witness.note()
+
+    def _receive(self, one: _Connected) -> bool:
+        """Check the replies to a client; return whether it goes on."""
+        racer, process, now = one.racer, one.process, self._cluster.clock.seconds()
+        waited = now - one.since
+        if waited >= ORDER_S and not self._clients.healthy:
+            self._late_at = now
+        for reply in one.line.received():
+            one.since = now
+            if call := racer.receive(reply):
+                self._answered(process, call)
+        runs = process in self._cluster.processes and process.paused_at is None
+        if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
+            call = next(filter(None, racer.awaited))
+            raise Violation("answers", f"{process.name} took {waited:.3f} s: {call}")
+        if runs and not one.line.closed and (racer.awaited or racer.pipelines):
+            return True
+        if runs:
+            one.line.hang_up()
+        return False
+
+    def _answered(self, process: Process, call: RaceCall) -> None:
+        if self._clients.observe is not None:
+            self._clients.observe(f"  Redis client of {process.name}, {call}")
+        self._scene.events["Redis command"] += 1
+        if not isinstance(call.reply, RefusedCommand):
+            return
+        needs_others = not is_plain(call) and not self._clients.healthy
+        if self.may_refuse(process, self._began):
+            self._calls = []
+        elif self._calls or not (needs_others or self._is_contended(call)):
+            raise Violation("answers", f"{process.name} refused: {call}")
+
+    def _is_contended(self, call: RaceCall) -> bool:
+        """Return whether a node reads and then writes, and may lose each time (R30)."""
+        return not is_plain(call) and not self._is_updated()
+
+    def may_refuse(self, process: Process, since: float) -> bool:
+        """Return whether a disk, a pause, a removal or a stop explains a refusal."""
+        return (
+            any(self._scene.disks_were(since - EXCUSED_S))
+            or process.boot_id in self._scene.pauses
+            or process.node.members.removed
+            or process.node.running.stopping
+        )
+
+    def _is_updated(self) -> bool:
+        nodes = [process.node for process in self._cluster.processes]
+        return all(node.protocol.version >= STEPS_PROTOCOL for node in nodes)
+
+    def _is_promised(self) -> bool:
+        """Return whether the order was promised ever since this race began."""
+        cluster = self._cluster
+        if cluster.settings.redis_local or not self._is_updated():
+            return False
+        views = [node.members for node in cluster.nodes.values()]
+        processes = [self._scene.main(name) for name in self._scene.names]
+        return (
+            self._witness.races.is_settled(self._began)
+            and self._late_at < self._began - ANSWER_S
+            and not cluster.network.faults.cuts
+            and all(one is not None and one.paused_at is None for one in processes)
+            and all(one.process in processes for one in self._connected)
+            and not any(v.removed or any(map(v.skipped, v.peers)) for v in views)
+        )
+
+    def _check_order(self) -> None:
+        (_, *opened), *others = self._calls
+        self._calls = []
+        # The reply to the first call depends on what the keys had before.
+        with checking("order"):
+            demand_order([opened, *others])
+        self._scene.events["order found"] += 1

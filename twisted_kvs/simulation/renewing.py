@@ -1,0 +1,42 @@
+"""Stories in which a node is asked to renew a value that was deleted (R31)."""
+
+from __future__ import annotations
+
+from .racing import Racing
+from .scene import Scene, operation
+from .weather import Weather
+
+FORGOTTEN_S = 12.0
+"""After this a healthy cluster has compacted a delete."""
+
+
+class Renewing:
+    """Lets Redis clients renew values at nodes that are cut off."""
+
+    def __init__(self, scene: Scene, weather: Weather, racing: Racing) -> None:
+        self._scene, self._weather, self._racing = scene, weather, racing
+
+    @operation
+    def logout(self, node: int, key: int) -> None:
+        """A client deletes a value, and renews it at a node that is cut off."""
+        ask = self._racing.ask
+        ask(node + 1, "SET key value", key)
+        self._weather.partition(1 << node % len(self._scene.names))
+        ask(node + 1, "DEL key", key)
+        session = ask(node + 1, "KVS.SESSION", key)
+        if isinstance(session, bytes):
+            ask(node, f"KVS.SESSION {session.decode()}", key)
+        ask(node, "EXPIRE key life", key)
+
+    @operation
+    def leftover(self, node: int, key: int) -> None:
+        """A proxy that is cut off has a value whose delete was compacted."""
+        ask, last = self._racing.ask, len(self._scene.names) - 1
+        self._weather.partition(1 << last)
+        ask(last, "SET key value", key)
+        self._weather.heal()
+        self._scene.cluster.advance(4)
+        ask(node % last, "DEL key", key)
+        self._scene.cluster.advance(FORGOTTEN_S)
+        self._weather.partition(1 << last)
+        ask(last, "EXPIRE key life", key)

@@ -1,0 +1,154 @@
+"""What racing Redis clients send, at simulated and at real nodes, and what they get."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from random import Random
+
+from .one_redis import LIFE_S, RaceCall, Words
+from .redis_client import encode_command
+
+READS = ("GET key", "TTL key", "MGET keys")
+WRITES = ("SET key value", "SET key value EX life", "MSET pairs", "DEL key", "DEL keys")
+RENEWALS = ("EXPIRE key life", "PERSIST key", "GETEX key EX life", "GETEX key PERSIST")
+DECISIONS = (
+    "SET key value NX",
+    "SET key value XX",
+    "SET key value GET",
+    "SET key value XX GET EX life",
+    "GETDEL key",
+)
+_COMMANDS = (*READS, *WRITES, *RENEWALS, *DECISIONS)
+
+
+class Scripts:
+    """Draws the calls of clients; no value or time to live occurs twice."""
+
+    def __init__(
+        self, rng: Random, keys: Sequence[str], serial: Callable[[], int]
+    ) -> None:
+        """:param serial: returns a new positive number each time."""
+        self._rng, self._keys, self._serial = rng, keys, serial
+        # An even mixture would overwrite most renewals at once.
+        self._weights = [rng.choice((0.1, 1, 1, 4)) for _ in _COMMANDS]
+
+    def call(self, form: str) -> RaceCall:
+        """Return one command of a form, such as ``SET key value``."""
+        return RaceCall((self._fill(form),))
+
+    def opening(self) -> list[list[RaceCall]]:
+        """Return calls after which the keys do not depend on what they had before."""
+        return [[self.call("DEL keys")], [self.call("SET key value")]]
+
+    def closing(self) -> list[list[RaceCall]]:
+        """Return calls that read all that is left."""
+        lives = [RaceCall((("TTL", key),)) for key in self._keys]
+        return [[self.call("MGET keys"), *lives]]
+
+    def draw(self, count: int, *, watches: bool = True) -> list[list[RaceCall]]:
+        """Return at least ``count`` pipelines, most of them with one call."""
+        rng, pipelines = self._rng, []
+        for _ in range(count):
+            chance = rng.random()
+            if chance < 0.15 and watches:
+                pipelines.append([self.call(rng.choice(("WATCH key", "WATCH keys")))])
+            if chance < 0.22:
+                pipelines.append([RaceCall(self._commands(rng.randint(1, 3)), True)])
+            else:
+                size = rng.choice((1, 1, 1, 2, 4))
+                pipelines.append([RaceCall((words,)) for words in self._commands(size)])
+        return pipelines
+
+    def _commands(self, count: int) -> tuple[Words, ...]:
+        forms = self._rng.choices(_COMMANDS, self._weights, k=count)
+        return tuple(map(self._fill, forms))
+
+    def _fill(self, form: str) -> Words:
+        words: list[str] = []
+        for word in form.split():
+            match word:
+                case "key":
+                    words.append(self._rng.choice(self._keys))
+                case "keys":
+                    words += self._keys
+                case "value":
+                    words.append(str(self._serial()))
+                case "life":
+                    words.append(str(self._serial() * LIFE_S))
+                case "pairs":
+                    for key in self._keys:
+                        words += key, str(self._serial())
+                case _:
+                    words.append(word)
+        return tuple(words)
+
+
+def only_reads(call: RaceCall) -> bool:
+    """Return whether a call writes nothing."""
+    return all(words[0] in {"GET", "TTL", "MGET"} for words in call.commands)
+
+
+def renews(words: Words) -> bool:
+    """Return whether a command changes only a time to live."""
+    return words[0] in {"EXPIRE", "PERSIST", "GETEX"}
+
+
+def is_plain(call: RaceCall) -> bool:
+    """Return whether a call is one read, or one write that depends on no value."""
+    words = call.commands[0]
+    blind = words[0] in {"SET", "MSET", "DEL"} and not {"NX", "XX", "GET"} & set(words)
+    return not call.is_transaction and (blind or only_reads(call))
+
+
+class Racer:
+    """One client: it sends a pipeline when the last one is answered."""
+
+    def __init__(
+        self,
+        pipelines: Iterable[Sequence[RaceCall]],
+        tick: Callable[[], int],
+        *,
+        readonly: bool = False,
+    ) -> None:
+        """
+        Prepare the calls.
+
+        :param tick: returns a greater number each time, to all clients of a race.
+        :param readonly: whether its connection has said READONLY.
+        """
+        self.pipelines = deque(pipelines)
+        self.calls = [call for pipeline in self.pipelines for call in pipeline]
+        self.awaited: deque[RaceCall | None] = deque()
+        """For each reply that is to come, the call that it ends."""
+        self.readonly = readonly
+        self._tick = tick
+
+    def send(self) -> bytes:
+        """Return the next pipeline, which must be sent now."""
+        data, now = [], self._tick()
+        for call in self.pipelines.popleft():
+            call.sent = -math.inf if self.readonly and only_reads(call) else now
+            commands = [encode_command(*words) for words in call.wire()]
+            self.awaited += [*[None] * (len(commands) - 1), call]
+            data += commands
+        return b"".join(data)
+
+    def receive(self, reply: object) -> RaceCall | None:
+        """Take the next reply; return the call that it ends."""
+        call = self.awaited.popleft()
+        if call is not None:
+            if call.is_transaction and isinstance(reply, list):
+                pairs = zip(call.commands, reply, strict=True)
+                call.reply = [_rounded(words, one) for words, one in pairs]
+            else:
+                call.reply = _rounded(call.commands[0], reply)
+            call.answered = self._tick()
+        return call
+
+
+def _rounded(words: Words, reply: object) -> object:
+    if words[0] == "TTL" and isinstance(reply, int) and reply > 0:
+        return round(reply / LIFE_S) * LIFE_S
+    return reply
