@@ -9,9 +9,10 @@ for concurrency control" (1981).  This module goes when version 4 does.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.args import Quota
@@ -28,11 +29,21 @@ from twisted_kvs.core.requests import (
     Selection,
     Write,
 )
-from twisted_kvs.core.results import Changed, Entry, Listed, Read, Rejected, Replied
+from twisted_kvs.core.results import (
+    Changed,
+    Entry,
+    Listed,
+    Read,
+    Rejected,
+    Replied,
+    Result,
+)
 from twisted_kvs.core.versions import Antichain, Version
 
 from .reads import ReadRequests
 from .writes import WriteRequests
+
+_Looking = Deferred[Result]
 
 
 class _Unread(Exception):
@@ -68,19 +79,27 @@ class OptimisticSteps:
             )
             return (version,) if entry.etag else ()
 
+        def look(kind: Operation, keys: Sequence[str], after: Payload) -> _Looking:
+            options = RequestOptions(max_staleness_s=staleness_s)
+            if kind is Operation.KEYS:
+                options = replace(options, selection=Selection(keys=tuple(keys)))
+            key = keys[0] if kind is Operation.GET else ""
+            return self._reads.look(kind, key, after, options, deadline=until)
+
         while self._runtime.now() < until:
             try:
                 stock = Stock(chain, self._runtime.wall_us())
                 replies, edits = run_steps([one.step for one in plans], stock)
             except _Unread:
                 # Only now, since a plain SET reads nothing.
-                options = RequestOptions(max_staleness_s=staleness_s)
-                payload = await self._read(keys, payload, options, found, quota=Quota())
+                payload = await self._read(keys, payload, look, found, quota=Quota())
                 continue
             if not edits:
                 return Replied(replies=replies, payload=payload)
             writes = _writes(edits, found, decided=decided)
-            result = await self._writes.change(Operation.BATCH, writes, payload)
+            result = await self._writes.change(
+                Operation.BATCH, writes, payload, deadline=until
+            )
             if isinstance(result, Changed):
                 return replace(result, replies=replies)
             assert isinstance(result, Rejected), result
@@ -96,14 +115,14 @@ class OptimisticSteps:
         self,
         keys: Sequence[str],
         payload: Payload,
-        options: RequestOptions,
+        look: Callable[[Operation, Sequence[str], Payload], _Looking],
         found: dict[str, Entry],
         *,
         quota: Quota,
     ) -> Payload:
         """Add keys to ``found``, at one moment if they fit on a page."""
         if len(keys) == 1:
-            read = await self._reads.look(Operation.GET, keys[0], payload, options)
+            read = await look(Operation.GET, keys, payload)
             assert isinstance(read, Read), read
             found[keys[0]] = Entry(keys[0])
             if version := read.version:
@@ -113,15 +132,14 @@ class OptimisticSteps:
                 )
             return read.payload
         if len(keys) <= KEYS_MAX:
-            listing = replace(options, selection=Selection(keys=tuple(keys)))
-            page = await self._reads.look(Operation.KEYS, "", payload, listing)
+            page = await look(Operation.KEYS, keys, payload)
             if isinstance(page, Listed):
                 quota.spend(sum(len(entry.value or b"") for entry in page.entries))
                 found.update((entry.key, entry) for entry in page.entries)
                 return page.payload
             assert isinstance(page, Rejected) and page.code == TooLarge.code, page
         for part in keys[: len(keys) // 2], keys[len(keys) // 2 :]:
-            payload = await self._read(part, payload, options, found, quota=quota)
+            payload = await self._read(part, payload, look, found, quota=quota)
         return payload
 
 

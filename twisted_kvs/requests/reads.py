@@ -124,14 +124,23 @@ class ReadRequests:
         return read if read.fresh and not damaged else None
 
     def look(
-        self, operation: Operation, key: str, payload: Payload, options: RequestOptions
+        self,
+        operation: Operation,
+        key: str,
+        payload: Payload,
+        options: RequestOptions,
+        *,
+        deadline: float | None = None,
     ) -> Deferred[Result]:
         """
         Answer a client's request to read.
 
         :param operation: GET, VERSIONS, or KEYS (R24) with an empty key.
+        :param deadline: if the client has waited before.
         """
         request = self._begin(operation, (Write(key),) if key else (), payload, options)
+        if deadline is not None:
+            request = msgspec.structs.replace(request, deadline=deadline)
         return self._running.run(self._answer(request))
 
     def query(

@@ -71,6 +71,8 @@ class WriteRequests:
         writes: tuple[Write, ...],
         payload: Payload,
         options: RequestOptions = NO_OPTIONS,
+        *,
+        deadline: float | None = None,
     ) -> Deferred[Result]:
         """
         Write for a client (R3); most requests have to wait for the disk only.
@@ -80,6 +82,7 @@ class WriteRequests:
 
         :param writes: one, or those of a batch, each of a different key.  All are
             written or none (R21).
+        :param deadline: if the client has waited before.
         """
         self._running.check()
         request = KeyRequest(
@@ -87,7 +90,7 @@ class WriteRequests:
             writes=writes,
             options=options,
             payload=self._group.replica.durable.expand(payload),
-            deadline=self._runtime.now() + self._runtime.settings.request_s,
+            deadline=deadline or self._runtime.now() + self._runtime.settings.request_s,
         )
         if (
             self._forwarder.answers_alone
