@@ -16,7 +16,7 @@ from itertools import count
 from random import Random
 
 from twisted_kvs.simulation.one_redis import RaceCall, demand_order
-from twisted_kvs.simulation.racing import ORDER_S, PIPELINES
+from twisted_kvs.simulation.racing import ORDER_S, PIPELINES, POLLS
 from twisted_kvs.simulation.redis_client import encode_command, read_reply
 from twisted_kvs.simulation.scripts import Racer, Scripts
 
@@ -75,13 +75,14 @@ def race(
     racing = [(one, Racer(scripts.draw(PIPELINES), tick)) for one in addresses]
     reading = Racer(scripts.draw(PIPELINES, watches=False), tick, readonly=True)
     racing.append((rng.choice(addresses), reading))
+    racing.append((rng.choice(addresses), Racer(scripts.polling(POLLS), tick)))
     closing = [(one, Racer(scripts.closing(), tick)) for one in addresses]
     longest_s = max(_together(racing), _together(closing))
     return [racer.calls for _, racer in (*racing, *closing)], longest_s
 
 
 class OrderTests(RedisServersCase):
-    """Five clients race for a key or two."""
+    """Six clients race for a key or two."""
 
     def test_the_model(self) -> None:
         """The search explains all that a real Redis replies."""

@@ -35,6 +35,7 @@ STEPS = (
         "R30",
         "WATCH misses that a key was created and deleted",
         (("if mark == _ABSENT or not version.is_seal", "if not version"),),
+        is_rare=True,
     ),
     Mutation(
         "R31",

@@ -29,8 +29,8 @@ from .violation import Violation, checking
 
 ORDER_S = 0.4
 """The order ends if the replica that decides takes longer for an answer."""
-PIPELINES = 4
-"""Of each client in a race."""
+PIPELINES, POLLS = 4, 20
+"""Of each client in a race, and of the one that only reads."""
 RACE_S = 60.0
 """Limit for a race; each reply has a limit of its own."""
 OWN_KEYS = ("r0", "r1")
@@ -86,6 +86,7 @@ class Racing:
         pipelines = scripts.draw(PIPELINES, watches=False)
         stages[0].append(self._racer(rng.choice(names), pipelines, readonly=True))
         if checked:
+            stages[0].append(self._racer(rng.choice(names), scripts.polling(POLLS)))
             stages.insert(0, [self._racer(rng.choice(names), scripts.opening())])
             stages.append([self._racer(name, scripts.closing()) for name in names])
             self._calls = [racer.calls for stage in stages for _, racer in stage]

@@ -47,6 +47,10 @@ class Scripts:
         lives = [RaceCall((("TTL", key),)) for key in self._keys]
         return [[self.call("MGET keys"), *lives]]
 
+    def polling(self, count: int) -> list[list[RaceCall]]:
+        """Return reads; one of them may come just after a write at another node."""
+        return [[self.call("MGET keys")] for _ in range(count)]
+
     def draw(self, count: int, *, watches: bool = True) -> list[list[RaceCall]]:
         """Return at least ``count`` pipelines, most of them with one call."""
         rng, pipelines = self._rng, []
