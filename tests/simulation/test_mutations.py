@@ -23,6 +23,8 @@ STORIES = {
     "divorce": "had deleted",
     "funeral": "(H26)",
     "revenant": "(H27)",
+    "logout": "exceeds VV",
+    "leftover": "any node may renew",
 }
 CHECKERS = {
     "R13": "unseen",
@@ -30,6 +32,7 @@ CHECKERS = {
     "R25": "staleness",
     "R26": "feed",
     "R29": "versions",
+    "R31": "renewals",
     "divorce": "invariants",
     "funeral": "feed",
 }
