@@ -7,6 +7,7 @@ import math
 from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.simulation.histories import SPREAD
 from twisted_kvs.simulation.one_redis import RaceCall, demand_order
 from twisted_kvs.simulation.storm import Storm
 
@@ -24,6 +25,13 @@ class HealthyTests(SynchronousTestCase):
             for draw in range(RACES):
                 storm.racing.race(seed, draw, False)
             self.assertEqual(storm.events["order found"], RACES, seed)
+
+    def test_spread(self) -> None:
+        """Found by seed 700055: the replica that decides passes no command on."""
+        storm = Storm(SPREAD, nodes=3)
+        for draw in range(RACES):
+            storm.racing.race(draw, 0, False)
+        self.assertEqual(storm.events["order found"], RACES)
 
 
 class UpdatingTests(SynchronousTestCase):

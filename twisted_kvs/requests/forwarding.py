@@ -82,11 +82,17 @@ class Forwarder:
 
         :returns: None if this node must answer, because it serves or no other does.
         """
-        targets = self.others(writing=not request.operation.reads)
+        stays = bool(request.options.steps)
+        targets = self.others(writing=not request.operation.reads, stays=stays)
         return await self.forward(request, targets) if targets else None
 
-    def others(self, *, writing: bool) -> list[Name]:
-        """List the replicas to ask; none if this node should answer itself."""
+    def others(self, *, writing: bool, stays: bool = False) -> list[Name]:
+        """
+        List the replicas to ask; none if this node should answer itself.
+
+        :param stays: whether the request is exempt from spreading, which would take it
+            out of the order of the replica that decides (R30).
+        """
         me, standing = self._members.me, self._standing.level
         able = (
             self._members.is_replica
@@ -94,7 +100,7 @@ class Forwarder:
             and not (writing and self._group.committer.full)
         )
         spread = standing is Standing.SERVING and self.runtime.settings.spread
-        if able and not spread:
+        if able and (stays or not spread):
             return []
         targets = self.targets(and_me=able)
         if able and targets[:1] == [me]:

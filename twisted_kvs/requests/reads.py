@@ -193,12 +193,13 @@ class ReadRequests:
     async def _answer(self, request: KeyRequest) -> Result:
         """Answer a read through a serving replica, or here if none can be reached."""
         await self._forwarder.ready()
+        stays = request.options.ordered or bool(request.options.steps)
         if request.options.ordered:
             answer = await self._deciding.ask(request)
             if not isinstance(answer, KeyRequest):
                 return answer
             request = answer
-        targets = self._forwarder.others(writing=False)
+        targets = self._forwarder.others(writing=False, stays=stays)
         return await self._answer_through(request, targets)
 
     async def _answer_through(self, request: KeyRequest, targets: list[Name]) -> Result:

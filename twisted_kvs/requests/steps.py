@@ -52,7 +52,7 @@ class StepRequests:
         if self._forwarder.version < STEPS_PROTOCOL:
             return False
         if way.ordered or way.needs is Needs.DECISION:
-            return not self._deciders.leads
+            return not (self._deciders.leads and self._reads.answers_alone)
         return not self._reads.answers_alone
 
     async def run(
