@@ -23,6 +23,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut, PeerUnreachable
 from twisted_kvs.core.messages import (
+    MESSAGE_BYTES_MAX,
     NextPart,
     PartAnswer,
     PeerAnswer,
@@ -470,7 +471,7 @@ class BadPeerTests(PeerCase):
         """An answer over the limit of a message is not read, even if it is signed."""
         made = self.serve(Silent)
         asked = self.ask()
-        good = answer_to(made[0].heard, b"x" * (21 * 2**20))
+        good = answer_to(made[0].heard, b"x" * (MESSAGE_BYTES_MAX + 2))
         made[0].transport.write(good[:1000])
         self.net.flush()
         self.failureResultOf(asked, BadPeerMessage)

@@ -9,6 +9,7 @@ sees one.
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import is_not
 from typing import Any, TypeVar
 
 import msgspec
@@ -62,7 +63,9 @@ def _converted(message: _Message, convert: _Conversion) -> _Message:
                 for get, change in zip(message.gets, changes, strict=True)
             ]
     if isinstance(message, Forwarded):
-        changed["results"] = [one and _result(one, convert) for one in message.results]
+        results = [one and _result(one, convert) for one in message.results]
+        if any(map(is_not, results, message.results)):
+            changed["results"] = results
     vectors = getattr(message, "vectors", None)
     if isinstance(vectors, Vectors):
         _replace_part(

@@ -485,7 +485,8 @@ class Weather:
 
         :returns: whether any node had to be added.
         """
-        if not self.events["view change asked"]:
+        # A recruit was not added if the node to ask was down.
+        if not (self.events["view change asked"] or self.scene.recruits):
             return False
         added = False
         self.heal()
