@@ -141,6 +141,19 @@ class HealthyTests(OrderCase):
             self.assertEqual(line.received(), [900_000] * 4 + [0])
         self.assertEqual(self.lines[3].ask("MGET", *[0, 1] * 15), values[:2] * 15)
 
+    def test_a_long_reply(self) -> None:
+        """A proxy waits for it, and never takes the keys for missing ones."""
+        values = [bytes([letter]) * 900_000 for letter in b"abcdef"]
+        for key, value in enumerate(values):
+            self.lines[0].ask("SET", key, value)
+        self.assertEqual(self.lines[self.other].ask("MGET", *range(6)), values)
+        self.assertEqual(self.lines[3].ask("MGET", *range(6)), values)
+        before = self.forwarded()
+        self.lines[3].send("MGET", *range(6))
+        self.cluster.advance(1, until=lambda: self.forwarded() == before + 2)
+        self.storm.weather.partition(0b1000)
+        self.assert_refused(self.lines[3].answer(limit_s=11), "ask for fewer")
+
     def test_readonly(self) -> None:
         """After READONLY a client reads at its node, also its own writes."""
         line = self.lines[self.other]

@@ -13,7 +13,7 @@ _RANK = "return version.ts, name_order(version.origin), version.actor, version.c
 _KEEPS_ALL = "return (*[x for x in chain if not dominates(version, x)], version)"
 _PAST = "past = join(self.replaced(write[0] for write in writes), payload.vector)"
 _HERE = "return join(self._floor, *upto)"
-_NONE = "upto={} if keys else {},"
+_NONE = "upto={} if covered else {},"
 _CLAIMS = "return self._delta(base, frontier, versions=versions)"
 _READ_PAYLOAD = "vector = join(self.durable.floor, payload.vector, *upto)"
 _CHECKS_BASE = "if not self._holds_all or not leq(delta.base, self._vv):"
@@ -313,7 +313,7 @@ RULES = (
     Mutation(
         "R13",
         "a forwarded write does not replace what the forwarder has",
-        (("upto={} if request.operation.reads else dict(replica.has(keys)),", _NONE),),
+        (("upto={} if covered else dict(replica.has(request.keys)),", _NONE),),
     ),
     Mutation(
         "R13",

@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from twisted_kvs.core.access_tokens import AccessToken
-from twisted_kvs.core.errors import NotServing, ValueDamaged
+from twisted_kvs.core.errors import BadRequest, NotServing, ValueDamaged
+from twisted_kvs.core.requests import WRITES_MAX
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 
@@ -54,9 +55,16 @@ class Keyspace:
         self._stock, self._earlier, self._token = stock, earlier, token
         self.wall_us = stock.wall_us
         self.edits: dict[str, Edit] = {}
-        self.loaded, self.used = Quota(), Quota()
-        """Count the stored values that commands read, and what they do with them."""
-        self._loaded_keys: set[str] = set()
+        self.used = Quota()
+        """Counts what the commands do with values."""
+        self._read_quota = Quota()
+        self._sizes: dict[str, int] = {}
+        """The stored bytes of each key that was read or deleted."""
+
+    @property
+    def stored_bytes(self) -> int:
+        """How much the step has loaded from the store."""
+        return sum(self._sizes.values())
 
     def get(self, key: str) -> Held | None:
         """
@@ -77,12 +85,12 @@ class Keyspace:
 
     def put(self, key: str, value: bytes, expires: int = 0) -> None:
         """Write a key."""
-        self._check(key, "write")
+        self._write(key)
         self.edits[key] = Edit(Held(value, expires))
 
     def renew(self, key: str, held: Held, expires: int) -> None:
         """Change only when the value of a key expires; 0: never."""
-        self._check(key, "write")
+        self._write(key)
         edit = self._edit(key)
         if edit is None:
             version = self._version(key)
@@ -97,7 +105,8 @@ class Keyspace:
 
     def delete(self, key: str) -> bool:
         """Delete a key; return whether it had a value."""
-        self._check(key, "write")
+        self._write(key)
+        self._load(key)
         had = self._held(key) is not None
         if had or self._edit(key) is None:
             self.edits[key] = Edit(None, changes=had)
@@ -127,16 +136,26 @@ class Keyspace:
 
     def _read(self, key: str) -> None:
         self._check(key, "read")
-        if key not in self._loaded_keys:
-            self._loaded_keys.add(key)
-            self.loaded.spend(
-                sum([len(v.value or b"") for v in self._stock.chain(key)])
+        self._read_quota.spend(self._load(key))
+
+    def _write(self, key: str) -> None:
+        self._check(key, "write")
+        if len(self.edits) == WRITES_MAX and key not in self.edits:
+            raise BadRequest(
+                f"this writes too many keys at once; the limit is {WRITES_MAX}"
             )
 
     def _check(self, key: str, right: str) -> None:
         if self._token is not None:
             self._token.check_right(right)
             self._token.check_key(key)
+
+    def _load(self, key: str) -> int:
+        """Count the stored bytes of a key; return them the first time, else 0."""
+        if key in self._sizes:
+            return 0
+        self._sizes[key] = sum([len(v.value or b"") for v in self._stock.chain(key)])
+        return self._sizes[key]
 
     def _edit(self, key: str) -> Edit | None:
         return self.edits.get(key) or self._earlier.get(key)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
-from twisted_kvs.core.requests import WRITES_MAX, Needs, Step
+from twisted_kvs.core.requests import Needs, Step
 
 from .args import Args
 from .command import RedisCall
@@ -21,6 +21,10 @@ from .table import KEY_COMMANDS
 
 WORK_BYTES_MAX = 4 * 2**20
 """When steps have read and replied so much, the rest of their request does not run."""
+
+
+class LongRead(Exception):
+    """Raised by a stock: a step reads more than its request has time for."""
 
 
 class StepPlan(NamedTuple):
@@ -60,6 +64,7 @@ def run_steps(
         An outcome is a list with the reply to each command; None if a watched key has
         changed; or an error, and then the step writes nothing.
     :raises ValueDamaged: if the first step should run at another replica.
+    :raises LongRead: if the stock does so for the first step.
     """
     outcomes: list[bytes] = []
     edits: dict[str, Edit] = {}
@@ -69,7 +74,7 @@ def run_steps(
         outcome: Reply
         try:
             outcome = _run(step, keyspace)
-        except ValueDamaged:
+        except (LongRead, ValueDamaged):
             if outcomes:
                 break
             raise
@@ -78,7 +83,7 @@ def run_steps(
         else:
             edits.update(keyspace.edits)
         outcomes.append(pack_reply(outcome))
-        size += len(outcomes[-1]) + keyspace.loaded.spent + keyspace.used.spent
+        size += len(outcomes[-1]) + keyspace.used.spent + keyspace.stored_bytes
         if size > WORK_BYTES_MAX:
             break
     return outcomes, edits
@@ -97,8 +102,4 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
             replies.append(command.run(keyspace, args))
         except RedisError as error:
             replies.append(error)
-    if len(keyspace.edits) > WRITES_MAX:
-        raise BadRequest(
-            f"this takes {len(keyspace.edits)} keys at once; the limit is {WRITES_MAX}"
-        )
     return replies

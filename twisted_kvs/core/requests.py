@@ -233,6 +233,8 @@ class RequestOptions(
     """Whether the replica that decides is asked first, as long as it answers (R30)."""
     skipped: tuple[Name, ...] = ()
     """Replicas that were not asked for an ordered request: they have just failed."""
+    patient: bool = False
+    """Of QUERY: whether its sender waits for a reply of many megabytes."""
 
 
 NO_OPTIONS = RequestOptions()

@@ -52,6 +52,8 @@ class Settings:
     read_hedge_s: float = 0.2
     """A forwarded read without an answer after this time is also sent to the next
     replica."""
+    long_read_s: float = 10.0
+    """Time limit of a forwarded step that reads more than fits into a usual try."""
     causal_read_s: float = 0.5
     """How long a read waits for writes that its payload names and this node lacks."""
     recency_wait_s: float = 0.5

@@ -69,9 +69,12 @@ class Deciding:
         :raises Unanswered: if that replica got the request and did not answer.
         :raises NotServing: if the replicas do not agree in time which one decides.
         """
-        replica, reads = self._group.replica, request.operation.reads
+        replica = self._group.replica
         # What a client has seen here is fresh there, too, even without a payload.
-        here = replica.durable.closed if reads else replica.has(request.keys)
+        here = replica.durable.closed
+        if not request.operation.reads and not (here and request.options.steps):
+            # This loads the values, so steps do without it if they can.
+            here = replica.has(request.keys)
         seen = join(request.payload.vector, here)
         request = msgspec.structs.replace(
             request, payload=Payload(seen, request.payload.lamport)

@@ -105,7 +105,8 @@ class Execution:
         digest = _digest(request) if request.options.id else b""
         executed = self.find(request)
         if executed is None:
-            if len(request.writes) > 1:
+            # Steps load their keys one by one, and stop when these are large.
+            if len(request.writes) > 1 and not request.options.steps:
                 self._group.replica.chains.prepare(request.keys)
             if request.conditional:
                 try:

@@ -17,7 +17,7 @@ import msgspec
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.errors import PeerError, PeerUnreachable, Removed, SlowDisk
 from twisted_kvs.core.executed import forwarding_id
 from twisted_kvs.core.forwards import Forward, Forwarded
@@ -214,14 +214,17 @@ class Forwarder:
 
         :raises PeerError: as ``send``.
         """
-        replica, keys = self._group.replica, request.keys
+        replica = self._group.replica
+        covered = request.operation.reads or leq(
+            replica.durable.vv, request.payload.vector
+        )
         message = Forward(
             operation=request.operation,
             writes=request.writes,
             options=request.options,
             vector=dict(request.payload.vector),
             lamport=request.payload.lamport,
-            upto={} if request.operation.reads else dict(replica.has(keys)),
+            upto={} if covered else dict(replica.has(request.keys)),
             budget_ms=max(1, int(limit_s * 1000)),
         )
         asked_at = self.runtime.moment()

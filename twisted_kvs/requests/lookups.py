@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
+
 from msgspec.structs import replace
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.keyspace import Stock
-from twisted_kvs.commands.steps import run_steps
+from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.hidden import hidden_versions
@@ -47,22 +49,31 @@ class Lookups:
 
     def query(self, request: KeyRequest) -> Replied:
         """
-        Run steps that only read.
+        Run steps that only read; none if the first is too long for a forwarded try.
 
         :raises ValueDamaged: if another replica should be asked.
         """
         replica, (vector, lamport) = self._group.replica, request.payload
         looked: dict[str, Antichain] = {}
+        hurried = request.asker_left is not None and not request.options.patient
+        room = WORK_BYTES_MAX if hurried else math.inf
 
         def chain(key: str) -> Antichain:
+            nonlocal room
             if key not in looked:
                 looked[key] = replica.chains.durable(key)
+                room -= sum([len(version.value or b"") for version in looked[key]])
+            if room < 0:
+                raise LongRead
             return looked[key]
 
-        replies, _ = run_steps(request.options.steps, Stock(chain, self._wall_us()))
-        seen = replica.seen(
-            (), Payload(join(vector, join_upto(looked.values())), lamport)
-        )
+        try:
+            replies, _ = run_steps(request.options.steps, Stock(chain, self._wall_us()))
+            upto = join_upto(looked.values())
+        except LongRead:
+            # Whichever replica runs it then shows at least the state of this one.
+            replies, upto = [], replica.durable.closed
+        seen = replica.seen((), Payload(join(vector, upto), lamport))
         fresh = not replica.lacks(request.key, vector)
         return Replied(replies=replies, payload=seen, fresh=fresh)
 

@@ -7,6 +7,7 @@ to a replica that serves.  Nothing is shown before it is durable.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TypeVar
 
 import msgspec
@@ -14,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
-from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
+from twisted_kvs.core.errors import Overloaded, PeerError, TooLarge, ValueDamaged
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
@@ -148,7 +149,28 @@ class ReadRequests:
     ) -> Deferred[Result]:
         """Run the steps of clients that only read these keys (R30)."""
         request = self._begin(Operation.QUERY, keys, payload, options)
-        return self._running.run(self._answer(request))
+        return self._running.run(self._query(request))
+
+    async def _query(self, request: KeyRequest) -> Result:
+        result = await self._answer(request)
+        if not isinstance(result, Replied) or result.replies:
+            return result
+        # A replica has found the step too long for a usual try.  It would look like a
+        # dead one, and a proxy would answer that the keys have no values.
+        request = msgspec.structs.replace(
+            request.with_options(patient=True, ordered=False, max_staleness_s=None),
+            payload=result.payload,
+            deadline=self._runtime.now() + self._runtime.settings.request_s,
+        )
+        if self._standing.serves:
+            return await self.read(request)
+        for name in self._forwarder.targets()[:1]:
+            with suppress(PeerError):
+                limit_s = self._runtime.settings.long_read_s
+                answer = await self._forwarder.try_one(name, request, limit_s)
+                if isinstance(answer, Replied):
+                    return answer
+        raise Overloaded("no replica has sent these values in time; ask for fewer")
 
     def _begin(
         self,
