@@ -162,7 +162,9 @@ class GivenUp:
 
     def settle(self, nodes: Iterable[Node]) -> None:
         """Let writes count again if every node that had given them up is gone."""
-        cuts = [node.replica.durable.cuts for node in nodes]
+        states = [node.replica.durable for node in nodes]
         for dot in list(self._oracle.gone):
-            if not any(above(dot, cut) for cut in cuts):
+            # A write that no node has may still be given up again.
+            there = any(state.vv.get(dot[0], 0) >= dot[1] for state in states)
+            if there and not any(above(dot, state.cuts) for state in states):
                 self._oracle.gone.discard(dot)
