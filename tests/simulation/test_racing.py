@@ -7,7 +7,7 @@ import math
 from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.simulation.histories import SPREAD
+from twisted_kvs.simulation.histories import SMALL, SPREAD
 from twisted_kvs.simulation.one_redis import RaceCall, demand_order
 from twisted_kvs.simulation.storm import Storm
 
@@ -44,6 +44,27 @@ class UpdatingTests(SynchronousTestCase):
         for draw in range(3):
             storm.step(("race", draw, 0, False))
         self.assertGreater(storm.events["Redis command"], 50)
+
+
+class StartTests(SynchronousTestCase):
+    """A node that has just started holds commands while it looks for replicas."""
+
+    def test_no_answer_from_the_replica(self) -> None:
+        """Found by seed 70: that time is part of the one second."""
+        storm = Storm(SMALL, seed=70, nodes=2, k=2, keys=3)
+        for op in (
+            ("advance", 50),
+            ("get", 2, 2, 2),
+            ("reorder", 50),
+            ("advance", 200),
+            ("rollback", 4),
+            ("batch", 0, 0, 2),
+            ("race", 39, 0, True),
+            ("mute", 1, 2),
+        ):
+            storm.step(op)
+        storm.racing.finish()
+        self.assertGreater(storm.events["Redis command"], 10)
 
 
 def _call(text: str, reply: object, sent: float, answered: float) -> RaceCall:

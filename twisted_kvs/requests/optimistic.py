@@ -61,10 +61,14 @@ class OptimisticSteps:
         self._writes = writes
 
     async def run(
-        self, plans: Sequence[StepPlan], payload: Payload, staleness_s: float | None
+        self,
+        plans: Sequence[StepPlan],
+        payload: Payload,
+        staleness_s: float | None,
+        *,
+        until: float,
     ) -> Replied | Changed:
-        """Do what ``StepRequests.run`` does."""
-        until = self._runtime.now() + self._runtime.settings.request_s
+        """Do what ``StepRequests.run`` does; its client waits ``until`` then."""
         keys = list(dict.fromkeys([key for one in plans for key in one.keys]))
         decided = plans[0].needs is Needs.DECISION
         found: dict[str, Entry] = {}

@@ -139,16 +139,21 @@ class ReadRequests:
         :param operation: GET, VERSIONS, or KEYS (R24) with an empty key.
         :param deadline: if the client has waited before.
         """
-        request = self._begin(operation, (Write(key),) if key else (), payload, options)
-        if deadline is not None:
-            request = msgspec.structs.replace(request, deadline=deadline)
+        request = self._begin(
+            operation, (Write(key),) if key else (), payload, options, deadline
+        )
         return self._running.run(self._answer(request))
 
     def query(
-        self, keys: tuple[Write, ...], payload: Payload, options: RequestOptions
+        self,
+        keys: tuple[Write, ...],
+        payload: Payload,
+        options: RequestOptions,
+        *,
+        deadline: float,
     ) -> Deferred[Result]:
         """Run the steps of clients that only read these keys (R30)."""
-        request = self._begin(Operation.QUERY, keys, payload, options)
+        request = self._begin(Operation.QUERY, keys, payload, options, deadline)
         return self._running.run(self._query(request))
 
     async def _query(self, request: KeyRequest) -> Result:
@@ -178,6 +183,7 @@ class ReadRequests:
         keys: tuple[Write, ...],
         payload: Payload,
         options: RequestOptions,
+        deadline: float | None = None,
     ) -> KeyRequest:
         self._running.check()
         return KeyRequest(
@@ -185,7 +191,7 @@ class ReadRequests:
             writes=keys,
             options=options,
             payload=self._group.replica.durable.expand(payload),
-            deadline=self._runtime.now() + self._runtime.settings.request_s,
+            deadline=deadline or self._runtime.now() + self._runtime.settings.request_s,
         )
 
     def show(

@@ -41,6 +41,7 @@ class StepRequests:
         reads: ReadRequests,
         writes: WriteRequests,
     ) -> None:
+        self._runtime = runtime
         self._forwarder = forwarder
         self._deciders = deciders
         self._reads = reads
@@ -64,11 +65,12 @@ class StepRequests:
         :param plans: unless there is only one, they write at most ``WRITES_MAX`` keys.
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
+        until = self._runtime.now() + self._runtime.settings.request_s
         # A node with a new store learns the version of its cluster meanwhile (R29).
         await self._forwarder.ready()
         staleness_s = 0.0 if way.recent else None
         if self._forwarder.version < STEPS_PROTOCOL:
-            return await self._optimistic.run(plans, payload, staleness_s)
+            return await self._optimistic.run(plans, payload, staleness_s, until=until)
         options = RequestOptions(
             steps=tuple([one.step for one in plans]),
             decided=way.needs is Needs.DECISION,
@@ -77,9 +79,11 @@ class StepRequests:
         )
         keys = tuple(map(Write, dict.fromkeys([k for one in plans for k in one.keys])))
         if way.needs is Needs.READS:
-            result = await self._reads.query(keys, payload, options)
+            result = await self._reads.query(keys, payload, options, deadline=until)
         else:
-            result = await self._writes.change(Operation.STEPS, keys, payload, options)
+            result = await self._writes.change(
+                Operation.STEPS, keys, payload, options, deadline=until
+            )
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | Changed), result

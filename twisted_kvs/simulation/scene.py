@@ -7,6 +7,7 @@ exists, so that any history can be run and shrunk.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -66,7 +67,7 @@ class Scene:
         """Nodes that were added later."""
         self.pauses: dict[int, int] = {}
         """How often each process was suspended, by boot id."""
-        self._full_at = self._slow_at = -1.0
+        self._full_at = self._slow_at = -math.inf
         """When any disk was last seen full, and slow."""
 
     def at(self, index: int) -> Name:
