@@ -53,6 +53,7 @@ class StartTests(SynchronousTestCase):
         """Found by seed 70: that time is part of the one second."""
         storm = Storm(SMALL, seed=70, nodes=2, k=2, keys=3)
         for op in (
+            ("spoil", 50),
             ("advance", 50),
             ("get", 2, 2, 2),
             ("reorder", 50),
