@@ -141,6 +141,14 @@ class HealthyTests(OrderCase):
             self.assertEqual(line.received(), [900_000] * 4 + [0])
         self.assertEqual(self.lines[3].ask("MGET", *[0, 1] * 15), values[:2] * 15)
 
+    def test_a_pipeline_behind_a_large_reply(self) -> None:
+        """It goes on when the reply has left, also if that had to wait."""
+        value = b"x" * 70_000
+        self.lines[0].ask("SET", "k", value)
+        for line in self.lines:
+            replies = self.pipeline(line, "GET k", "PING", "GETEX k EX 99", "PING")
+            self.assertEqual(replies, [value, "PONG"] * 2)
+
     def test_a_long_reply(self) -> None:
         """A proxy waits for it, and never takes the keys for missing ones."""
         values = [bytes([letter]) * 900_000 for letter in b"abcdef"]

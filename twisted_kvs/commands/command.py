@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from enum import Flag, auto
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.requests import Needs
 from twisted_kvs.metrics import Kind
 
@@ -77,6 +78,19 @@ class RedisCall(NamedTuple):
         """Return what the call needs as a step."""
         needs = self.command.needs
         return needs if isinstance(needs, Needs) else needs(self.words)
+
+    def allowed(self, token: AccessToken | None) -> list[str]:
+        """
+        Return the keys that the call names, if the client may use them so.
+
+        Whether a write also needs the right to read shows when it runs.
+        """
+        keys = self.named()
+        if token is not None and keys:
+            token.check_right("write" if self.command.writes else "read")
+            for key in keys:
+                token.check_key(key)
+        return keys
 
     def named(self) -> list[str]:
         """

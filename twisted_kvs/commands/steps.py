@@ -41,11 +41,11 @@ def plan(
     """
     Return the step for commands that use keys.
 
-    :raises KVSError: if this store cannot have one of the keys.
+    :raises KVSError: if this store cannot have one of the keys, or the client may not.
     """
     keys, needs = list(watched), {Needs.READS} if watched else set()
     for call in calls:
-        keys += call.named()
+        keys += call.allowed(token)
         needs.add(call.needs())
     commands = [(call.command.name.encode(), call.words) for call in calls]
     limit = calls[0].value_bytes_max if calls else 0

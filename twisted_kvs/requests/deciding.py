@@ -157,9 +157,11 @@ class Deciding:
         except PeerUnreachable:
             return None
         except PeerError:
+            advice = "read the key"
+            if not request.options.steps:
+                advice += ", or repeat the request with the same Idempotency-Key"
             raise Unanswered(
-                "a replica did not answer, and may have written the value: read the "
-                "key, or repeat the request with the same Idempotency-Key"
+                f"a replica did not answer, and may have written the value: {advice}"
             ) from None
         if isinstance(answer, Refused):
             # Another one must not decide because this one is busy.

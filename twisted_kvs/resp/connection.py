@@ -236,8 +236,6 @@ class RedisConnection(Protocol):
         self._reads = True
         began = self._now()
         while not self._must_wait() and self._take_next(began):
-            if self.outbox.unread_bytes > UNREAD_BYTES_MAX:
-                self.outbox.send()
             if self.stage is READING and self._now() - began > SLICE_S:
                 self._delay(0)
         self._reads = False
@@ -467,6 +465,9 @@ class RedisConnection(Protocol):
     def _put(self, replies: bytes) -> None:
         if not self._lost:
             self.outbox.put(replies, counted=len(replies))
+        if self.outbox.unread_bytes > UNREAD_BYTES_MAX:
+            # Else the next command would wait, and nothing would wake it.
+            self.outbox.send()
 
     def _deliver(self, message: Reply) -> None:
         """Send a message of a channel."""

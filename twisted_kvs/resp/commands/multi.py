@@ -31,7 +31,7 @@ def multi(client: RedisClient, args: Args) -> Reply:
 def enqueue(client: RedisClient, call: RedisCall) -> None:
     """Keep a command for EXEC."""
     assert client.queue is not None
-    call.named()
+    call.allowed(client.token())
     size = client.queued_bytes + sum(map(len, call.words))
     words = client.queued_words + len(call.words)
     limit = client.shared.node.settings.body_bytes_max
