@@ -67,7 +67,8 @@ RULES = (
         (
             (
                 "ts = min(max(wall_us, 0), COUNTER_MAX)",
-                "ts = max([wall_us, *(v.ts + 1 for v in chain)])",
+                "old = [v for w in writes for v in self.chains.applied(w[0])]\n"
+                "        ts = max([wall_us, *(v.ts + 1 for v in old)])",
             ),
         ),
     ),
