@@ -94,7 +94,8 @@ class ReadRequests:
     @property
     def answers_alone(self) -> bool:
         """Whether this node reads for clients without asking any other node."""
-        return self._forwarder.answers_alone and not self._running.stopping
+        spreads = self._runtime.settings.spread
+        return self._standing.serves and not (spreads or self._running.stopping)
 
     async def wait_for(self, payload: Payload) -> None:
         """Wait until this node has all that a payload covers, or time is up."""

@@ -59,7 +59,7 @@ class Interpreter:
     def may_do_all(self) -> bool:
         """Return whether the client may read and write all keys."""
         try:
-            token = self._client.token()
+            token = self._shared.access.token(self._client.password)
         except Unauthorized:
             return False
         return token is None or (not token.prefix and {"read", "write"} <= token.rights)
