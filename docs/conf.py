@@ -20,7 +20,7 @@ include_patterns = ["*.md", "bench/README.md", "docs/*.md"]
 exclude_patterns = [".*", "build"]
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
 # Headings down to this level can be linked to.
-myst_heading_anchors = 3
+myst_heading_anchors = 4
 # JSON in examples is shortened with "...".
 suppress_warnings = ["misc.highlighting_failure"]
 
