@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.core import compaction, replica
+from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.simulation.violation import Violation
@@ -107,3 +108,14 @@ class TwoWinnersTests(ExcuseCase):
         self.patch(Deciders, "queue", lambda self, *_: [self._members.me])
         with self.caught("conditions", "both won"):
             self.storm.clients.contest(0, 0)
+
+    def test_a_node_that_is_still_to_be_added_is_excused(self) -> None:
+        """It decides alone, for however long it waits."""
+        self.start(2)
+        name = parse_name("10.0.0.100:8080")
+        self.storm.weather.names.append(name)
+        self.cluster.start_alone(name)
+        self.cluster.advance(10)
+        races = self.storm.witness.races
+        races.look()
+        self.assertFalse(races.is_settled(self.cluster.clock.seconds()))

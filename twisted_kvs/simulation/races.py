@@ -4,7 +4,7 @@ Checks that one replica decides about conditional writes (R23).
 Two conditional writes of a key come after each other, wherever clients send them.  Only
 what ``docs/guarantees.md`` names excuses two winners: lost messages, a message or a
 process that stalls for more than a second, a process that dies, a change of the
-replicas, and two processes under one name.
+replicas, a node that is still to be added, and two processes under one name.
 """
 
 from __future__ import annotations
@@ -71,7 +71,10 @@ class Races:
             process.paused_at is not None and now - process.paused_at > STOOD_S
             for process in cluster.processes
         )
-        if excuses != self._excuses or stands or cluster.twins:
+        apart = len(cluster.nodes) > 1 and not all(
+            node.members.view.order for node in cluster.nodes.values()
+        )
+        if excuses != self._excuses or stands or apart or cluster.twins:
             self._excuses, self._quiet_since = excuses, now
 
     def is_settled(self, since: float) -> bool:
