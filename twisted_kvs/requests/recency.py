@@ -57,7 +57,7 @@ class Recency:
                 self._pulls.pull(name, connect_s=settings.connect_s) for name in behind
             ]
             pulled = DeferredList(pulls, consumeErrors=True)
-            await pulled.addTimeout(until - runtime.now(), runtime.clock)
+            await pulled.addTimeout(max(0, until - runtime.now()), runtime.clock)
             if self._behind(since):
                 # One of the two is busy with a large delta.
                 await deferLater(runtime.clock, settings.busy_wait_s)

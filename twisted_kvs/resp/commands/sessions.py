@@ -42,7 +42,7 @@ async def wait(client: RedisClient, args: Args) -> Reply:
         for name in behind if vector != own else ():
             if name != me and name not in node.exchanges.under_way:
                 node.exchanges.start(name)
-        await deferLater(node.runtime.clock, min(pause_s, until - now()))
+        await deferLater(node.runtime.clock, max(0, min(pause_s, until - now())))
         pause_s = min(2 * pause_s, LOOK_MAX_S)
 
 

@@ -1,0 +1,35 @@
+"""Catching up, where time passes while the node works."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace as Fake
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.requests.recency import Recency
+
+
+class SlowPullTests(SynchronousTestCase):
+    """A real reactor refuses a timer in the past."""
+
+    def test_time_is_up_while_a_pull_begins(self) -> None:
+        """The wait ends at once, without an error."""
+        clock = Clock()
+
+        def pull(*_: object, **__: object) -> Deferred[None]:
+            clock.advance(2)
+            return Deferred()
+
+        settings = Fake(
+            recency_wait_s=1, answer_reserve_s=0, connect_s=1, busy_wait_s=0
+        )
+        runtime = Fake(clock=clock, now=clock.seconds, settings=settings, moment=float)
+        recency = Recency(runtime, Fake(), Fake(), pulls=Fake(pull=pull))
+        self.patch(recency, "_behind", lambda _: ["peer"])
+        request = Fake(options=Fake(max_staleness_s=0), deadline=10)
+        caught_up = Deferred.fromCoroutine(recency.catch_up(request))
+        self.assertEqual([call.getTime() for call in clock.getDelayedCalls()], [2])
+        clock.advance(0)
+        self.successResultOf(caught_up)
