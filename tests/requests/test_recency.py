@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace as Fake
+from types import SimpleNamespace
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.requests.recency import Recency
+
+Fake: Any = SimpleNamespace
 
 
 class SlowPullTests(SynchronousTestCase):
