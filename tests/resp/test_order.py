@@ -46,7 +46,7 @@ class OrderCase(RedisCase):
 
 
 class HealthyTests(OrderCase):
-    """A client cannot tell the cluster from one Redis."""
+    """The cluster gives the replies that one Redis server would give."""
 
     def test_no_write_is_undone(self) -> None:
         """In whichever order Redis runs these pairs, the plain write remains."""

@@ -108,7 +108,7 @@ def is_asked(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> bool:
 
 
 def can_listen(port: int) -> bool:
-    """Tell whether a node could listen on a port of ``HOST`` now."""
+    """Return whether a node could listen on a port of ``HOST`` now."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
         # As the node will: a port that was just closed counts as free.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

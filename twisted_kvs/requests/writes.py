@@ -137,7 +137,7 @@ class WriteRequests:
     async def _answer(self, request: KeyRequest) -> Result:
         """Let a serving replica execute a request, or execute it here."""
         await self._forwarder.ready()
-        # If no replica answers in time, its push may still tell what it has executed.
+        # A replica that answers too late may still push the write that it executed.
         request = self._forwarder.with_id(request)
         if self._execution.find(request) is None:
             answer = await self._ask_others(request)

@@ -48,7 +48,7 @@ class Master:
     def __init__(
         self, node: Node, state: PortState, channels: Channels, own: RedisAddress
     ) -> None:
-        """Tell the other nodes that this one is at ``own``, until it drains."""
+        """Announce ``own`` as the Redis address of this node, until it drains."""
         self._node, self._state, self._channels = node, state, channels
         self._own = own
         self._probes: dict[Name, list[Deferred[bool]]] = {}
