@@ -109,13 +109,26 @@ class TwoWinnersTests(ExcuseCase):
         with self.caught("conditions", "both won"):
             self.storm.clients.contest(0, 0)
 
-    def test_a_node_that_is_still_to_be_added_is_excused(self) -> None:
-        """It decides alone, for however long it waits."""
+    def start_beside_a_recruit(self) -> None:
+        """Start two members, and a node that nobody adds."""
         self.start(2)
         name = parse_name("10.0.0.100:8080")
         self.storm.weather.names.append(name)
         self.cluster.start_alone(name)
+        self.storm.events["recruited"] += 1
         self.cluster.advance(10)
-        races = self.storm.witness.races
-        races.look()
-        self.assertFalse(races.is_settled(self.cluster.clock.seconds()))
+
+    def test_a_node_that_is_still_to_be_added_is_excused(self) -> None:
+        """It decides alone, for however long it waits."""
+        self.start_beside_a_recruit()
+        self.storm.clients.contest(0, 0)
+        self.cluster.advance(1)
+        winners = [n.replica.etag("k0", wall_us=0) for n in self.cluster.nodes.values()]
+        self.assertEqual(len(set(winners)), 2)
+
+    def test_the_members_beside_it_are_not(self) -> None:
+        """Here every replica decides."""
+        self.start_beside_a_recruit()
+        self.patch(Deciders, "queue", lambda self, *_: [self._members.me])
+        with self.caught("conditions", "both won"):
+            self.storm.clients.contest(0, 0)

@@ -4,7 +4,8 @@ Checks that one replica decides about conditional writes (R23).
 Two conditional writes of a key come after each other, wherever clients send them.  Only
 what ``docs/guarantees.md`` names excuses two winners: lost messages, a message or a
 process that stalls for more than a second, a process that dies, a change of the
-replicas, a node that is still to be added, and two processes under one name.
+replicas, and two processes under one name.  A node that is still to be added is a store
+of its own: its writes race with no others.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import math
 from collections import Counter
 from collections.abc import Callable
 
-from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
 
@@ -57,6 +58,7 @@ class Races:
         self._events = events
         self._exists = exists
         self._excuses = 0
+        self._apart: set[Name] = set()
         self._quiet_since = -math.inf
         self._granted: dict[str, list[tuple[float, Version]]] = {}
         """By key, each with its time."""
@@ -71,11 +73,16 @@ class Races:
             process.paused_at is not None and now - process.paused_at > STOOD_S
             for process in cluster.processes
         )
-        apart = len(cluster.nodes) > 1 and not all(
-            node.members.view.order for node in cluster.nodes.values()
-        )
-        if excuses != self._excuses or stands or apart or cluster.twins:
+        apart = {name for name, node in cluster.nodes.items() if _is_alone(node)}
+        joined = self._apart - apart
+        self._apart = apart if len(cluster.nodes) > 1 else set()
+        if excuses != self._excuses or stands or joined or cluster.twins:
             self._excuses, self._quiet_since = excuses, now
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether no node is still to be added."""
+        return not self._apart
 
     def is_settled(self, since: float) -> bool:
         """Return whether nothing has excused two winners from then on."""
@@ -84,6 +91,8 @@ class Races:
     def minted(self, node: Node, version: Version) -> None:
         """Check that a node which grants a write knows all that were granted before."""
         self.look()
+        if self._apart and _is_alone(node):
+            return
         granted = self._granted.setdefault(version.key, [])
         for at, rival in granted:
             if not self.is_settled(at):
@@ -94,3 +103,7 @@ class Races:
             )
             self._events["race decided"] += rival.actor != version.actor
         granted.append((self._cluster.clock.seconds(), version))
+
+
+def _is_alone(node: Node) -> bool:
+    return not node.members.view.order

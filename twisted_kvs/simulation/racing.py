@@ -227,6 +227,8 @@ class Racing:
         processes = [self._scene.main(name) for name in self._scene.names]
         return (
             self._witness.races.is_settled(self._began)
+            # A race has a client at each node.
+            and self._witness.races.is_whole
             and self._late_at < self._began - ANSWER_S
             and not cluster.network.faults.cuts
             and all(one is not None and one.paused_at is None for one in processes)
