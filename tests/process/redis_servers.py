@@ -6,11 +6,14 @@ import os
 import shutil
 import socket
 import subprocess
+import tempfile
+from pathlib import Path
 
 from .harness import ProcessCase, start_all, wait_serving, wait_until
 
 SEED = int(os.environ.get("KVS_ORACLE_SEED", "0"))
 REPLY_S = 60.0
+IN_MEMORY = Path("/dev/shm")
 Address = tuple[str, int]
 
 
@@ -39,11 +42,15 @@ class RedisServersCase(ProcessCase):
     def start_nodes(self, names: list[str]) -> list[Address]:
         """Start a cluster, and return its ports for Redis clients."""
         ports = []
+        # These tests compare replies.  A disk that stalls would give "UNKNOWN".
+        place = tempfile.mkdtemp(dir=IN_MEMORY if IN_MEMORY.is_dir() else None)
+        self.addCleanup(shutil.rmtree, place, ignore_errors=True)
         for name in names:
             host, port = name.split(":")
             ports.append((host, int(port) + 50))
             listen = f"tcp:{int(port) + 50}:interface={host}"
-            self.node(name, K="3", VIEW=",".join(names), KVS_REDIS_LISTEN=listen)
+            settings = {"KVS_REDIS_LISTEN": listen, "KVS_DATA_DIR": f"{place}/{host}"}
+            self.node(name, K="3", VIEW=",".join(names), **settings)
         start_all(self.nodes)
         for name in names[:3]:
             wait_serving(name)
