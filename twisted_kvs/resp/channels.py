@@ -15,6 +15,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twisted_kvs.commands.globs import Matcher, check_length, fixed_beginning, matcher
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
@@ -22,7 +23,6 @@ from twisted_kvs.core.requests import NOW, Following
 from twisted_kvs.node import Node
 from twisted_kvs.requests.watching import Watch
 
-from .globs import Matcher, check_length, fixed_beginning, matcher
 from .pace import TimeSlice
 
 OF_KEY, OF_EVENT = b"__keyspace@0__:", b"__keyevent@0__:"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 
 from twisted_kvs.commands.args import SYNTAX, Args, Quota, integer
+from twisted_kvs.commands.globs import Matcher, fixed_beginning, literal, matcher
 from twisted_kvs.commands.replies import (
     OK,
     RedisError,
@@ -14,7 +15,6 @@ from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.requests import LISTED_MAX, WRITES_MAX, Needs, Selection
 from twisted_kvs.core.results import Listed
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.globs import Matcher, fixed_beginning, literal, matcher
 
 LISTED_KEYS_MAX = 100_000
 """Limit for KEYS, whose answer is one reply."""

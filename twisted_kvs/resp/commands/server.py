@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.command import Command
+from twisted_kvs.commands.globs import check_length, matcher
 from twisted_kvs.commands.replies import (
     OK,
     RedisError,
@@ -15,7 +16,6 @@ from twisted_kvs.commands.replies import (
     Verbatim,
 )
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.globs import check_length, matcher
 
 from .connection import VERSION
 

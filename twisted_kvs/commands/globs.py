@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable
 from typing import TypeAlias
 
-from twisted_kvs.commands.replies import RedisError
+from .replies import RedisError
 
 PATTERN_BYTES_MAX = 1024
 _PART = re.compile(rb"\[(\^?)((?:\\.|[^]]-.|[^]])*+)\]?|\*+|\\?.", re.DOTALL)
