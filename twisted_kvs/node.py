@@ -25,11 +25,13 @@ from .core.forwards import Forward, ForwardGets
 from .core.membership import fresh_state
 from .core.messages import (
     NOT_SERVING,
+    CountSubscribers,
     Exchange,
     Hello,
     NextPart,
     PeerAnswer,
     PeerRequest,
+    Publish,
     Pull,
     Push,
     Refused,
@@ -61,6 +63,7 @@ from .requests.forwarded import ForwardedRequests
 from .requests.forwarding import Forwarder
 from .requests.lookups import Lookups
 from .requests.pace import Pace
+from .requests.publishing import Publishing
 from .requests.readiness import find_obstacle
 from .requests.reads import ReadRequests
 from .requests.recency import Recency
@@ -234,6 +237,7 @@ class Node:
             reads=self.reads,
             writes=self.writes,
         )
+        self.publishing = Publishing(runtime, members, messenger=messenger)
         self.view_requests = ViewRequests(
             *base, standing=standing, views=views, messenger=messenger
         )
@@ -369,7 +373,7 @@ class Node:
                 messenger.heard(sender, boot_id)
                 if header is not None:
                     messenger.learn_header(sender, boot_id, header)
-                answer = await self._answer_member(sender, request, asker_left)
+                answer = await self._answer_member(sender, boot_id, request, asker_left)
             return messenger.written_for(sender, answer)
         except Exception:
             return self._refuse(Failure(), sender)
@@ -385,7 +389,11 @@ class Node:
         return Refused(400, f"the sender uses the name of this node, {self.me}")
 
     async def _answer_member(
-        self, sender: Name, request: PeerRequest, asker_left: Callable[[], bool]
+        self,
+        sender: Name,
+        boot_id: int,
+        request: PeerRequest,
+        asker_left: Callable[[], bool],
     ) -> PeerAnswer:
         match request:
             case Hello():
@@ -406,6 +414,10 @@ class Node:
                 )
             case ForwardGets():
                 return self._forwarded.answer_gets(request)
+            case Publish():
+                return await self.publishing.answer(sender, boot_id, request)
+            case CountSubscribers():
+                return await self.publishing.answer_count(sender, request)
             case Tell():
                 self.view_requests.told(sender, request)
                 await self.committer.durable(self.replica.last_commit)

@@ -18,6 +18,7 @@ from twisted_kvs.core.forwards import (
 )
 from twisted_kvs.core.gossip import DIGEST_BYTES
 from twisted_kvs.core.messages import (
+    CountSubscribers,
     Delta,
     Exchange,
     ExchangeAnswer,
@@ -28,6 +29,8 @@ from twisted_kvs.core.messages import (
     PartAnswer,
     PeerAnswer,
     PeerRequest,
+    Publish,
+    PublishAnswer,
     Pull,
     PullAnswer,
     Push,
@@ -35,6 +38,7 @@ from twisted_kvs.core.messages import (
     RedisAddress,
     Refused,
     Standing,
+    SubscriberCounts,
     Tell,
     TellAnswer,
     Vectors,
@@ -165,6 +169,14 @@ def requests() -> SearchStrategy[PeerRequest]:
             ),
         ),
         st.builds(
+            Publish,
+            number=NATURALS,
+            messages=st.lists(st.tuples(st.binary(), st.binary()), max_size=3),
+            vector=VECTORS,
+            lamport=NATURALS,
+        ),
+        st.builds(CountSubscribers, names=st.lists(st.binary(), max_size=3)),
+        st.builds(
             Tell,
             header=headers(),
             view=kvs.views().map(lambda view: view.entries),
@@ -232,5 +244,7 @@ def answers() -> SearchStrategy[PeerAnswer]:
             ),
         ),
         st.builds(TellAnswer, headers()),
+        st.builds(PublishAnswer, st.lists(NATURALS, max_size=3)),
+        st.builds(SubscriberCounts, st.dictionaries(st.binary(), NATURALS, max_size=3)),
         st.builds(Refused, st.integers(400, 599), st.text(max_size=20)),
     )

@@ -97,6 +97,33 @@ class AccessTests(OneNodeCase):
             self.assert_refused(self.ask("AUTH", token), "NOPERM")
         self.assertEqual(self.ask("AUTH", self.token("read")), "OK")
 
+    def test_messages(self) -> None:
+        """Channels need the prefix, as keys do: read to subscribe, write to publish."""
+        self.ask("HELLO", 3, "AUTH", "default", self.token("read", prefix="cart/"))
+        self.assertIsInstance(self.ask("PSUBSCRIBE", "cart/*"), list)
+        self.assertIsInstance(self.ask("SUBSCRIBE", "cart/1"), list)
+        for command in ("PUBLISH cart/1 x", "SUBSCRIBE news", "PSUBSCRIBE cart*"):
+            self.assert_refused(self.ask(*command.split()), "NOPERM")
+        self.assert_refused(self.ask("PSUBSCRIBE", b"c\xffart/*"), "NOPERM")
+        other = self.connect()
+        other.ask("AUTH", self.token("read", "write", prefix="news/"))
+        for command in (
+            "PUBLISH cart/1 x",
+            "PUBSUB NUMSUB cart/1",
+            "PUBSUB CHANNELS *",
+        ):
+            self.assert_refused(other.ask(*command.split()), "NOPERM")
+        self.assertEqual(other.ask("PUBSUB", "CHANNELS"), [])
+        self.assertEqual(other.ask("PUBSUB", "NUMPAT"), 0)
+        other.ask("AUTH", self.token("write", prefix="cart/"))
+        self.assertEqual(other.ask("PUBLISH", "cart/1", "x"), 2)
+
+    def test_a_prefix_of_the_notifications(self) -> None:
+        """It does not open the notifications about other keys."""
+        self.ask("AUTH", self.token("read", prefix="__"))
+        for pattern in ("__*", "__keyspace@*", "__keyevent@0__:*", "__keyspace@0__:*"):
+            self.assert_refused(self.ask("PSUBSCRIBE", pattern), "NOPERM")
+
     def test_a_prefix_with_a_star(self) -> None:
         """FLUSHDB deletes the keys that begin with it."""
         self.ask("AUTH", self.token("read", "write"))

@@ -74,15 +74,11 @@ class ChannelTests(RedisCase):
         self.assertIn(message, line.received())
 
     def test_refused(self) -> None:
-        """A channel in which nothing is ever said is an error, as is too much."""
+        """Too many channels are an error, and then the client joins none of them."""
         line = self.connect(0)
-        self.assert_refused(line.ask("SUBSCRIBE", "news"), "cannot publish")
-        self.assert_refused(
-            line.ask("PUBLISH", "news", "x"), "PUBLISH is not supported"
-        )
         names = [f"{KEYS}{number}" for number in range(CHANNELS_MAX + 1)]
         self.assert_refused(line.ask("SUBSCRIBE", *names), f"limit is {CHANNELS_MAX}")
-        self.assert_refused(line.ask("SUBSCRIBE", names[0], "news"), "cannot publish")
+        self.assert_refused(line.ask("SUBSCRIBE", names[0], "n" * 1025), "1024 bytes")
         self.assertEqual(line.ask("PING"), "PONG")
         self.patch(channels, "PATTERNS_MAX", 2)
         self.subscribed(0, *names[:2], command="PSUBSCRIBE")

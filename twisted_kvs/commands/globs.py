@@ -62,9 +62,14 @@ def _choice(inside: bytes, *, negated: bool) -> bytes:
 
 def fixed_beginning(pattern: bytes) -> str:
     """Return what every text in UTF-8 begins with that matches."""
+    return fixed_bytes(pattern).decode(errors="ignore")
+
+
+def fixed_bytes(pattern: bytes) -> bytes:
+    """Return the bytes that every match begins with."""
     found = _FIXED.match(pattern)
     assert found is not None
-    return re.sub(rb"(?s)\\(.)", rb"\1", found[0]).decode(errors="ignore")
+    return re.sub(rb"(?s)\\(.)", rb"\1", found[0])
 
 
 def literal(text: str) -> bytes:

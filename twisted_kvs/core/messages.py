@@ -12,6 +12,7 @@ Requests and their answers; any request can also be answered by ``Refused``::
     Exchange  -> ExchangeAnswer    Forward -> Forwarded
     Pull      -> PullAnswer        Tell    -> TellAnswer
     NextPart  -> PartAnswer        ForwardGets -> Forwarded
+    Publish   -> PublishAnswer     CountSubscribers -> SubscriberCounts
 """
 
 from __future__ import annotations
@@ -256,6 +257,44 @@ class TellAnswer(PeerMessage, frozen=True):
     header: Header
 
 
+class Publish(PeerMessage, frozen=True, kw_only=True):
+    """Messages that clients have published (R36).  From protocol version 5 on."""
+
+    number: Natural
+    """Grows with each batch that the sender's process sends."""
+    messages: list[tuple[bytes, bytes]]
+    """Channels and texts."""
+    vector: WireVector
+    """Covers what the Redis clients of the sender have seen or written."""
+    lamport: Natural
+
+
+class PublishAnswer(PeerMessage, frozen=True):
+    """Answers Publish when the subscribers have been sent its messages."""
+
+    counts: list[Natural]
+    """How many have got each message; empty if the batch was dropped."""
+
+
+class CountSubscribers(PeerMessage, frozen=True, kw_only=True):
+    """Asks which channels have subscribers (R36).  From protocol version 5 on."""
+
+    names: list[bytes] = []
+    """Only these; empty: all."""
+    matching: bytes = b"*"
+    """Only those that this pattern matches."""
+    of_patterns: bool = False
+    """Whether it asks for patterns instead."""
+
+
+class SubscriberCounts(PeerMessage, frozen=True):
+    """Answers CountSubscribers."""
+
+    counts: dict[bytes, Natural]
+    complete: bool = True
+    """False if the names would not fit."""
+
+
 NOT_SERVING = 421
 """The asking peer should try another node.  Not 503: the peer would take it for
 overload, and for the whole cluster if no other replica is left."""
@@ -273,7 +312,16 @@ class Refused(PeerMessage, frozen=True):
 
 
 PeerRequest: TypeAlias = (
-    Hello | Exchange | Pull | NextPart | Push | Forward | ForwardGets | Tell
+    Hello
+    | Exchange
+    | Pull
+    | NextPart
+    | Push
+    | Forward
+    | ForwardGets
+    | Tell
+    | Publish
+    | CountSubscribers
 )
 PeerAnswer: TypeAlias = (
     HelloAnswer
@@ -285,5 +333,7 @@ PeerAnswer: TypeAlias = (
     | ForwardAnswer
     | GetAnswers
     | TellAnswer
+    | PublishAnswer
+    | SubscriberCounts
     | Refused
 )

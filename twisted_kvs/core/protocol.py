@@ -18,6 +18,8 @@ a message or lose a part of it."""
 
 STEPS_PROTOCOL = 5
 """The first one in which replicas run steps (R30), and rank renewals (R31)."""
+CHANNELS_PROTOCOL = 5
+"""The first one with messages of clients and events of keys (R36)."""
 ALL_PROTOCOL = 5
 """The first one with ``Following.all`` and ``RequestOptions.hidden`` (R21)."""
 

@@ -25,7 +25,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
 from twisted_kvs.core.forwards import Forward, ForwardGets
-from twisted_kvs.core.messages import PeerRequest, Push, Tell
+from twisted_kvs.core.messages import PeerRequest, Publish, Push, Tell
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Traffic
@@ -49,7 +49,7 @@ QUESTIONS_MAX = 64
 connections to a peer are made at the same time."""
 PEERS_MAX = 64
 """Peers whose connections are kept; a peer with requests in progress always counts."""
-_OFTEN = Push, Forward, ForwardGets
+_OFTEN = Push, Forward, ForwardGets, Publish
 """Requests that accompany those of clients.  With treq they would take more CPU time
 than all the rest."""
 

@@ -1,40 +1,31 @@
 """
-Tells clients which keys change: Redis' keyspace notifications, from the feed (R26).
+The subscriptions at one node, and the delivery of messages to them (R36).
 
-The node reads the feed once for all subscribers, and only while there are any.  So it
-works at every node, also at a proxy.  As in Redis, a client that was not connected has
-missed what has changed since.
+As in Redis, nothing is kept for a client that is not connected.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
-from twisted.internet.task import deferLater
-from twisted.logger import Logger
-from twisted.python.failure import Failure
-
-from twisted_kvs.commands.globs import Matcher, check_length, fixed_beginning, matcher
+from twisted_kvs.commands.globs import Matcher, matcher
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
-from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import NOW, Following
+from twisted_kvs.core.messages import CountSubscribers, SubscriberCounts
+from twisted_kvs.core.payload import Payload
 from twisted_kvs.node import Node
-from twisted_kvs.requests.watching import Watch
 
+from .channel_names import check_name, hears_events
+from .notifications import Notifications
 from .pace import TimeSlice
+from .session import RedisSession
 
-OF_KEY, OF_EVENT = b"__keyspace@0__:", b"__keyevent@0__:"
 CHANNELS_MAX = 1000
 """Limit for the channels and patterns of one client."""
 NAMES_MAX, PATTERNS_MAX = 100_000, 5000
-"""Limits for the different channels and patterns of a node.  Each change of a key is
-compared with each pattern."""
-NAME_BYTES_MAX = 1024
-RETRY_S = 0.1
-_OF_SENTINELS = (b"+", b"-", b"__sentinel__:")
-"""Clients subscribe to these at a Sentinel.  Only ``+switch-master`` has messages."""
+"""Limits for the different channels and patterns of a node.  Each message is compared
+with each pattern."""
+LISTED_BYTES_MAX = 8 * 2**20
+"""Limit for the names that a node lists for PUBSUB; all of its patterns fit."""
 
 Deliver = Callable[[Reply], None]
 
@@ -42,26 +33,29 @@ Deliver = Callable[[Reply], None]
 class Channels:
     """The subscriptions at one node."""
 
-    _log = Logger()
-
-    def __init__(self, node: Node, pace: TimeSlice) -> None:
-        """Begin without any."""
-        self._node, self._pace = node, pace
+    def __init__(self, node: Node, session: RedisSession, pace: TimeSlice) -> None:
+        """Begin without any, and hear what clients publish at any node."""
+        self._session, self._pace = session, pace
         self._names: dict[bytes, dict[Deliver, None]] = {}
         self._patterns: dict[bytes, dict[Deliver, None]] = {}
         self._matchers: dict[bytes, Matcher] = {}
-        self._since = NOW
-        self._watch: Watch | None = None
-        self._reading: Deferred[None] | None = None
+        self._of_events = 0
+        """How many of the channels and patterns need notifications."""
+        self.notifications = Notifications(node, self.hear)
+        node.publishing.attach(self)
 
     def __len__(self) -> int:
         """Return the number of channels and patterns."""
         return len(self._names) + len(self._patterns)
 
+    @property
+    def pattern_count(self) -> int:
+        return len(self._patterns)
+
     def check(self, names: Collection[bytes], *, pattern: bool) -> None:
         """Raise an error unless a client may join all of these."""
         for name in names:
-            _check(name, pattern=pattern)
+            check_name(name)
         table = self._patterns if pattern else self._names
         most, what = (PATTERNS_MAX, "patterns") if pattern else (NAMES_MAX, "channels")
         if len(table) + sum(name not in table for name in names) > most:
@@ -71,33 +65,39 @@ class Channels:
         """
         Deliver what is said in a channel from now on.
 
-        :raises KVSError: if the feed cannot be read.
+        :raises KVSError: if it needs notifications, and the feed cannot be read.
         """
         await self._pace.keep()
-        if self._watch is None and not is_of_sentinels(name):
-            await self._open()
+        of_events = hears_events(name, pattern=pattern)
+        if of_events:
+            await self.notifications.start()
         table = self._patterns if pattern else self._names
-        if name not in table:
-            # Others may have joined since the check.
-            self.check([name], pattern=pattern)
-            table[name] = {}
-            if pattern:
-                self._matchers[name] = matcher(name)
-        table[name][deliver] = None
-        if self._reading is None and self._watch is not None:
-            self._reading = ensureDeferred(self._read()).addErrback(self._failed)
+        try:
+            if name not in table:
+                # Others may have joined since the check.
+                self.check([name], pattern=pattern)
+                table[name] = {}
+                self._of_events += of_events
+                if pattern:
+                    self._matchers[name] = matcher(name)
+            table[name][deliver] = None
+        finally:
+            if of_events and not self._of_events:
+                self.notifications.stop()
 
     def leave(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
-        """Deliver nothing more from a channel."""
+        """Deliver nothing more from a channel that was joined."""
         table = self._patterns if pattern else self._names
-        listeners = table.get(name, {})
-        listeners.pop(deliver, None)
-        if not listeners:
-            table.pop(name, None)
-            if pattern:
-                self._matchers.pop(name, None)
-        if not self:
-            self.stop()
+        del table[name][deliver]
+        if table[name]:
+            return
+        del table[name]
+        if pattern:
+            del self._matchers[name]
+        if hears_events(name, pattern=pattern):
+            self._of_events -= 1
+            if not self._of_events:
+                self.notifications.stop()
 
     def listeners(self, name: bytes) -> list[tuple[Deliver, list[bytes]]]:
         """List the subscribers of a channel, each with the beginning of a message."""
@@ -108,91 +108,46 @@ class Channels:
                 found += [(one, beginning) for one in self._patterns[pattern]]
         return found
 
-    def stop(self) -> None:
-        """Read the feed no more."""
-        if self._reading is not None:
-            self._reading.cancel()
-        self._close()
-        self._since = NOW
+    async def hear(self, channel: bytes, text: bytes, past: Payload) -> int:
+        """
+        Deliver a message to the subscribers at this node; return to how many.
 
-    def _close(self) -> None:
-        watch, self._watch = self._watch, None
-        if watch is not None:
-            watch.close()
-
-    async def _open(self) -> None:
-        following = Following(since=self._since, values=False)
-        watch = await self._node.watch(following, EMPTY_PAYLOAD, ends=False)
-        if self._watch is None:
-            self._watch = watch
-        else:
-            watch.close()
-
-    async def _read(self) -> None:
-        """Read the feed; continue at its last checkpoint if it ends."""
-        while self:
-            try:
-                if self._watch is None:
-                    await self._open()
-                assert self._watch is not None
-                page = await self._watch.next()
-            except KVSError:
-                page = None
-            if page is None:
-                self._close()
-                await deferLater(self._node.runtime.clock, RETRY_S)
-                continue
-            self._since = page.checkpoint
-            for entry in page.entries:
-                key, event = (
-                    entry.key.encode(),
-                    b"del" if entry.value is None else b"set",
-                )
-                await self._say(OF_KEY + key, event)
-                await self._say(OF_EVENT + event, key)
-
-    def _failed(self, failure: Failure) -> None:
-        self._reading = None
-        self._close()
-        if not failure.check(CancelledError):
-            self._log.failure("internal error in notifications", failure)
-
-    async def _say(self, name: bytes, message: bytes) -> None:
-        for deliver in list(self._names.get(name, ())):
-            deliver(Pushed([b"message", name, message]))
+        :param past: covers the writes that they must find afterwards.
+        """
+        await self._pace.keep()
+        heard = 0
+        if listeners := self._names.get(channel):
+            heard += await self._tell(listeners, [b"message", channel, text], past)
         for pattern, matches in list(self._matchers.items()):
             await self._pace.keep()
-            if matches(name):
-                for deliver in list(self._patterns.get(pattern, ())):
-                    deliver(Pushed([b"pmessage", pattern, name, message]))
-        await self._pace.keep()
+            if matches(channel) and (listeners := self._patterns.get(pattern)):
+                message: list[Reply] = [b"pmessage", pattern, channel, text]
+                heard += await self._tell(listeners, message, past)
+        return heard
 
+    async def _tell(
+        self, listeners: dict[Deliver, None], message: list[Reply], past: Payload
+    ) -> int:
+        self._session.learn(past)
+        heard = 0
+        for deliver in list(listeners):
+            await self._pace.keep()
+            # A client that has unsubscribed would take a message for its next reply.
+            if deliver in listeners:
+                deliver(Pushed(message))
+                heard += 1
+        return heard
 
-def _check(name: bytes, *, pattern: bool) -> None:
-    """Raise an error if a channel stays silent forever."""
-    if len(name) > NAME_BYTES_MAX:
-        raise RedisError(f"ERR the limit for a channel is {NAME_BYTES_MAX} bytes")
-    if pattern:
-        check_length(len(name))
-    begins = fixed_beginning(name).encode() if pattern else name
-    spoken = (OF_KEY, OF_EVENT)
-    if begins.startswith((*spoken, *_OF_SENTINELS)):
-        return
-    if not pattern or not any(one.startswith(begins) for one in spoken):
-        raise RedisError(
-            "ERR this channel is not supported, because clients cannot publish: "
-            f"expected {OF_KEY.decode()}KEY or {OF_EVENT.decode()}set or del"
-        )
-
-
-def is_of_sentinels(name: bytes) -> bool:
-    """Return whether a channel or pattern is one that says nothing about keys."""
-    return name.startswith(_OF_SENTINELS)
-
-
-def keys_of(name: bytes, *, pattern: bool) -> str:
-    """Return what all keys begin with that a channel or pattern may name."""
-    if not name.startswith(OF_KEY):
-        return ""
-    key = name.removeprefix(OF_KEY)
-    return fixed_beginning(key) if pattern else key.decode(errors="replace")
+    async def count(self, question: CountSubscribers) -> SubscriberCounts:
+        """Return the channels or patterns that a question names, with their clients."""
+        table = self._patterns if question.of_patterns else self._names
+        matches = matcher(question.matching)
+        counts, size = {}, 0
+        for name in question.names or list(table):
+            await self._pace.keep()
+            if name in table and matches(name):
+                counts[name] = len(table[name])
+                size += len(name)
+                if size > LISTED_BYTES_MAX:
+                    return SubscriberCounts({}, complete=False)
+        return SubscriberCounts(counts)

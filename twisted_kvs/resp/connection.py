@@ -28,6 +28,7 @@ from zope.interface import implementer
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import KVSError, Overloaded, TooLarge, Unauthorized
 from twisted_kvs.core.requests import WRITES_MAX
+from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
 from twisted_kvs.limits.outbox import Outbox
 from twisted_kvs.limits.port import Port
 from twisted_kvs.metrics import Kind
@@ -50,8 +51,8 @@ PIPELINE_SHARE = 4
 """Then a connection may keep one such part of the limit for request bodies."""
 UNREAD_BYTES_MAX = 64 * 1024
 """If a client has not read more than this of its replies, its next command waits."""
-MESSAGES_BYTES_MAX = 1024 * 1024
-"""A subscriber that leaves more than this unread is disconnected."""
+MESSAGES_BYTES_MAX = 8 * 1024 * 1024
+"""The next message disconnects a subscriber that has left more than this unread."""
 FREE_BYTES = 64 * 1024
 """An incomplete command above this takes from the limit for request bodies."""
 COMMAND_S = 30.0
@@ -473,13 +474,17 @@ class RedisConnection(Protocol):
         """Send a message of a channel."""
         if self.stage is CLOSING or self._lost or not self._may_listen():
             return
-        encoded = encode(message, self.client.protocol)
-        if self.outbox.put(encoded, counted=len(encoded)):
+        encoded, outbox = encode(message, self.client.protocol), self.outbox
+        is_behind = outbox.unread_bytes > MESSAGES_BYTES_MAX
+        if outbox.put(encoded, counted=len(encoded)):
             self._port.send_soon(self)
-        if self.outbox.unread_bytes > UNREAD_BYTES_MAX:
-            self.outbox.send()
-        if self.outbox.unread_bytes > MESSAGES_BYTES_MAX:
+        # Subscribers must leave room for the replies to other clients.
+        crowds = self._state.answers.used > ANSWER_BYTES_MAX // 2
+        if crowds or outbox.unread_bytes > UNREAD_BYTES_MAX:
+            outbox.send()
+        if outbox.full and (is_behind or crowds):
             self.abort()
+            outbox.forget()
 
     def _may_listen(self) -> bool:
         """Return whether the token of a subscriber is valid; else disconnect it."""

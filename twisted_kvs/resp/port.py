@@ -54,13 +54,14 @@ class RedisPort(Port, Factory):
         runtime = node.runtime
         super().__init__(state, runtime.clock)
         pace = TimeSlice(runtime.clock)
-        channels = Channels(node, pace)
+        session = RedisSession(node)
+        channels = Channels(node, session, pace)
         self._certificates = certificates
         self._log = RequestLog() if logs_requests else None
         self.shared = Shared(
             node=node,
             commands=COMMANDS,
-            session=RedisSession(node),
+            session=session,
             channels=channels,
             master=Master(node, state, channels, address or RedisAddress()),
             pace=pace,

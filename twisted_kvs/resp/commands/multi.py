@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Coroutine
 
+from twisted.internet.defer import Deferred, ensureDeferred
+
 from twisted_kvs.commands.args import Args, Quota
 from twisted_kvs.commands.command import RedisCall, Runs
 from twisted_kvs.commands.replies import OK, Encoded, NoArray, RedisError, Reply, Status
@@ -11,6 +13,8 @@ from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
 from twisted_kvs.resp.wire import encode, encode_error
+
+from .publishing import check_message, publish
 
 QUEUED_MAX, QUEUED_WORDS_MAX = 10_000, 50_000
 """Limits for the commands between MULTI and EXEC, and for their arguments."""
@@ -32,6 +36,8 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
     """Keep a command for EXEC."""
     assert client.queue is not None
     call.allowed(client.token())
+    if call.command.run is publish:
+        check_message(client, call.words)
     size = client.queued_bytes + sum(map(len, call.words))
     words = client.queued_words + len(call.words)
     limit = client.shared.node.settings.body_bytes_max
@@ -59,6 +65,7 @@ async def execute(client: RedisClient, args: Args) -> Reply:
     Run the commands since MULTI: those with keys together, then the others.
 
     A command that lists keys takes several turns, so it ends a part that is atomic.
+    Messages follow the writes of their part, and are not sent if these fail (R36).
     """
     queue, spoilt, watched = client.queue, client.spoilt, client.watched
     if queue is None:
@@ -67,28 +74,36 @@ async def execute(client: RedisClient, args: Args) -> Reply:
     if spoilt:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
     replies: list[Reply] = []
+    sent: dict[int, Deferred[Reply]] = {}
     quota = Quota()
     for part in _parts(queue):
         calls = [call for call in part if call.command.keys]
+        failed: KVSError | None = None
         try:
             quota.check()
             outcome = await client.run_step(calls, None if replies else watched)
         except KVSError as error:
             if not replies:
                 raise
-            outcome = [error] * len(calls)
+            outcome, failed = [error] * len(calls), error
         if outcome is None:
             return NoArray()
         of_keys = iter(outcome)
         for call in part:
             await client.shared.pace.keep()
-            is_done = call.command.keys is not None
-            reply = (
-                next(of_keys) if is_done else await _without_keys(client, call, quota)
-            )
+            reply: Reply = failed
+            if call.command.keys is not None:
+                reply = next(of_keys)
+            elif call.command.run is not publish:
+                reply = await _without_keys(client, call, quota)
+            elif failed is None:
+                # All messages wait for the other nodes together.
+                sent[len(replies)] = ensureDeferred(_without_keys(client, call, quota))
             wire = encode(reply, client.protocol)
             replies.append(Encoded(wire))
             quota.spent += len(wire)
+    for place, count in sent.items():
+        replies[place] = await count
     return replies
 
 

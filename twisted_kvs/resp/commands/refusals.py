@@ -11,10 +11,7 @@ _COUNTERS = (
 )
 _TYPES = "all values are strings; store the whole value with SET, for example as JSON"
 _SCRIPTS = "nodes run no scripts; use WATCH, MULTI and EXEC"
-_CHANNELS = (
-    "nodes deliver only changes of keys; write a key, and subscribe to "
-    "__keyspace@0__:KEY"
-)
+_CHANNELS = "there are no shards; use PUBLISH and SUBSCRIBE"
 _OPERATORS = "use the options of the node, and the command kvs"
 _GROUPS = {
     _COUNTERS: (
@@ -36,11 +33,11 @@ _GROUPS = {
         b"GEODIST GEOSEARCH GEORADIUS SORT SORT_RO LCS OBJECT DUMP RESTORE"
     ),
     _SCRIPTS: b"EVAL EVALSHA EVAL_RO EVALSHA_RO SCRIPT FUNCTION FCALL FCALL_RO MODULE",
-    _CHANNELS: b"PUBLISH SPUBLISH SSUBSCRIBE SUNSUBSCRIBE MONITOR",
+    _CHANNELS: b"SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
     _OPERATORS: (
         b"SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN REPLICAOF SLAVEOF FAILOVER "
         b"PSYNC SYNC REPLCONF CLUSTER ACL DEBUG MEMORY LATENCY SLOWLOG SWAPDB MOVE "
-        b"MIGRATE"
+        b"MIGRATE MONITOR"
     ),
 }
 REASONS = {name: why for why, names in _GROUPS.items() for name in names.split()}

@@ -12,7 +12,8 @@ from twisted_kvs.commands.replies import (
     Several,
 )
 from twisted_kvs.core.access_tokens import AccessToken
-from twisted_kvs.resp.channels import CHANNELS_MAX, is_of_sentinels, keys_of
+from twisted_kvs.resp.channel_names import check_listener
+from twisted_kvs.resp.channels import CHANNELS_MAX
 from twisted_kvs.resp.client import RedisClient
 
 
@@ -42,11 +43,9 @@ async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -
 
 
 def check_rights(token: AccessToken, names: Iterable[bytes], *, pattern: bool) -> None:
-    """Raise ``Forbidden`` unless a token may read all keys that channels may name."""
+    """Raise ``Forbidden`` unless a token allows all of these subscriptions."""
     for name in names:
-        if not is_of_sentinels(name):
-            token.check_right("read")
-            token.check_key(keys_of(name, pattern=pattern))
+        check_listener(token, name, pattern=pattern)
 
 
 def unsubscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:

@@ -11,7 +11,7 @@ from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
 
-from . import connection, listings, multi, sentinel, server, sessions
+from . import connection, listings, multi, publishing, sentinel, server, sessions
 from .subscriptions import subscribe, unsubscribe
 
 _JOINS = Runs.SUBSCRIBED | Runs.WAITING
@@ -41,6 +41,8 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command(
         "punsubscribe", -1, partial(unsubscribe, pattern=True), runs=Runs.SUBSCRIBED
     ),
+    Command("publish", 3, publishing.publish),
+    Command("pubsub", -2, publishing.pubsub),
     Command("time", 1, server.time),
     Command("info", -1, server.info),
     Command("config", -2, server.config),

@@ -1,0 +1,74 @@
+"""What the name of a channel says: who speaks in it, and which tokens may use it."""
+
+from __future__ import annotations
+
+import re
+
+from twisted_kvs.commands.globs import fixed_bytes
+from twisted_kvs.commands.replies import RedisError
+from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.errors import Forbidden
+
+NAME_BYTES_MAX = 1024
+_OF_EVENTS = (b"__keyspace@", b"__keyevent@")
+_OF_KEY = re.compile(rb"__keyspace@[0-9]+__:")
+_OF_SENTINELS = re.compile(rb"[+-][a-z][a-z-]*|__sentinel__:[a-z]*")
+"""Clients subscribe to these at a Sentinel.  Only ``+switch-master`` has messages."""
+
+
+def event_channels(database: int, name: bytes, event: bytes) -> tuple[bytes, bytes]:
+    """Return the channel of a key, and that of an event."""
+    return (
+        b"__keyspace@%d__:%b" % (database, name),
+        b"__keyevent@%d__:%b" % (database, event),
+    )
+
+
+def hears_events(name: bytes, *, pattern: bool) -> bool:
+    """Return whether a subscription may get notifications about keys."""
+    begins = fixed_bytes(name) if pattern else name
+    return begins.startswith(_OF_EVENTS) or (
+        pattern and any(one.startswith(begins) for one in _OF_EVENTS)
+    )
+
+
+def check_name(name: bytes) -> None:
+    """Raise an error if a channel or pattern is too long."""
+    if len(name) > NAME_BYTES_MAX:
+        raise RedisError(
+            f"ERR the limit for a channel or pattern is {NAME_BYTES_MAX} bytes"
+        )
+
+
+def check_listener(token: AccessToken | None, name: bytes, *, pattern: bool) -> None:
+    """Raise ``Forbidden`` unless a token allows all that a subscription may hear."""
+    if token is None or _OF_SENTINELS.fullmatch(name):
+        return
+    token.check_right("read")
+    begins = fixed_bytes(name) if pattern else name
+    if of_key := _OF_KEY.match(begins):
+        begins = begins[of_key.end() :]
+    elif hears_events(name, pattern=pattern):
+        begins = b""
+    _check_prefix(token, begins)
+
+
+def check_speaker(token: AccessToken | None, name: bytes) -> None:
+    """Raise an error unless a client may publish in a channel."""
+    check_name(name)
+    if name.startswith(_OF_EVENTS) or _OF_SENTINELS.fullmatch(name):
+        raise RedisError(
+            "ERR clients cannot publish in this channel: it is reserved for "
+            "notifications about keys, or for Sentinel"
+        )
+    if token is not None:
+        token.check_right("write")
+        _check_prefix(token, name)
+
+
+def _check_prefix(token: AccessToken, begins: bytes) -> None:
+    if not begins.startswith(token.prefix.encode()):
+        raise Forbidden(
+            f"the token of {token.name} allows only channels and keys that begin with "
+            f"{token.prefix!r}"
+        )

@@ -1,0 +1,111 @@
+"""
+Tells subscribers which keys change: Redis' keyspace notifications (R36).
+
+The node reads the feed (R26) once for all subscribers, and only while there are any.
+So it works at every node, also at a proxy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.requests import NOW, Following
+from twisted_kvs.core.results import Followed
+from twisted_kvs.node import Node
+from twisted_kvs.requests.watching import Watch
+
+from .channel_names import event_channels
+
+RETRY_S = 0.1
+_FROM_NOW = Following(since=NOW, values=False)
+
+
+def database_and_name(key: str) -> tuple[int, bytes]:
+    """Return how Redis clients know a stored key."""
+    return 0, key.encode()
+
+
+class Notifications:
+    """Turns the changes of keys into messages."""
+
+    _log = Logger()
+
+    def __init__(
+        self, node: Node, say: Callable[[bytes, bytes, Payload], Awaitable[int]]
+    ) -> None:
+        """:param say: delivers a message to the subscribers at this node."""
+        self._node, self._say = node, say
+        self._following = _FROM_NOW
+        self._is_wanted = False
+        self._watch: Watch | None = None
+        self._reading: Deferred[None] | None = None
+
+    async def start(self) -> None:
+        """
+        Tell all changes from now on, until ``stop``.
+
+        :raises KVSError: if the feed cannot be read.
+        """
+        if self._watch is None:
+            await self._open()
+        self._is_wanted = True
+        if self._reading is None:
+            self._reading = ensureDeferred(self._read()).addErrback(self._failed)
+
+    def stop(self) -> None:
+        """Read the feed no more."""
+        self._is_wanted = False
+        if self._reading is not None:
+            self._reading.cancel()
+        self._close()
+        self._following = _FROM_NOW
+
+    def _close(self) -> None:
+        watch, self._watch = self._watch, None
+        if watch is not None:
+            watch.close()
+
+    async def _open(self) -> None:
+        watch = await self._node.watch(self._following, EMPTY_PAYLOAD, ends=False)
+        if self._watch is None:
+            self._watch = watch
+        else:
+            watch.close()
+
+    async def _read(self) -> None:
+        """Read the feed; continue at its last checkpoint if it ends."""
+        while self._is_wanted:
+            try:
+                if self._watch is None:
+                    await self._open()
+                assert self._watch is not None
+                page = await self._watch.next()
+            except KVSError:
+                page = None
+            if page is None:
+                self._close()
+                await deferLater(self._node.runtime.clock, RETRY_S)
+            else:
+                self._following = Following(since=page.checkpoint, values=False)
+                await self._tell(page)
+
+    async def _tell(self, page: Followed) -> None:
+        for entry in page.entries:
+            event = b"del" if entry.value is None else b"set"
+            database, name = database_and_name(entry.key)
+            of_key, of_event = event_channels(database, name, event)
+            await self._say(of_key, event, EMPTY_PAYLOAD)
+            await self._say(of_event, name, EMPTY_PAYLOAD)
+
+    def _failed(self, failure: Failure) -> None:
+        self._reading = None
+        self._close()
+        if not failure.check(CancelledError):
+            self._log.failure("internal error in notifications", failure)
