@@ -318,6 +318,7 @@ class Node:
         if commit.minted:
             self.group.write_ages.durable(commit.minted, self.runtime.now())
             self.pushes.push(commit.minted)
+        self.watches.events.committed(commit)
         any_key = commit.validate is not None or commit.forget_all
         self.watches.live.changed(None if any_key else [v.key for v in commit.insert])
 

@@ -124,6 +124,17 @@ class AccessTests(OneNodeCase):
         for pattern in ("__*", "__keyspace@*", "__keyevent@0__:*", "__keyspace@0__:*"):
             self.assert_refused(self.ask("PSUBSCRIBE", pattern), "NOPERM")
 
+    def test_what_concerns_other_clients(self) -> None:
+        """A token with a prefix neither counts their keys nor ends their events."""
+        self.ask("AUTH", self.token("read", "write", prefix="a"))
+        self.ask("SET", "a", "1")
+        self.assertEqual(self.ask("INFO", "keyspace"), b"# Keyspace\r\n")
+        option = b"notify-keyspace-events"
+        for right, after in (("write", b"AKE"), ("admin", b"")):
+            self.ask("AUTH", self.token(right))
+            self.assertEqual(self.ask("CONFIG", "SET", option, ""), "OK")
+            self.assertEqual(self.ask("CONFIG", "GET", option), [option, after])
+
     def test_a_prefix_with_a_star(self) -> None:
         """FLUSHDB deletes the keys that begin with it."""
         self.ask("AUTH", self.token("read", "write"))

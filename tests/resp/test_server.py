@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from twisted_kvs.resp import census
+from twisted_kvs.simulation.redis_client import RedisLine
+
 from .redis_case import OneNodeCase, RedisCase
 
 
@@ -67,6 +70,80 @@ class ReportTests(OneNodeCase):
         self.assertEqual(found["put"][200], 1)
         self.assertEqual(found["batch"][200], 1)
         self.assertEqual(found["other"], {400: 1})
+
+
+def figures(line: RedisLine, *sections: str) -> dict[str, str]:
+    """Return the fields of INFO."""
+    text = line.ask("INFO", *sections)
+    assert isinstance(text, bytes), text
+    return dict(one.split(":") for one in text.decode().splitlines() if ":" in one)
+
+
+class FigureTests(RedisCase):
+    """INFO has true figures."""
+
+    def setUp(self) -> None:
+        self.start(4, k=3)
+        self.cluster.advance(2)
+
+    def test_keys(self) -> None:
+        """Every node counts the keys that have a value now, proxies too."""
+        ask = self.connect().ask
+        self.assertEqual(figures(self.connect(), "keyspace"), {})
+        ask("MSET", "kept", 1, "deleted", 2)
+        ask("DEL", "deleted")
+        ask("SET", "expired", 1, "PX", 10)
+        ask("SET", "expiring", 1, "EX", 100)
+        self.cluster.advance(0.1)
+        for at in range(4):
+            found = figures(self.connect(at))["db0"]
+            self.assertRegex(found, r"^keys=2,expires=1,avg_ttl=99\d\d\d$")
+
+    def test_many_keys(self) -> None:
+        """They are counted seldom, and INFO does not wait for a long count."""
+        self.patch(census, "LISTED_MAX", 10)
+        line, ask = self.connect(3), self.connect().ask
+        ask("MSET", *[word for number in range(200) for word in (number, "v")])
+        self.cluster.network.faults.delay_s = 0.02, 0.02
+        self.assertNotIn("db0", figures(line))
+        self.cluster.advance(1)
+        ask("SET", "more", "v")
+        self.assertIn("keys=200,", figures(line)["db0"])
+        self.cluster.advance(20)
+        self.assertIn("keys=200,", figures(line)["db0"])
+        self.cluster.advance(1)
+        self.assertIn("keys=201,", figures(line)["db0"])
+
+    def test_a_proxy_that_is_cut_off(self) -> None:
+        """It answers, and keeps its last count."""
+        line = self.connect(3)
+        line.ask("SET", "k", "v")
+        self.assertIn("keys=1,", figures(line)["db0"])
+        self.cluster.network.partition(self.names[:3], self.names[3:])
+        for _ in range(3):
+            self.assertIn("keys=1,", figures(line)["db0"])
+            self.cluster.advance(2)
+
+    def test_activity(self) -> None:
+        """Hits, misses, subscribers and memory are those of the node."""
+        line = self.connect()
+        for command in ("SET a 1", "GET a", "GET a", "GET b"):
+            line.ask(*command.split())
+        self.connect().ask("SUBSCRIBE", "news")
+        found = figures(line)
+        expected = {
+            "total_commands_processed": "5",
+            "keyspace_hits": "2",
+            "keyspace_misses": "1",
+            "connected_clients": "2",
+            "pubsub_clients": "1",
+            "pubsub_channels": "1",
+            "maxmemory_policy": "noeviction",
+        }
+        self.assertEqual({name: found[name] for name in expected}, expected)
+        self.assertGreater(int(found["used_memory"]), 2**20)
+        self.assertEqual(line.ask("SLOWLOG", "LEN"), 0)
+        self.assertEqual(line.ask("LATENCY", "LATEST"), [])
 
 
 class WaitTests(RedisCase):

@@ -83,6 +83,7 @@ class Feed:
         *,
         values: bool = True,
         hidden: bool = False,
+        lists: bool = True,
         bytes_max: int = PAGE_BYTES_MAX,
         examined_max: int = EXAMINED_MAX,
     ) -> None:
@@ -92,6 +93,7 @@ class Feed:
             where ``done`` and ``seen`` are the durable VV.
         :param values: False: the reader needs none, so ``UNREAD`` may take their place.
         :param hidden: whether the listing has keys whose values a deletion hides.
+        :param lists: False: the reader keeps no copy, so it is never reset.
         :param bytes_max: limit for the keys and values of a page; a larger value comes
             alone.
         :param examined_max: limit for the changes that a page examines, > 0; see
@@ -101,6 +103,7 @@ class Feed:
         self._since = since
         self._values = values
         self._listed = has_any_value if hidden else visible
+        self._lists = lists
         self._bytes_max = bytes_max
         self._examined_max = examined_max
         self._round: VersionVector | None = None
@@ -152,8 +155,13 @@ class Feed:
         """
         vv, since = durable.vv, self._since
         # Above the horizon all deletions are known.
-        if since is None or self.lacks(vv) or not leq(durable.horizon, since.done):
-            reset, since = True, Checkpoint(self.prefix, vv, vv, "")
+        if (
+            since is None
+            or self.lacks(vv)
+            or (self._lists and not leq(durable.horizon, since.done))
+        ):
+            reset, since = self._lists, Checkpoint(self.prefix, vv, vv)
+            since = since._replace(after="") if reset else since
             self._round = None
         else:
             reset, since = False, since._replace(seen=vv)

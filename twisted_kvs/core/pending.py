@@ -110,6 +110,10 @@ class PendingChains:
         steps = self._steps.get(key)
         return self._stored(key) if steps is None else steps[0][1]
 
+    def pending_keys(self) -> list[str]:
+        """Return the keys that commits change which are not durable yet."""
+        return list(self._steps)
+
     def lister(
         self, *, values: bool = True
     ) -> Callable[[str], Iterator[tuple[str, Antichain]]]:

@@ -137,6 +137,29 @@ ALL_KEYS = Selection()
 NOW = "now"
 
 
+class ExpiryPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """
+    Which expiries a reader of events has been told (R36); at first, all earlier ones.
+
+    Times are microseconds since the epoch.  A round goes back from ``upto_us`` to
+    ``done_us``, in the order of the store's index.
+    """
+
+    done_us: Natural = 0
+    upto_us: Natural = 0
+    below_us: Natural = 0
+    """Where the round continues; 0: it has ended."""
+    below_row: Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)] = 0
+
+    @property
+    def is_complete(self) -> bool:
+        return not self.below_us
+
+    def is_ahead(self, expires: int) -> bool:
+        """Return whether the reader has yet to come to a time."""
+        return expires > self.upto_us or self.done_us < expires <= self.below_us
+
+
 class Following(
     msgspec.Struct,
     frozen=True,
@@ -157,6 +180,8 @@ class Following(
     """Begin anew if the node lacks what the reader has received; else refuse."""
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     """How long to wait for a change if there is none."""
+    events: ExpiryPlace | None = None
+    """If set, pages have events in place of entries.  From protocol version 5 on."""
 
 
 EVERYTHING = Following()

@@ -15,11 +15,12 @@ import msgspec
 from .causality import Dot
 from .errors import KVSError, error_of
 from .payload import EMPTY_PAYLOAD, Payload
-from .requests import Executed, Hidden
+from .requests import Executed, ExpiryPlace, Hidden
 from .versions import Version
 from .wire import Natural
 
 FateName: TypeAlias = Literal["shown", "hidden", "replaced", "unknown"]
+EventName: TypeAlias = Literal["new", "set", "expire", "persist", "del", "expired"]
 
 
 class _Result(
@@ -95,6 +96,13 @@ class Examined(_Result, frozen=True, kw_only=True):
     """Numbers of the replicas that are known to have that write."""
 
 
+class KeyEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What has happened to a key (R36)."""
+
+    key: str
+    name: EventName
+
+
 class Followed(_Result, frozen=True, kw_only=True, eq=False, gc=True, weakref=True):
     """A page of the feed (R26); readers at the same place share one object."""
 
@@ -105,6 +113,9 @@ class Followed(_Result, frozen=True, kw_only=True, eq=False, gc=True, weakref=Tr
     """Signed, like the ``since`` that the reader has sent."""
     live: bool
     """Whether the copy is now what the node shows; otherwise more follows at once."""
+    events: list[KeyEvent] = []
+    place: ExpiryPlace | None = None
+    """``Following.events`` of the next page."""
 
 
 class Replied(_Result, frozen=True, kw_only=True):

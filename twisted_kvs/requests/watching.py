@@ -23,10 +23,11 @@ from twisted_kvs.core.causality import VersionVector, join, leq
 from twisted_kvs.core.errors import BadRequest, NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.feed import Feed, FeedPage, Place, from_reader
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
-from twisted_kvs.core.protocol import ALL_PROTOCOL
+from twisted_kvs.core.protocol import ALL_PROTOCOL, CHANNELS_PROTOCOL
 from twisted_kvs.core.recent import Recent
 from twisted_kvs.core.requests import (
     NOW,
+    ExpiryPlace,
     Following,
     Operation,
     RequestOptions,
@@ -40,6 +41,7 @@ from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.standing import OwnStanding
 
 from .causal_fetch import CausalFetch
+from .events import EXPIRY_S, KeyEvents
 from .forwarding import Forwarder
 from .live import Live
 from .lookups import Lookups
@@ -96,6 +98,7 @@ class Watches:
         self.runtime = runtime
         self.group = group
         self.live = Live(runtime.clock, group.replica, pace)
+        self.events = KeyEvents(runtime, group)
         self._standing = standing
         self._forwarder = forwarder
         self._fetch = fetch
@@ -156,6 +159,7 @@ class Watches:
             since,
             values=following.values,
             hidden=_wants_hidden(following),
+            lists=following.events is None,
             bytes_max=PIECE_BYTES,
         )
 
@@ -173,6 +177,8 @@ class Watches:
 
     def read(self, feed: Feed, payload: Payload, following: Following) -> Followed:
         """Return the next page, which readers at the same place share."""
+        if following.events is not None:
+            return self._read_events(feed, following.events)
         now, begin = self.runtime.now(), feed.place
         key = feed.prefix, following.values, following.all, _identity(begin)
         replica, shared = self.group.replica, self._pages.get(key)
@@ -198,6 +204,22 @@ class Watches:
         ):
             self._pages.put(key, SharedPage(begin, end, page, now + SHARED_S))
         return page
+
+    def _read_events(self, feed: Feed, place: ExpiryPlace) -> Followed:
+        replica, since = self.group.replica, feed.checkpoint
+        page = feed.read(replica.chains, replica.durable)
+        events, place = self.events.read(page, (since or page.checkpoint).done, place)
+        # Not the clock: Redis clients would wait for writes that no node has.
+        vector = join(replica.durable.closed, page.upto)
+        return Followed(
+            reset=False,
+            entries=[],
+            events=events,
+            place=place,
+            checkpoint=self._tokens.checkpoint(page.checkpoint),
+            live=page.live and place.is_complete,
+            payload=replica.seen((), Payload(vector, 0)),
+        )
 
     def lag_s(self) -> float:
         """Return how long ago the slowest reader had received everything."""
@@ -252,6 +274,12 @@ class Watches:
                 "until all members are updated, only an updated replica that serves "
                 "answers all=true"
             )
+        targets = self._forwarder.targets()
+        if self._forwarder.version < CHANNELS_PROTOCOL:
+            following = msgspec.structs.replace(following, events=None)
+        elif following.events is not None:
+            # Only a replica that has readers remembers its changes.
+            targets.sort()
         request = KeyRequest(
             operation=Operation.WATCH,
             writes=(),
@@ -260,7 +288,7 @@ class Watches:
             deadline=self.runtime.now() + self.runtime.settings.request_s,
         )
         try:
-            answer = await self._forwarder.forward(request, self._forwarder.targets())
+            answer = await self._forwarder.forward(request, targets)
         except Overloaded:
             answer = None
         if answer is None:
@@ -349,14 +377,18 @@ class Watch:
             return 0.0
         return max(now - self._live_at, 0.0)
 
+    def _idle_s(self) -> float:
+        """Return how long the reader may wait for a write."""
+        left_s = self._told_at + CHECKPOINT_S - self._owner.runtime.now()
+        return left_s if self._following.events is None else min(left_s, EXPIRY_S)
+
     async def _read_here(self) -> Followed | None:
         owner = self._owner
         if self._feed is None:
             self._feed = owner.begin(self._following)
         feed = self._feed
         if self._is_live:
-            left_s = self._told_at + CHECKPOINT_S - owner.runtime.now()
-            await owner.live.wait(self._following.prefix, feed, left_s)
+            await owner.live.wait(self._following.prefix, feed, self._idle_s())
         else:
             await owner.live.turn()
         await owner.catch_up(feed, owner.runtime.now() + CATCH_UP_S)
@@ -374,7 +406,7 @@ class Watch:
     async def _read_elsewhere(self) -> Followed | None:
         owner, following, now = self._owner, self._following, self._owner.runtime.now
         self._feed = None
-        if self._is_live and (left_s := self._told_at + CHECKPOINT_S - now()) > 0:
+        if self._is_live and (left_s := self._idle_s()) > 0:
             await owner.wait_for_others(following.prefix, left_s)
         found = await owner.ask(following, join_payloads([self._payload, owner.heard]))
         if found is None:
@@ -391,9 +423,13 @@ class Watch:
 
     def _told(self, page: Followed) -> Followed | None:
         """Return a page for the reader, unless it says nothing new."""
-        now, lines = self._owner.runtime.now(), page.reset + len(page.entries)
+        now = self._owner.runtime.now()
+        lines = page.reset + len(page.entries) + len(page.events)
         self._following = msgspec.structs.replace(
-            self._following, since=page.checkpoint, may_reset=False
+            self._following,
+            since=page.checkpoint,
+            may_reset=False,
+            events=page.place or self._following.events,
         )
         due = now >= self._told_at + CHECKPOINT_S
         if self._is_live and page.live and not lines and not due:

@@ -19,6 +19,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
 from twisted_kvs.requests.steps import Way
 
+from .census import Census
 from .channels import Channels
 from .master import Master
 from .pace import TimeSlice
@@ -77,6 +78,7 @@ class Shared:
     """By their names in upper case."""
     session: RedisSession
     channels: Channels
+    census: Census
     master: Master
     pace: TimeSlice
     access: Access

@@ -14,17 +14,44 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.requests import NOW, Following
-from twisted_kvs.core.results import Followed
+from twisted_kvs.core.requests import NOW, ExpiryPlace, Following
+from twisted_kvs.core.results import EventName, Followed, KeyEvent
 from twisted_kvs.node import Node
 from twisted_kvs.requests.watching import Watch
 
 from .channel_names import event_channels
 
 RETRY_S = 0.1
-_FROM_NOW = Following(since=NOW, values=False)
+_FROM_NOW = Following(since=NOW, values=False, events=ExpiryPlace())
+_ALL, _FLAGS = "g$lshzxetd", "g$lshzxetdnKEm"
+"""The letters of ``notify-keyspace-events`` that ``A`` stands for, and all of them."""
+_CLASSES: dict[EventName, frozenset[str]] = {
+    "new": frozenset("n"),
+    "set": frozenset("$shz"),
+    "expire": frozenset("g"),
+    "persist": frozenset("g"),
+    "del": frozenset("g"),
+    "expired": frozenset("x"),
+}
+
+
+def read_flags(text: bytes) -> frozenset[str]:
+    """Return the letters of a value of ``notify-keyspace-events``."""
+    flags = frozenset(text.decode("latin-1").replace("A", _ALL))
+    if not flags.issubset(_FLAGS):
+        raise RedisError(
+            f"ERR expected notify-keyspace-events of the letters A{_FLAGS}"
+        )
+    return flags
+
+
+def write_flags(flags: frozenset[str]) -> bytes:
+    """Return the value of ``notify-keyspace-events``, as Redis writes it."""
+    text = "".join([flag for flag in _FLAGS if flag in flags])
+    return text.replace(_ALL, "A").encode()
 
 
 def database_and_name(key: str) -> tuple[int, bytes]:
@@ -42,10 +69,16 @@ class Notifications:
     ) -> None:
         """:param say: delivers a message to the subscribers at this node."""
         self._node, self._say = node, say
+        self.flags = read_flags(b"AKE")
+        """Which events are told, and in which channels."""
         self._following = _FROM_NOW
         self._is_wanted = False
         self._watch: Watch | None = None
         self._reading: Deferred[None] | None = None
+
+    def choose(self, flags: frozenset[str]) -> None:
+        """Tell only these events from now on."""
+        self.flags = flags
 
     async def start(self) -> None:
         """
@@ -93,16 +126,28 @@ class Notifications:
                 self._close()
                 await deferLater(self._node.runtime.clock, RETRY_S)
             else:
-                self._following = Following(since=page.checkpoint, values=False)
+                self._following = Following(
+                    since=page.checkpoint,
+                    values=False,
+                    events=page.place or ExpiryPlace(),
+                )
                 await self._tell(page)
 
     async def _tell(self, page: Followed) -> None:
-        for entry in page.entries:
-            event = b"del" if entry.value is None else b"set"
-            database, name = database_and_name(entry.key)
-            of_key, of_event = event_channels(database, name, event)
-            await self._say(of_key, event, EMPTY_PAYLOAD)
-            await self._say(of_event, name, EMPTY_PAYLOAD)
+        # Replicas send a proxy only entries until all members are updated (R29).
+        plain = [
+            KeyEvent(entry.key, "del" if entry.value is None else "set")
+            for entry in page.entries
+        ]
+        for event in page.events or plain:
+            if self.flags.isdisjoint(_CLASSES[event.name]):
+                continue
+            (database, name), word = database_and_name(event.key), event.name.encode()
+            of_key, of_event = event_channels(database, name, word)
+            if "K" in self.flags:
+                await self._say(of_key, word, page.payload)
+            if "E" in self.flags:
+                await self._say(of_event, name, page.payload)
 
     def _failed(self, failure: Failure) -> None:
         self._reading = None

@@ -15,6 +15,7 @@ from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.tls import TlsServer
 
+from .census import Census
 from .channels import Channels
 from .client import Access, Shared
 from .commands.table import COMMANDS
@@ -63,6 +64,7 @@ class RedisPort(Port, Factory):
             commands=COMMANDS,
             session=session,
             channels=channels,
+            census=Census(node, session, pace),
             master=Master(node, state, channels, address or RedisAddress()),
             pace=pace,
             access=Access(decode, wall_us=runtime.wall_us),

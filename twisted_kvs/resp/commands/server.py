@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 from twisted_kvs.commands.args import Args
@@ -13,20 +12,22 @@ from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
     Status,
-    Verbatim,
 )
 from twisted_kvs.resp.client import RedisClient
+from twisted_kvs.resp.notifications import read_flags, write_flags
 
-from .connection import VERSION
-
+_EVENTS = b"notify-keyspace-events"
 _CONFIG = {
     b"appendfsync": b"always",
     b"appendonly": b"yes",
+    b"cluster-enabled": b"no",
     b"databases": b"1",
+    b"latency-monitor-threshold": b"0",
+    b"latency-tracking": b"no",
     b"maxmemory": b"0",
     b"maxmemory-policy": b"noeviction",
-    b"notify-keyspace-events": b"KE$gx",
     b"save": b"",
+    b"slowlog-log-slower-than": b"-1",
     b"timeout": b"0",
 }
 
@@ -37,58 +38,64 @@ def time(client: RedisClient, args: Args) -> Reply:
     return [b"%d" % seconds, b"%d" % micros]
 
 
-def info(client: RedisClient, args: Args) -> Reply:
-    """Describe the node."""
-    shared, node = client.shared, client.shared.node
-    sections: dict[str, dict[str, object]] = {
-        "server": {
-            "redis_version": VERSION,
-            "server_name": "twisted-kvs",
-            "redis_mode": "standalone",
-            "arch_bits": 64,
-            "process_id": os.getpid(),
-            "uptime_in_seconds": int(node.runtime.now() - shared.began),
-        },
-        "clients": {"connected_clients": len(shared.clients)},
-        "persistence": {"loading": 0, "aof_enabled": 1},
-        "stats": {
-            "total_connections_received": shared.made,
-            "total_commands_processed": sum(
-                sum(kind.statuses.values())
-                for kind in shared.state.requests.kinds.values()
-            ),
-        },
-        "replication": {
-            "role": "master" if shared.is_master else "slave",
-            "connected_slaves": 0,
-        },
-        "cluster": {"cluster_enabled": 0},
-    }
-    wanted = {raw.decode("latin-1").lower() for raw in args.rest()}
-    if wanted & {"all", "default", "everything"}:
-        wanted = set()
-    lines = []
-    for title, fields in sections.items():
-        if not wanted or title in wanted:
-            lines += [f"# {title.capitalize()}"]
-            lines += [f"{name}:{value}" for name, value in fields.items()] + [""]
-    return Verbatim("\r\n".join(lines).encode())
-
-
 def config(client: RedisClient, args: Args) -> Reply:
     """Show how a Redis would be configured that behaves like this node."""
     match args.take().upper(), args.rest():
         case b"GET", [_, *_] as patterns:
             check_length(sum(map(len, patterns)))
             wanted = [matcher(pattern.lower()) for pattern in set(patterns)]
-            return {k: v for k, v in _CONFIG.items() if any(one(k) for one in wanted)}
-        case b"SET", [option, _] if option.lower() == b"notify-keyspace-events":
+            options = _options(client).items()
+            return {k: v for k, v in options if any(one(k) for one in wanted)}
+        case b"SET", [option, value] if option.lower() == _EVENTS:
+            _choose_events(client, read_flags(value))
             return OK
         case b"RESETSTAT", []:
             return OK
     raise RedisError(
         "ERR only CONFIG GET is supported; the node has options of its own"
     )
+
+
+def _options(client: RedisClient) -> dict[bytes, bytes]:
+    settings = client.shared.node.settings
+    return _CONFIG | {
+        b"maxclients": b"%d" % settings.connections_max,
+        b"port": b"%d" % client.own_address[1],
+        b"proto-max-bulk-len": b"%d" % settings.value_bytes_max,
+        _EVENTS: write_flags(client.shared.channels.notifications.flags),
+    }
+
+
+def _choose_events(client: RedisClient, flags: frozenset[str]) -> None:
+    notifications, token = client.shared.channels.notifications, client.token()
+    if token is not None and "admin" not in token.rights:
+        # Applications send this when they start, and must not silence others.
+        flags |= notifications.flags
+    notifications.choose(flags)
+
+
+def slowlog(client: RedisClient, args: Args) -> Reply:
+    """Answer as a Redis whose log of slow commands is turned off."""
+    match args.take().upper(), args.rest():
+        case b"GET", [] | [_]:
+            return []
+        case b"LEN", []:
+            return 0
+        case b"RESET", []:
+            return OK
+    raise RedisError("ERR expected SLOWLOG GET, LEN or RESET")
+
+
+def latency(client: RedisClient, args: Args) -> Reply:
+    """Answer as a Redis whose monitor of latency is turned off."""
+    match args.take().upper(), args.rest():
+        case (b"LATEST", []) | (b"HISTORY", [_]):
+            return []
+        case b"HISTOGRAM", _:
+            return {}
+        case b"RESET", _:
+            return 0
+    raise RedisError("ERR expected LATENCY LATEST, HISTORY, HISTOGRAM or RESET")
 
 
 def command(client: RedisClient, args: Args) -> Reply:

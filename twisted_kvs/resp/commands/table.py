@@ -11,7 +11,16 @@ from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
 
-from . import connection, listings, multi, publishing, sentinel, server, sessions
+from . import (
+    connection,
+    listings,
+    multi,
+    publishing,
+    report,
+    sentinel,
+    server,
+    sessions,
+)
 from .subscriptions import subscribe, unsubscribe
 
 _JOINS = Runs.SUBSCRIBED | Runs.WAITING
@@ -44,7 +53,9 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("publish", 3, publishing.publish),
     Command("pubsub", -2, publishing.pubsub),
     Command("time", 1, server.time),
-    Command("info", -1, server.info),
+    Command("info", -1, report.info),
+    Command("slowlog", -2, server.slowlog),
+    Command("latency", -2, server.latency),
     Command("config", -2, server.config),
     Command("command", -1, server.command),
     Command("sentinel", -2, sentinel.sentinel),

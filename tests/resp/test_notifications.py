@@ -1,0 +1,167 @@
+"""The events of keyspace notifications (R36)."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from twisted_kvs.requests import events
+from twisted_kvs.simulation.redis_client import RedisLine
+
+from .redis_case import OneNodeCase, RedisCase
+
+PATTERN = "__keyspace@0__:*"
+
+
+def told(line: RedisLine) -> list[str]:
+    """Return the key and event of each message that has come since last asked."""
+    return [
+        (message[2].partition(b":")[2] + b" " + message[3]).decode()
+        for message in line.received()
+        if isinstance(message, list)
+    ]
+
+
+class EventCase(RedisCase):
+    """A subscriber at each of three replicas, and one at a proxy."""
+
+    def setUp(self) -> None:
+        self.start(4, k=3)
+        self.cluster.advance(2)
+        self.lines = [self.subscribed(at) for at in range(4)]
+        self.ask = self.connect(1).ask
+
+    def subscribed(self, at: int) -> RedisLine:
+        """Return a client that hears of all keys."""
+        line = self.connect(at)
+        self.assertIsInstance(line.ask("PSUBSCRIBE", PATTERN), list)
+        return line
+
+    def assert_told(self, seconds: float, *expected: str) -> None:
+        """Check what each subscriber has heard after some time."""
+        self.cluster.advance(seconds)
+        self.assertEqual(list(map(told, self.lines)), [list(expected)] * 4)
+
+
+class EventTests(EventCase):
+    """Subscribers at all nodes hear what Redis would tell them."""
+
+    def test_commands(self) -> None:
+        """Each change has its event; a command that changes nothing has none."""
+        for command, *expected in (
+            ("SET k 1", "k set"),
+            ("EXPIRE k 100", "k expire"),
+            ("SET k 2 KEEPTTL", "k set"),
+            ("PERSIST k", "k persist"),
+            ("SET k 2", "k set"),
+            ("SET k 3 EX 100", "k set", "k expire"),
+            ("SET k 4 NX",),
+            ("DEL k", "k del"),
+            ("DEL k other",),
+        ):
+            self.ask(*command.split())
+            self.assert_told(0.05, *expected)
+
+    def test_a_deletion_is_told_once(self) -> None:
+        """Its compaction is no event, neither for a later subscriber."""
+        self.ask("SET", "k", "v")
+        self.ask("DEL", "k")
+        self.assert_told(0.1, "k set", "k del")
+        late = self.subscribed(0)
+        self.assert_told(15)
+        self.assertEqual((self.node(0).group.storage.count(), told(late)), (0, []))
+
+    def test_expiry(self) -> None:
+        """It is told once, soon, and not for a value that was renewed or replaced."""
+        for key in "abc":
+            self.ask("SET", key, "v", "PX", 1000)
+        self.ask("PEXPIRE", "b", 3000)
+        self.ask("SET", "c", "v")
+        self.cluster.advance(0.9)
+        self.assertNotIn("a expired", [one for n in self.lines for one in told(n)])
+        self.assert_told(0.25, "a expired")
+        self.ask("DEL", "a")
+        self.assert_told(15, "b expired")
+
+    def test_a_short_life(self) -> None:
+        """A value that has expired before it arrives is told, and then its expiry."""
+        self.cluster.network.faults.delay_s = 0.15, 0.15
+        self.connect(0).ask("SET", "k", "v", "PX", 1)
+        self.assert_told(10, "k set", "k expire", "k expired")
+
+    def test_many_expiries(self) -> None:
+        """All are told once, also if they have the same time and fill many pages."""
+        self.patch(events, "EXAMINED_MAX", 7)
+        at_ms = self.cluster.wall_us(self.names[0]) // 1000 + 3000
+        for number in range(40):
+            self.ask("SET", number, "v", "PXAT", at_ms + number // 20)
+        self.cluster.advance(15)
+        for line in self.lines:
+            expired = Counter(one for one in told(line) if one.endswith("expired"))
+            self.assertEqual(expired, Counter(f"{n} expired" for n in range(40)))
+
+    def test_a_partition(self) -> None:
+        """Values expire on both sides, and a key that both delete is told once."""
+        self.ask("SET", "a", "v", "EX", 6)
+        self.ask("SET", "b", "v")
+        self.assert_told(1, "a set", "a expire", "b set")
+        self.cluster.network.partition(self.names[:1], self.names[1:])
+        self.cluster.advance(4)
+        self.connect(0).ask("DEL", "b")
+        self.ask("DEL", "b")
+        self.assert_told(2, "b del", "a expired")
+        self.storm.weather.heal()
+        self.assert_told(15)
+
+    def test_the_replica_of_a_proxy_dies(self) -> None:
+        """The next one continues where it has stopped."""
+        self.ask("SET", "a", "v", "EX", 2)
+        self.assert_told(1, "a set", "a expire")
+        self.cluster.kill(self.names[0])
+        self.ask("SET", "b", "v")
+        self.cluster.advance(10)
+        self.assertEqual(told(self.lines[3]), ["b set", "a expired"])
+
+    def test_changes_that_are_not_remembered(self) -> None:
+        """The current state of the key is told."""
+        self.patch(events, "CHANGES_BYTES_MAX", 0)
+        self.ask("SET", "k", "v", "EX", 100)
+        self.assert_told(0.1, "k set", "k expire")
+        self.ask("DEL", "k")
+        self.assert_told(15, "k del")
+
+
+class LoneNodeTests(OneNodeCase):
+    """A node that runs alone compacts without waiting for others."""
+
+    def test_compaction_comes_first(self) -> None:
+        """An expiry is told although the value was removed before the node looked."""
+        self.patch(events, "EXPIRY_S", 10.0)
+        line = self.connect()
+        line.ask("PSUBSCRIBE", PATTERN)
+        self.ask("SET", "k", "v", "PX", 500)
+        self.cluster.advance(20)
+        self.assertEqual(told(line), ["k set", "k expire", "k expired"])
+
+    def test_chosen_events(self) -> None:
+        """The option notify-keyspace-events chooses events and channels."""
+        option, line = "notify-keyspace-events", self.connect()
+        self.assertEqual(self.ask("CONFIG", "GET", option), [option.encode(), b"AKE"])
+        self.assert_refused(self.ask("CONFIG", "SET", option, "K?"), "letters")
+        self.assertEqual(self.ask("CONFIG", "SET", option, "Enx"), "OK")
+        self.assertEqual(self.ask("CONFIG", "GET", option), [option.encode(), b"xnE"])
+        line.ask("PSUBSCRIBE", "*")
+        self.ask("SET", "k", "1")
+        self.ask("SET", "k", "2", "PX", 100)
+        self.cluster.advance(1)
+        self.assertEqual(told(line), ["new k", "expired k"])
+
+
+class UpdateTests(EventCase):
+    """A cluster that still uses the protocol of the last release."""
+
+    older = True
+
+    def test_changes(self) -> None:
+        """Subscribers hear of them as before, also at a proxy."""
+        self.ask("SET", "k", "v")
+        self.assert_told(1, "k set")

@@ -1,0 +1,152 @@
+"""INFO: the figures of a node, under the names that tools for Redis know."""
+
+from __future__ import annotations
+
+import os
+import resource
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.replies import Reply, Verbatim
+from twisted_kvs.metrics import Kind
+from twisted_kvs.resp.client import RedisClient
+
+from .connection import VERSION
+
+Fields = dict[str, object]
+_NOT_COMMANDS = frozenset({Kind.PEER, Kind.HEALTH, Kind.METRICS, Kind.STATUS})
+
+
+def _server(client: RedisClient) -> Fields:
+    runtime = client.shared.node.runtime
+    uptime_s = int(runtime.now() - client.shared.began)
+    return {
+        "redis_version": VERSION,
+        "server_name": "twisted-kvs",
+        "redis_mode": "standalone",
+        "arch_bits": 64,
+        "process_id": os.getpid(),
+        "run_id": f"{runtime.boot_id:040x}",
+        "tcp_port": client.own_address[1],
+        "server_time_usec": runtime.wall_us(),
+        "uptime_in_seconds": uptime_s,
+        "uptime_in_days": uptime_s // 86_400,
+    }
+
+
+def _clients(client: RedisClient) -> Fields:
+    shared = client.shared
+    return {
+        "connected_clients": len(shared.clients),
+        "maxclients": shared.node.settings.connections_max,
+        # There is no command such as BLPOP.
+        "blocked_clients": 0,
+        "pubsub_clients": sum([one.subscribed for one in shared.clients.values()]),
+    }
+
+
+def _memory(client: RedisClient) -> Fields:
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    peak *= 1 if sys.platform == "darwin" else 1024
+    try:
+        pages = int(Path("/proc/self/statm").read_bytes().split()[1])
+        used = pages * resource.getpagesize()
+    except OSError:
+        used = peak
+    sizes = {
+        "used_memory": used,
+        "used_memory_rss": used,
+        "used_memory_peak": max(used, peak),
+        "maxmemory": 0,
+    }
+    fields: Fields = {}
+    for name, size in sizes.items():
+        fields[name] = size
+        fields[f"{name}_human"] = f"{size / 2**20:.2f}M" if size else "0B"
+    return fields | {"maxmemory_policy": "noeviction"}
+
+
+def _persistence(client: RedisClient) -> Fields:
+    group = client.shared.node.group
+    return {
+        "loading": 0,
+        "async_loading": 0,
+        "rdb_bgsave_in_progress": 0,
+        "aof_enabled": 1,
+        "aof_rewrite_in_progress": 0,
+        "aof_last_write_status": "err" if group.committer.full else "ok",
+        "aof_current_size": group.storage.size_bytes,
+    }
+
+
+def _stats(client: RedisClient) -> Fields:
+    shared = client.shared
+    kinds, patterns = shared.state.requests.kinds, shared.channels.pattern_count
+    return {
+        "total_connections_received": shared.made,
+        "total_commands_processed": sum(
+            sum(counted.statuses.values())
+            for kind, counted in kinds.items()
+            if kind not in _NOT_COMMANDS
+        ),
+        "evicted_keys": 0,
+        "keyspace_hits": kinds[Kind.GET].statuses[200],
+        "keyspace_misses": kinds[Kind.GET].statuses[404],
+        "pubsub_channels": len(shared.channels) - patterns,
+        "pubsub_patterns": patterns,
+    }
+
+
+def _replication(client: RedisClient) -> Fields:
+    role = "master" if client.shared.is_master else "slave"
+    return {"role": role, "connected_slaves": 0}
+
+
+def _cpu(client: RedisClient) -> Fields:
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    return {
+        "used_cpu_sys": f"{usage.ru_stime:.6f}",
+        "used_cpu_user": f"{usage.ru_utime:.6f}",
+    }
+
+
+async def _keyspace(client: RedisClient) -> Fields:
+    token = client.token()
+    if token is not None and (token.prefix or "read" not in token.rights):
+        return {}
+    return {
+        f"db{number}": f"keys={one.keys},expires={one.expiring},"
+        f"avg_ttl={one.left_ms // max(one.expiring, 1)}"
+        for number, one in (await client.shared.census.databases()).items()
+    }
+
+
+_SECTIONS: dict[str, Callable[[RedisClient], Fields]] = {
+    "Server": _server,
+    "Clients": _clients,
+    "Memory": _memory,
+    "Persistence": _persistence,
+    "Stats": _stats,
+    "Replication": _replication,
+    "CPU": _cpu,
+    "Cluster": lambda client: {"cluster_enabled": 0},
+}
+
+
+async def info(client: RedisClient, args: Args) -> Reply:
+    """Describe the node."""
+    wanted = {raw.decode("latin-1").lower() for raw in args.rest()}
+    everything = not wanted or wanted & {"all", "default", "everything"}
+    sections = {
+        title: fields(client)
+        for title, fields in _SECTIONS.items()
+        if everything or title.lower() in wanted
+    }
+    if everything or "keyspace" in wanted:
+        sections["Keyspace"] = await _keyspace(client)
+    lines = []
+    for title, found in sections.items():
+        lines += [f"# {title}", *[f"{name}:{one}" for name, one in found.items()], ""]
+    return Verbatim("\r\n".join(lines).encode())
