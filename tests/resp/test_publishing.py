@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from twisted_kvs.requests import publishing
 from twisted_kvs.resp import channels
-from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.redis_client import RedisLine, encode_command
 
 from .redis_case import RedisCase
 
@@ -48,6 +48,19 @@ class DeliveryTests(PublishCase):
             message = [b"pmessage", b"n?w*", b"news", text]
             self.assertEqual(matching.received(), [message])
         self.assertEqual(self.connect(1).ask("PUBLISH", "other", "x"), 0)
+
+    def test_a_pipeline(self) -> None:
+        """Its messages share their trips, and keep their place among the commands."""
+        line, client = self.subscribed(3, "c"), self.connect(0)
+        numbers = [b"%d" % number for number in range(300)]
+        commands = [("SET", "k", "v"), *[("PUBLISH", "c", one) for one in numbers]]
+        commands += [("PUBLISH", "c"), ("PUBLISH", "c", "last"), ("GET", "k")]
+        client.write(b"".join([encode_command(*one) for one in commands]))
+        self.cluster.advance(0.05)
+        *replies, error, count, value = client.received()
+        self.assertEqual((replies, count, value), (["OK", *[1] * 300], 1, b"v"))
+        self.assert_refused(error, "wrong number")
+        self.assertEqual(texts(line), [*numbers, b"last"])
 
     def test_who_listens(self) -> None:
         """PUBSUB describes the subscribers at all nodes."""

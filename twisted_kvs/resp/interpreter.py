@@ -77,6 +77,11 @@ class Interpreter:
 
     async def run_row(self, row: CommandRow) -> Answered:
         """Run the commands of a row, at least the first one; errors are replies."""
+        if row.publishes:
+            begun = [self.run(args) for args in row.commands]
+            return _joined(
+                [await one if isinstance(one, Deferred) else one for one in begun]
+            )
         outcomes: Sequence[Reply]
         try:
             outcomes = await self._client.run(row.bundle)
@@ -91,8 +96,7 @@ class Interpreter:
                 answers.append(self._answered(reply, kind))
             except Overloaded as error:
                 answers.append(self._answered(error, kind))
-        replies = b"".join([answered.replies for answered in answers])
-        return Answered(replies, [answered.results[0] for answered in answers])
+        return _joined(answers)
 
     def run(self, args: list[bytes]) -> Answered | Deferred[Answered]:
         """Run a command; its errors are replies."""
@@ -170,3 +174,8 @@ class Interpreter:
         replies = await self._client.run_step([call])
         assert replies is not None, "no key was watched"
         return replies[0]
+
+
+def _joined(answers: list[Answered]) -> Answered:
+    replies = b"".join([answered.replies for answered in answers])
+    return Answered(replies, [answered.results[0] for answered in answers])

@@ -12,19 +12,29 @@ from .session import Bundle
 
 
 class CommandRow:
-    """Commands that follow each other, use keys, and need the same; each is a step."""
+    """
+    Commands that follow each other, use keys, and need the same; each is a step.
+
+    Or only calls of PUBLISH, which wait for the other nodes together (R36).
+    """
 
     def __init__(self, client: RedisClient) -> None:
         self._client = client
         self.commands: list[list[bytes]] = []
         self.kinds: list[Kind] = []
         self.bundle = Bundle()
+        self.publishes = False
 
     def add(self, args: list[bytes]) -> bool:
         """Add a command if it fits and is valid so far; return whether it was added."""
         client, plans = self._client, self.bundle.plans
-        known = client.shared.commands.get(args[0].upper())
-        if known is None or known.keys is None or not client.is_plain:
+        name = args[0].upper()
+        if name == b"PUBLISH" and not plans and client.is_plain:
+            self.publishes = True
+            self.commands.append(args)
+            return True
+        known = client.shared.commands.get(name)
+        if known is None or known.keys is None or self.publishes or not client.is_plain:
             return False
         try:
             known.check(len(args))
