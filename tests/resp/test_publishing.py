@@ -53,9 +53,9 @@ class DeliveryTests(PublishCase):
         """Its messages share their trips, and keep their place among the commands."""
         line, client = self.subscribed(3, "c"), self.connect(0)
         numbers = [b"%d" % number for number in range(300)]
-        commands = [("SET", "k", "v"), *[("PUBLISH", "c", one) for one in numbers]]
-        commands += [("PUBLISH", "c"), ("PUBLISH", "c", "last"), ("GET", "k")]
-        client.write(b"".join([encode_command(*one) for one in commands]))
+        commands = [b"SET k v", *[b"PUBLISH c " + one for one in numbers]]
+        commands += [b"PUBLISH c", b"PUBLISH c last", b"GET k"]
+        client.write(b"".join([encode_command(*one.split()) for one in commands]))
         self.cluster.advance(0.05)
         *replies, error, count, value = client.received()
         self.assertEqual((replies, count, value), (["OK", *[1] * 300], 1, b"v"))

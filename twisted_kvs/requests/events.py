@@ -155,7 +155,8 @@ class KeyEvents:
             after = ExpiryPlace(place.upto_us, place.upto_us)
         else:
             after = ExpiryPlace(place.done_us, place.upto_us, *found[-1][0])
-        chains, expired = self._group.replica.chains, {}
+        chains = self._group.replica.chains
+        expired: dict[str, None] = {}
         for position, key in reversed(found):
             shown = visible(chains.durable(key))
             if shown and shown.expires == position.expires:

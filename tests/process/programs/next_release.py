@@ -40,11 +40,13 @@ def greet(node: Node) -> None:
             ensureDeferred(asked).addErrback(lambda _: None)
 
 
-async def answer_greeting(node: Node, sender: Any, request: Any, left: Any) -> Any:
+async def answer_greeting(
+    node: Node, sender: Any, boot_id: int, request: Any, left: Any
+) -> Any:
     """Answer the new message as a ``Hello``, and say so."""
     if isinstance(request, Greeting):
         log.info("greeted by {sender}", sender=sender)
-    return await answer(node, sender, request, left)
+    return await answer(node, sender, boot_id, request, left)
 
 
 setattr(Node, "beat", greet)  # noqa: B010  # mypy forbids to assign methods
