@@ -134,7 +134,7 @@ class StringTests(OneNodeCase):
             ("SET a 1 EX 99999999999999999", "invalid expire time"),
             ("MSET a 1 b", "wrong number of arguments for 'mset'"),
             ("EXPIRE a 1 SOON", "Unsupported option"),
-            ("INCR a", "INCR is not supported: two nodes could accept it"),
+            ("APPEND a b", "APPEND is not supported: concurrent changes of parts"),
             ("LPUSH a 1", "all values are strings"),
             ("EVAL 1 0", "nodes run no scripts"),
             ("NONSENSE a", "unknown command 'NONSENSE'"),

@@ -159,7 +159,12 @@ READS = (
     Mutation(
         "R27",
         "a value that has expired is shown",
-        (("self.value is None or 0 < self.expires <= wall_us", "self.value is None"),),
+        (
+            (
+                "self.value is None or 0 < self.expires <= (wall_us or EMPTIED)",
+                "self.value is None",
+            ),
+        ),
     ),
     Mutation(
         "R27",

@@ -40,7 +40,7 @@ STEPS = (
     Mutation(
         "R31",
         "a renewal gets a new timestamp",
-        (("stamp = renewed.get(write[0], ts) if renewed else ts", "stamp = ts"),),
+        (("stamp = renewed.get(key, ts) if renewed else ts", "stamp = ts"),),
     ),
     Mutation(
         "R31",
@@ -55,7 +55,7 @@ STEPS = (
     Mutation(
         "R31",
         "the past of a renewal exceeds VV",
-        (("if renewed and not leq(past, self._vv):", "if renewed and not self._vv:"),),
+        (("if derived and not leq(past, self._vv):", "if derived and not self._vv:"),),
     ),
     Mutation(
         "R31",

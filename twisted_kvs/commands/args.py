@@ -14,14 +14,26 @@ from .replies import RedisError
 SYNTAX = "ERR syntax error"
 INTEGERS = range(-(2**63), 2**63)
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+NO_INTEGER = "ERR value is not an integer or out of range"
 QUOTA_BYTES = 2 * VALUE_BYTES_MAX
+VISITS_MAX = 80_000
+"""A visit is the work for one field or member, about half a microsecond."""
 
 
 class Quota:
     """Limits what one command or transaction shows and copies, and so its work."""
 
     def __init__(self) -> None:
-        self.spent = 0
+        self.spent = self.visits = 0
+
+    def visit(self, count: int) -> None:
+        """Count fields and members, before they are used; like ``spend``."""
+        self.visits += count
+        if self.visits > VISITS_MAX:
+            raise TooLarge(
+                f"the limit for the fields and members that one command or transaction "
+                f"goes through is {VISITS_MAX}; ask for less at once"
+            )
 
     def spend(self, length: int) -> None:
         """Count bytes, each time that they are used; raise ``TooLarge`` if too many."""
@@ -79,6 +91,20 @@ class Args:
     def integer(self) -> int:
         return integer(self.take())
 
+    def count(self) -> int:
+        """Return the next argument as a number that is not negative."""
+        error = "ERR value is out of range, must be positive"
+        if (count := integer(self.take(), error)) < 0:
+            raise RedisError(error)
+        return count
+
+    def counted_keys(self, *, few: str, many: str, other: str = "") -> list[str]:
+        """Return the keys that follow their number, given the errors for a bad one."""
+        count = integer(self.take(), other or few)
+        if not 0 < count <= len(self):
+            raise RedisError(few if count < 1 else many)
+        return [self.key() for _ in range(count)]
+
     def options(
         self, *groups: Mapping[bytes, int], unknown: str = SYNTAX
     ) -> dict[bytes, list[bytes]]:
@@ -115,11 +141,18 @@ def key_of(raw: bytes) -> str:
         raise BadRequest("the key is not valid UTF-8") from None
 
 
-def integer(raw: bytes) -> int:
+def integer(raw: bytes, error: str = NO_INTEGER) -> int:
     """Return a number of 64 bits, written without a plus or leading zeros."""
     if _INTEGER.fullmatch(raw) and int(raw) in INTEGERS:
         return int(raw)
-    raise RedisError("ERR value is not an integer or out of range")
+    raise RedisError(error)
+
+
+def cursor_of(raw: bytes) -> int:
+    """Return the cursor of a scan."""
+    if not (raw.isdigit() and len(raw) <= 20):
+        raise RedisError("ERR invalid cursor")
+    return int(raw)
 
 
 def quoted(raw: bytes) -> str:

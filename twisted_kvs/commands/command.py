@@ -34,6 +34,8 @@ class KeyPlaces(NamedTuple):
     first: int
     last: int
     step: int = 1
+    counted: bool = False
+    """Whether the number of further keys comes behind these, and then those keys."""
 
 
 class Command(NamedTuple, Generic[_Subject, _Result]):
@@ -100,8 +102,10 @@ class RedisCall(NamedTuple):
         """
         if self.command.keys is None:
             return []
-        first, last, step = self.command.keys
-        named = self.words[first - 1 : last if last > 0 else None : step]
+        first, last, step, counted = self.command.keys
+        named = self.words[first - 1 : last if last >= 0 else None : step]
+        if counted and self.words[last].isdigit() and len(self.words[last]) < 10:
+            named += self.words[last + 1 :][: int(self.words[last])]
         return [key_of(raw) for raw in named]
 
 

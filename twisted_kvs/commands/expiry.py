@@ -8,7 +8,7 @@ from typing import NamedTuple
 from twisted_kvs.core.causality import COUNTER_MAX
 
 from .args import INTEGERS, Args, integer
-from .keyspace import Held, Keyspace
+from .keyspace import Keyspace
 from .replies import RedisError, Reply
 
 EXPIRES_MAX_US = COUNTER_MAX // 2
@@ -56,23 +56,21 @@ def due_of(keyspace: Keyspace, args: Args, options: Mapping[bytes, list[bytes]])
     return 0
 
 
-def renew(keyspace: Keyspace, key: str, held: Held, expires: int | None) -> None:
+def renew(keyspace: Keyspace, key: str, expires: int | None) -> None:
     """Change only when a value expires; None: never.  A past time deletes it."""
     if expires is not None and expires <= keyspace.wall_us:
         keyspace.delete(key)
     else:
-        keyspace.renew(key, held, expires or 0)
+        keyspace.renew(key, expires or 0)
 
 
 def ttl(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     """Return when a value expires; -1 if never, and -2 if there is none."""
-    held = keyspace.get(args.key())
-    if held is None:
-        return -2
-    if not held.expires:
-        return -1
+    expires = keyspace.expiry(args.key())
+    if not expires:
+        return -2 if expires is None else -1
     unit_us = unit.ms * 1000
-    return (held.expires - unit.zero_us(keyspace) + unit_us // 2) // unit_us
+    return (expires - unit.zero_us(keyspace) + unit_us // 2) // unit_us
 
 
 def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
@@ -86,26 +84,25 @@ def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     if b"GT" in options and b"LT" in options:
         raise RedisError("ERR GT and LT options at the same time are not compatible")
     expires = due(keyspace, args, time, unit, least=INTEGERS.start)
-    held = keyspace.get(key)
-    if held is None:
+    before = keyspace.expiry(key)
+    if before is None:
         return 0
     holds = {
-        b"NX": not held.expires,
-        b"XX": held.expires > 0,
-        b"GT": 0 < held.expires < expires,
-        b"LT": not held.expires or expires < held.expires,
+        b"NX": not before,
+        b"XX": before > 0,
+        b"GT": 0 < before < expires,
+        b"LT": not before or expires < before,
     }
     if not all(holds[option] for option in options):
         return 0
-    renew(keyspace, key, held, expires)
+    renew(keyspace, key, expires)
     return 1
 
 
 def persist(keyspace: Keyspace, args: Args) -> Reply:
     """Keep a value forever."""
     key = args.key()
-    held = keyspace.get(key)
-    if held is None or not held.expires:
+    if not keyspace.expiry(key):
         return 0
-    renew(keyspace, key, held, None)
+    renew(keyspace, key, None)
     return 1

@@ -13,8 +13,9 @@ def exists(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def type_(keyspace: Keyspace, args: Args) -> Reply:
-    """Return the type of a value: all are strings."""
-    return Status("string" if keyspace.has(args.key()) else "none")
+    """Return the type of a value."""
+    kind = keyspace.kind(args.key())
+    return Status("none" if kind is None else kind.type)
 
 
 def delete(keyspace: Keyspace, args: Args) -> Reply:
@@ -30,7 +31,7 @@ def marks(keyspace: Keyspace, args: Args) -> Reply:
 def rename(keyspace: Keyspace, args: Args, *, replaces: bool) -> Reply:
     """Move a value to another key."""
     old, new = args.key(), args.key()
-    held = keyspace.get(old)
+    held = keyspace.whole(old)
     if held is None:
         raise RedisError("ERR no such key")
     if not replaces and keyspace.has(new):
@@ -49,7 +50,7 @@ def copy(keyspace: Keyspace, args: Args) -> Reply:
         check_database(options[b"DB"][0])
     if old == new:
         raise RedisError("ERR source and destination objects are the same")
-    held = keyspace.get(old)
+    held = keyspace.whole(old)
     if held is None or (b"REPLACE" not in options and keyspace.has(new)):
         return 0
     args.quota.spend(len(held.value))

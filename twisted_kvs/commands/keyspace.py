@@ -2,19 +2,37 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.editor import Editor
 from twisted_kvs.core.errors import BadRequest, NotServing, ValueDamaged
+from twisted_kvs.core.merging.contents import (
+    ONLY,
+    Content,
+    Items,
+    ValueKind,
+    content_of,
+    kind_of,
+    pack_content,
+)
+from twisted_kvs.core.merging.draft import Draft
+from twisted_kvs.core.merging.state import State
 from twisted_kvs.core.requests import WRITES_MAX
-from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 
 from .args import Quota
+from .replies import RedisError
 
+WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _ABSENT = "-"
 """Begins the mark of a key without a value."""
+_UNPACKED_SHARE = 4
+"""To decode or encode so many items takes as long as to visit one."""
 
 
 class Held(NamedTuple):
@@ -34,15 +52,31 @@ class Edit(NamedTuple):
     """False for a delete that has found no value."""
     renewed_ts: int | None = None
     """If only the expiry has changed: the timestamp that the value keeps (R31)."""
+    merged: bool = False
+    """Whether it is a merging value that was made of the stored one (R33)."""
 
 
-class Stock(NamedTuple):
+@dataclass(slots=True)
+class Stock:
     """The keys of a node at one moment."""
 
     chain: Callable[[str], Antichain]
     wall_us: int
+    rng: random.Random
     may_renew: Callable[[Version], bool] = lambda version: True
     """Whether the node would know if a value had been deleted and forgotten (R31)."""
+    editor: Editor | None = None
+    """None: merging values cannot be changed."""
+    unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
+    """The merging values that steps have used last, for the next ones."""
+
+
+def not_updated() -> NotServing:
+    """Return the error for what the last release lacks (R29)."""
+    return NotServing(
+        "counters, hashes, sets and sorted sets can be written once all members of "
+        "the cluster run 0.3.0 or later"
+    )
 
 
 class Keyspace:
@@ -53,8 +87,10 @@ class Keyspace:
     ) -> None:
         """:param token: says which keys the client may use; None: all."""
         self._stock, self._earlier, self._token = stock, earlier, token
-        self.wall_us = stock.wall_us
-        self.edits: dict[str, Edit] = {}
+        self.wall_us, self.rng = stock.wall_us, stock.rng
+        self._edits: dict[str, Edit] = {}
+        self._drafts: dict[str, Draft] = {}
+        """They take the place of the edits of their keys."""
         self.used = Quota()
         """Counts what the commands do with values."""
         self._read_quota = Quota()
@@ -66,33 +102,75 @@ class Keyspace:
         """How much the step has loaded from the store."""
         return sum(self._sizes.values())
 
-    def get(self, key: str) -> Held | None:
+    def finish(self, value_bytes_max: int) -> dict[str, Edit]:
         """
-        Return the value of a key.
+        Return what the step writes.
 
-        :raises ValueDamaged: if another replica should be asked.
+        :raises TooLarge: if a value has grown too much.
         """
-        self._read(key)
-        held = self._held(key)
-        if held is not None and held.value == DAMAGED:
-            raise ValueDamaged("a value is damaged on the disk of this node")
-        return held
+        for key, draft in self._drafts.items():
+            if draft.changed:
+                draft.check(value_bytes_max)
+                held = Held(draft.close(), draft.state.expires)
+                ts = self._kept_ts(key) if draft.only_renewed else None
+                self._edits[key] = Edit(held, renewed_ts=ts, merged=True)
+                self._stock.unpacked[key] = held.value, draft.state
+                self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
+        return self._edits
+
+    # Any kind of value.
 
     def has(self, key: str) -> bool:
         """Return whether a key has a value."""
+        return self.expiry(key) is not None
+
+    def expiry(self, key: str) -> int | None:
+        """Return when the value of a key expires; 0: never.  None: there is none."""
         self._read(key)
-        return self._held(key) is not None
+        if draft := self._drafts.get(key):
+            return draft.state.expires if draft.state.items else None
+        held = self._held(key)
+        return None if held is None else held.expires
+
+    def kind(self, key: str) -> ValueKind | None:
+        """Return the kind of the value of a key."""
+        self._read(key)
+        if draft := self._drafts.get(key):
+            return draft.state.kind if draft.state.items else None
+        held = self._intact(key)
+        return None if held is None else kind_of(held.value)
+
+    def whole(self, key: str) -> Held | None:
+        """Return the value of a key, to ``put`` it at another one."""
+        self._read(key)
+        draft = self._drafts.get(key)
+        if draft is None:
+            return self._intact(key)
+        self.used.visit(len(draft.state.items) // _UNPACKED_SHARE)
+        held = Held(pack_content(draft.state), draft.state.expires)
+        return held if draft.state.items else None
 
     def put(self, key: str, value: bytes, expires: int = 0) -> None:
-        """Write a key."""
+        """Replace the value of a key."""
         self._write(key)
-        self.edits[key] = Edit(Held(value, expires))
+        if key in self._drafts or merges(value):
+            self.replace(key, content_of(value), expires)
+        else:
+            self._edits[key] = Edit(Held(value, expires))
 
-    def renew(self, key: str, held: Held, expires: int) -> None:
+    def replace(self, key: str, content: Content, expires: int = 0) -> None:
+        """Replace the value of a key by a merging one; without items, delete it."""
+        if content.items:
+            self.used.visit(len(content.items))
+            self._open(key).replace(content, expires)
+        else:
+            self.delete(key)
+
+    def renew(self, key: str, expires: int) -> None:
         """Change only when the value of a key expires; 0: never."""
         self._write(key)
-        edit = self._edit(key)
-        if edit is None:
+        held, draft = self._intact(key), self._drafts.get(key)
+        if self._edit(key) is None and not (draft and draft.changed):
             version = self._version(key)
             assert version is not None, "there is no value to renew"
             if not self._stock.may_renew(version):
@@ -100,16 +178,22 @@ class Keyspace:
                     "this node reaches no replica that serves, so the value may have "
                     "been deleted; ask another node"
                 )
-            edit = Edit(held, renewed_ts=version.ts)
-        self.edits[key] = edit._replace(held=Held(held.value, expires))
+        if draft or held is None or merges(held.value):
+            self._open(key).expire(expires)
+        else:
+            renewed = Held(held.value, expires)
+            self._edits[key] = Edit(renewed, renewed_ts=self._kept_ts(key))
 
     def delete(self, key: str) -> bool:
         """Delete a key; return whether it had a value."""
         self._write(key)
         self._load(key)
-        had = self._held(key) is not None
+        if (draft := self._drafts.get(key)) and draft.state.items:
+            draft.replace(None, 0)
+            return True
+        had = draft is None and self._held(key) is not None
         if had or self._edit(key) is None:
-            self.edits[key] = Edit(None, changes=had)
+            self._edits[key] = Edit(None, changes=had)
         return had
 
     def mark(self, key: str) -> str:
@@ -134,16 +218,82 @@ class Keyspace:
             )
         return now != mark
 
+    # One kind of value; these raise an error if the key has another one.
+
+    def get(self, key: str) -> Held | None:
+        """
+        Return a string or a counter, as a plain value.
+
+        :raises ValueDamaged: if another replica should be asked.
+        """
+        self._read(key)
+        if key not in self._drafts:
+            held = self._intact(key)
+            if held is None or not merges(held.value):
+                return held
+        value = self.items(key, ValueKind.STRING).get(ONLY)
+        return None if value is None else Held(value, self.expiry(key) or 0)
+
+    def items(self, key: str, kind: ValueKind) -> Items:
+        """Return the items of a value; do not change them."""
+        if not self._is(key, kind):
+            return {}
+        if draft := self._drafts.get(key):
+            return draft.state.items
+        held, known = self._held(key), self._stock.unpacked.get(key)
+        assert held is not None
+        if known is None or known[0] is not held.value:
+            known = self._stock.unpacked[key] = held.value, content_of(held.value)
+            self.used.visit(len(known[1].items) // _UNPACKED_SHARE)
+        return known[1].items
+
+    def draft(self, key: str, kind: ValueKind) -> Draft:
+        """Return a value to be changed; check all arguments before you change it."""
+        exists = self._is(key, kind)
+        draft = self._open(key)
+        if not exists:
+            draft.state.kind = kind
+        return draft
+
+    def _is(self, key: str, kind: ValueKind) -> bool:
+        found = self.kind(key)
+        if found is not None and found.type != kind.type:
+            raise RedisError(WRONG_TYPE)
+        return found is not None
+
+    def _open(self, key: str) -> Draft:
+        if draft := self._drafts.get(key):
+            return draft
+        self._write(key)
+        editor, edit = self._stock.editor, self._edit(key)
+        if editor is None:
+            raise not_updated()
+        # A step that fails leaves nothing behind: the next one decodes the value again.
+        value, state = self._stock.unpacked.pop(key, (b"", None))
+        if edit is not None and edit.merged and edit.held is not None:
+            if value is not edit.held.value or not isinstance(state, State):
+                state = State.of(edit.held.value)
+            draft = editor.resume(state, self.wall_us)
+        else:
+            draft = editor.begin(self._stock.chain(key), self.wall_us)
+            self.used.visit(len(draft.state.items) // _UNPACKED_SHARE)
+            if edit is not None:
+                draft.redo(edit.held, renewed=edit.renewed_ts is not None)
+        self._drafts[key] = draft
+        return draft
+
     def _read(self, key: str) -> None:
         self._check(key, "read")
         self._read_quota.spend(self._load(key))
 
     def _write(self, key: str) -> None:
         self._check(key, "write")
-        if len(self.edits) == WRITES_MAX and key not in self.edits:
-            raise BadRequest(
-                f"this writes too many keys at once; the limit is {WRITES_MAX}"
-            )
+        if len(self._edits) + len(self._drafts) >= WRITES_MAX:
+            written = self._edits.keys() | self._drafts.keys()
+            if len(written) == WRITES_MAX and key not in written:
+                raise BadRequest(
+                    f"this writes too many keys at once; the limit is {WRITES_MAX}"
+                )
 
     def _check(self, key: str, right: str) -> None:
         if self._token is not None:
@@ -158,15 +308,29 @@ class Keyspace:
         return self._sizes[key]
 
     def _edit(self, key: str) -> Edit | None:
-        return self.edits.get(key) or self._earlier.get(key)
+        return self._edits.get(key) or self._earlier.get(key)
+
+    def _kept_ts(self, key: str) -> int | None:
+        """Return the timestamp of a value that is only renewed; None if it is new."""
+        if edit := self._edit(key):
+            return edit.renewed_ts
+        version = self._version(key)
+        return None if version is None else version.ts
 
     def _version(self, key: str) -> Version | None:
         return visible(self._stock.chain(key), wall_us=self.wall_us)
 
     def _held(self, key: str) -> Held | None:
         if edit := self._edit(key):
-            return edit.held
+            held = edit.held
+            return None if held is None or 0 < held.expires <= self.wall_us else held
         version = self._version(key)
         return (
             Held(version.value, version.expires) if version and version.value else None
         )
+
+    def _intact(self, key: str) -> Held | None:
+        held = self._held(key)
+        if held is not None and held.value == DAMAGED:
+            raise ValueDamaged("a value is damaged on the disk of this node")
+        return held

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable
 from typing import NamedTuple, NewType, TypeAlias, Union
 
@@ -41,6 +42,25 @@ class Encoded(NamedTuple):
     wire: bytes
 
 
+class Shape(enum.IntEnum):
+    """How a list is sent; 0 marks an error between nodes."""
+
+    SET = 1
+    PAIRS = 2
+    """RESP3 makes a list of every two items."""
+    MISSING = 3
+    """As ``NoArray``."""
+
+
+class Shaped:
+    """A list with a shape.  It is no tuple, since that would be packed as a list."""
+
+    __slots__ = ("items", "shape")
+
+    def __init__(self, shape: Shape, items: list[Reply]) -> None:
+        self.shape, self.items = shape, items
+
+
 class RedisError(KVSError):
     """An error of this protocol; its text begins with the code that clients know."""
 
@@ -51,6 +71,8 @@ class RedisError(KVSError):
 Reply: TypeAlias = Union[
     bytes,
     int,
+    float,
+    Shaped,
     Status,
     Verbatim,
     Pushed,
@@ -62,22 +84,31 @@ Reply: TypeAlias = Union[
     "dict[bytes, Reply]",
     None,
 ]
-"""What a command returns; None: there is no value."""
+"""What a command returns; None: there is no value.  A float is a score."""
 
 OK = Status("OK")
 
 
-def _pack_error(error: KVSError) -> Ext:
-    return Ext(0, encode((error.code, str(error))))
+def score_text(score: float) -> bytes:
+    """Return a score with the digits that Redis sends."""
+    return b"%.17g" % score
 
 
-def _unpack_error(_: int, packed: memoryview) -> KVSError:
+def _pack_other(other: KVSError | Shaped) -> Ext:
+    if isinstance(other, Shaped):
+        return Ext(other.shape.value, encode(other.items))
+    return Ext(0, encode((other.code, str(other))))
+
+
+def _unpack_other(shape: int, packed: memoryview) -> KVSError | Shaped:
+    if shape:
+        return Shaped(Shape(shape), decode(packed))
     code, message = decode(packed, type=tuple[str, str])
     return error_of(code)(message)
 
 
-_unpack = Decoder(ext_hook=_unpack_error).decode
-pack_reply: Callable[[Reply], bytes] = Encoder(enc_hook=_pack_error).encode
+_unpack = Decoder(ext_hook=_unpack_other).decode
+pack_reply: Callable[[Reply], bytes] = Encoder(enc_hook=_pack_other).encode
 """Returns what a command that uses keys has replied, for another node."""
 
 

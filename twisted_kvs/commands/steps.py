@@ -13,7 +13,7 @@ from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
 from twisted_kvs.core.requests import Needs, Step
 
-from .args import Args
+from .args import VISITS_MAX, Args
 from .command import RedisCall
 from .keyspace import Edit, Keyspace, Stock
 from .replies import RedisError, Reply, pack_reply
@@ -21,6 +21,9 @@ from .table import KEY_COMMANDS
 
 WORK_BYTES_MAX = 4 * 2**20
 """When steps have read and replied so much, the rest of their request does not run."""
+_VISIT_BYTES = 4 * WORK_BYTES_MAX // VISITS_MAX
+"""A quarter of the work that one step may do ends a request, too."""
+_WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
 class LongRead(Exception):
@@ -50,7 +53,9 @@ def plan(
     commands = [(call.command.name.encode(), call.words) for call in calls]
     limit = calls[0].value_bytes_max if calls else 0
     # Writes that go with reads are as good as conditional: the client acts on both.
-    need = needs.pop() if len(needs) == 1 else Needs.DECISION
+    need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
+    if len(needs) == 1:
+        need = needs.pop()
     return StepPlan(Step(commands, limit, dict(watched), token), keys, need)
 
 
@@ -74,16 +79,16 @@ def run_steps(
         outcome: Reply
         try:
             outcome = _run(step, keyspace)
+            edits.update(keyspace.finish(step.value_bytes_max))
         except (LongRead, ValueDamaged):
             if outcomes:
                 break
             raise
         except KVSError as error:
             outcome = error
-        else:
-            edits.update(keyspace.edits)
         outcomes.append(pack_reply(outcome))
         size += len(outcomes[-1]) + keyspace.used.spent + keyspace.stored_bytes
+        size += _VISIT_BYTES * keyspace.used.visits
         if size > WORK_BYTES_MAX:
             break
     return outcomes, edits

@@ -32,7 +32,12 @@ def get(keyspace: Keyspace, args: Args) -> Reply:
 def mget(keyspace: Keyspace, args: Args) -> Reply:
     """Return several values."""
     keys = args.keys()
-    return [_shown(args, keyspace.get(key)) for key in keys]
+    return [_shown(args, _string(keyspace, key)) for key in keys]
+
+
+def _string(keyspace: Keyspace, key: str) -> Held | None:
+    kind = keyspace.kind(key)
+    return keyspace.get(key) if kind is not None and kind.is_string else None
 
 
 def strlen(keyspace: Keyspace, args: Args) -> Reply:
@@ -55,7 +60,7 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     key, value, options = args.key(), args.value(), args.options(*_OF_SET)
     expires = due_of(keyspace, args, options)
     gets, keeps = b"GET" in options, b"KEEPTTL" in options
-    before = keyspace.get(key) if gets or keeps else None
+    before = keyspace.get(key) if gets else None
     if b"NX" in options or b"XX" in options:
         wanted = b"XX" in options
         if keyspace.has(key) != wanted:
@@ -63,7 +68,7 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     if 0 < expires <= keyspace.wall_us:
         keyspace.delete(key)
     else:
-        keyspace.put(key, value, before.expires if keeps and before else expires)
+        keyspace.put(key, value, (keyspace.expiry(key) or 0) if keeps else expires)
     return _shown(args, before) if gets else OK
 
 
@@ -104,7 +109,7 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
     if held is not None and options:
         expires = due_of(keyspace, args, options)
         if expires or held.expires:
-            renew(keyspace, key, held, expires or None)
+            renew(keyspace, key, expires or None)
     return _shown(args, held)
 
 

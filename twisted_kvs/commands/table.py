@@ -2,19 +2,71 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
+from typing import TypeAlias
 
+from twisted_kvs.core.merging.contents import ValueKind
 from twisted_kvs.core.requests import Needs
 from twisted_kvs.metrics import Kind
 
-from . import expiry, keys, strings
+from . import (
+    algebra,
+    counters,
+    expiry,
+    hashes,
+    items,
+    keys,
+    ranges,
+    sets,
+    strings,
+    zsets,
+)
+from .algebra import Combination
 from .command import Command, KeyPlaces, by_name
 from .expiry import EX, EXAT, PX, PXAT
+from .keyspace import Keyspace
+from .ranges import By
+from .replies import Reply
 
 ONE, TWO = KeyPlaces(1, 1), KeyPlaces(1, 2)
 ALL, PAIRS = KeyPlaces(1, -1), KeyPlaces(1, -1, 2)
 WRITES, DECISION = Needs.WRITES, Needs.DECISION
 PUT, BATCH = Kind.PUT, Kind.BATCH
+COUNTED, ONE_AND_COUNTED = KeyPlaces(1, 0, counted=True), KeyPlaces(1, 1, counted=True)
+HASH, SET, ZSET = ValueKind.HASH, ValueKind.SET, ValueKind.ZSET
+_Row: TypeAlias = Command[Keyspace, Reply]
+
+
+def _reads(
+    name: str,
+    arity: int,
+    run: Callable[..., Reply],
+    keys: KeyPlaces = ONE,
+    **given: object,
+) -> _Row:
+    return Command(name, arity, partial(run, **given), Kind.GET, keys)
+
+
+def _merges(
+    name: str,
+    arity: int,
+    run: Callable[..., Reply],
+    keys: KeyPlaces = ONE,
+    **given: object,
+) -> _Row:
+    return Command(name, arity, partial(run, **given), PUT, keys, Needs.MERGES)
+
+
+def _combinations(how: Combination) -> list[_Row]:
+    name = how.name.lower()
+    return [
+        _reads(f"s{name}", -2, algebra.combine_sets, ALL, how=how),
+        _reads(f"z{name}", -3, algebra.combine_zsets, COUNTED, how=how),
+        _merges(f"s{name}store", -3, algebra.store_sets, ALL, how=how),
+        _merges(f"z{name}store", -4, algebra.store_zsets, ONE_AND_COUNTED, how=how),
+    ]
+
 
 KEY_COMMANDS = by_name(
     Command("get", 2, strings.get, Kind.GET, ONE),
@@ -49,4 +101,67 @@ KEY_COMMANDS = by_name(
     Command("expireat", -3, partial(expiry.expire, unit=EXAT), PUT, ONE, WRITES),
     Command("pexpireat", -3, partial(expiry.expire, unit=PXAT), PUT, ONE, WRITES),
     Command("persist", 2, expiry.persist, PUT, ONE, WRITES),
+    # Counters.
+    _merges("incr", 2, counters.incr, sign=1),
+    _merges("decr", 2, counters.incr, sign=-1),
+    _merges("incrby", 3, counters.incr, sign=1),
+    _merges("decrby", 3, counters.incr, sign=-1),
+    _merges("incrbyfloat", 3, counters.incrbyfloat),
+    # Hashes.
+    _merges("hset", -4, hashes.hset),
+    _merges("hmset", -4, hashes.hmset),
+    Command("hsetnx", 4, hashes.hsetnx, PUT, ONE, DECISION),
+    _merges("hdel", -3, items.remove, kind=HASH),
+    _merges("hincrby", 4, counters.hincrby),
+    _merges("hincrbyfloat", 4, counters.hincrbyfloat),
+    _reads("hget", 3, hashes.hget),
+    _reads("hmget", -3, hashes.hmget),
+    _reads("hgetall", 2, hashes.hgetall),
+    _reads("hkeys", 2, hashes.hkeys),
+    _reads("hvals", 2, hashes.hvals),
+    _reads("hstrlen", 3, hashes.hstrlen),
+    _reads("hlen", 2, items.size, kind=HASH),
+    _reads("hexists", 3, items.contains, kind=HASH),
+    _reads("hscan", -3, items.scan, kind=HASH),
+    _reads("hrandfield", -2, items.pick, kind=HASH, option=b"WITHVALUES"),
+    # Sets.
+    _merges("sadd", -3, sets.sadd),
+    _merges("srem", -3, items.remove, kind=SET),
+    _merges("spop", -2, sets.spop),
+    _merges("smove", 4, sets.smove, TWO),
+    _reads("smembers", 2, sets.smembers),
+    _reads("sismember", 3, items.contains, kind=SET),
+    _reads("smismember", -3, sets.smismember),
+    _reads("scard", 2, items.size, kind=SET),
+    _reads("sscan", -3, items.scan, kind=SET),
+    _reads("srandmember", -2, items.pick, kind=SET, option=b""),
+    _reads("sintercard", -3, algebra.sintercard, COUNTED),
+    # Sorted sets.
+    _merges("zadd", -4, zsets.zadd),
+    _merges("zincrby", 4, zsets.zincrby),
+    _merges("zrem", -3, items.remove, kind=ZSET),
+    _merges("zremrangebyrank", 4, ranges.zremrange, by=By.PLACE),
+    _merges("zremrangebyscore", 4, ranges.zremrange, by=By.SCORE),
+    _merges("zremrangebylex", 4, ranges.zremrange, by=By.NAME),
+    _merges("zpopmin", -2, ranges.zpop, reverse=False),
+    _merges("zpopmax", -2, ranges.zpop, reverse=True),
+    _merges("zmpop", -4, ranges.zmpop, COUNTED),
+    _merges("zrangestore", -5, ranges.zrangestore, TWO),
+    _reads("zscore", 3, zsets.zscore),
+    _reads("zmscore", -3, zsets.zmscore),
+    _reads("zrank", 3, zsets.zrank, reverse=False),
+    _reads("zrevrank", 3, zsets.zrank, reverse=True),
+    _reads("zcard", 2, items.size, kind=ZSET),
+    _reads("zscan", -3, items.scan, kind=ZSET),
+    _reads("zrandmember", -2, items.pick, kind=ZSET, option=b"WITHSCORES"),
+    _reads("zcount", 4, ranges.zcount, by=By.SCORE),
+    _reads("zlexcount", 4, ranges.zcount, by=By.NAME),
+    _reads("zrange", -4, ranges.zrange),
+    _reads("zrevrange", -4, ranges.zrange, by=By.PLACE, reverse=True),
+    _reads("zrangebyscore", -4, ranges.zrange, by=By.SCORE, reverse=False),
+    _reads("zrevrangebyscore", -4, ranges.zrange, by=By.SCORE, reverse=True),
+    _reads("zrangebylex", -4, ranges.zrange, by=By.NAME, reverse=False),
+    _reads("zrevrangebylex", -4, ranges.zrange, by=By.NAME, reverse=True),
+    _reads("zintercard", -3, algebra.zintercard, COUNTED),
+    *[row for how in Combination for row in _combinations(how)],
 )

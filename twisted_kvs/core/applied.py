@@ -26,6 +26,7 @@ from .causality import (
 )
 from .commits import CommitCollector
 from .cuts import Cuts
+from .editor import Editor
 from .executed import ExecutedRequests
 from .graveyard import Graveyard
 from .membership import Membership
@@ -71,6 +72,7 @@ class AppliedState:
         self.staging = Staging(self._commits, rng)
         """Deltas in parts; ``finish_stage`` makes one visible."""
         self.executed = ExecutedRequests()
+        self.editor = Editor(lambda: self.actor)
         self._load(stored)
         self.durable_commit = 0
 

@@ -29,7 +29,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from .causality import EMPTY, VersionVector, join, leq, meet
+from .causality import COUNTER_MAX, EMPTY, VersionVector, join, leq, meet
+from .values import EMPTIED, merges
 from .versions import Antichain, Version, winner
 
 
@@ -62,15 +63,21 @@ def forget_stable(
     """
     left: list[Version] = []
     floor: VersionVector = EMPTY
+    # Passes find siblings that have emptied each other only by their pasts (R32).
+    awaited = len(chain) > 1 and _is_emptied(winner(chain))
     for version in chain:
         upto = version.upto
-        if (version.past or version.is_seal) and leq(upto, stable):
+        if ((version.past and not awaited) or version.is_seal) and leq(upto, stable):
             floor = join(upto, floor) if floor else upto
             if version.is_seal:
                 continue
             version = msgspec.structs.replace(version, past={})
         left.append(version)
     return (tuple(left), floor) if floor else (chain, EMPTY)
+
+
+def _is_emptied(won: Version | None) -> bool:
+    return won is not None and won.expires == EMPTIED and merges(won.value)
 
 
 def dropped_seals(before: Antichain, after: Antichain) -> list[Version]:
@@ -84,12 +91,14 @@ def awaits_seal(
     *,
     passed_us: int = 0,
     cuts: VersionVector = EMPTY,
+    kept_from_us: int = COUNTER_MAX,
 ) -> bool:
     """
     Return whether a key has no value any more and its antichain is stable (R9, R27).
 
     :param passed_us: a time that the wall clocks of all members have passed.
     :param cuts: where writes were given up (R28).
+    :param kept_from_us: merging values that were emptied since then stay (R34).
     """
     if cuts and any(v.value is None and v.expires > passed_us for v in chain):
         # The tombstone may be stable only because what it replaces was given up.  That
@@ -100,5 +109,6 @@ def awaits_seal(
         won is not None
         and won.is_over(passed_us)
         and not won.is_seal
+        and not (won.ts >= kept_from_us and _is_emptied(won))
         and all(leq(version.upto, stable) for version in chain)
     )

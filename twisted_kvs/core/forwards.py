@@ -20,7 +20,9 @@ GETS_BYTES_MAX = 256 * 1024
 """Bytes of all values in one answer; a larger value is sent alone."""
 GET_ACTORS_MAX = 64
 """Actors in the vector of a GET that shares a message."""
-_WITHOUT_KEY = frozenset({Operation.KEYS, Operation.WATCH})
+_WITHOUT_KEY = frozenset(
+    {Operation.KEYS, Operation.WATCH, Operation.QUERY, Operation.STEPS}
+)
 
 
 class Forward(PeerMessage, frozen=True, kw_only=True):

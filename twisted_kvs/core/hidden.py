@@ -14,10 +14,11 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from .merging.contents import kind_of
 from .outcomes import Minted
 from .replica import Replica
 from .requests import HIDDEN_MAX, Hidden
-from .values import VALUE_BYTES_MAX, shown_bytes
+from .values import VALUE_BYTES_MAX, merges, shown_bytes
 from .versions import Antichain, Version, has_any_value, rank, winner
 
 
@@ -36,7 +37,17 @@ def hidden_versions(chain: Antichain) -> tuple[list[Version], int]:
         for version in sorted(chain, key=lambda one: (not one.expires, one.expires))
         if not version.is_seal
     }
-    del alike[won.ts, won.value]
+    if merges(won.value):
+        # Only values of another type have lost; the others are part of the join (R32).
+        shown = kind_of(won.value or b"").type
+        alike = {
+            same: version
+            for same, version in alike.items()
+            if not (won.is_over(0) or version.is_over(0))
+            and kind_of(version.value or b"").type != shown
+        }
+    else:
+        alike.pop((won.ts, won.value), None)
     kept: list[Version] = []
     room = VALUE_BYTES_MAX - shown_bytes(won.value)
     for version in sorted(alike.values(), key=rank, reverse=True):

@@ -140,12 +140,8 @@ class PendingChains:
 
     def _listed(self, first: str, *, values: bool) -> Iterator[tuple[str, Antichain]]:
         for key, chain in self._reader.listed(first, values=values):
-            if (
-                not values
-                and len(chain) > 1
-                and len({v.ts for v in chain}) < len(chain)
-            ):
-                # Only their values say whether these are renewals of one write (R31).
+            if not values and len(chain) > 1:
+                # Only their values say what siblings show (R31, R32).
                 chain = self.durable(key)
             yield key, chain
 

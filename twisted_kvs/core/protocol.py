@@ -17,7 +17,8 @@ PROTOCOL_VERSION = 5
 a message or lose a part of it."""
 
 STEPS_PROTOCOL = 5
-"""The first one in which replicas run steps (R30), and rank renewals (R31)."""
+"""The first one in which replicas run steps (R30), rank renewals (R31), and join
+merging values (R32)."""
 CHANNELS_PROTOCOL = 5
 """The first one with messages of clients and events of keys (R36)."""
 ALL_PROTOCOL = 5

@@ -18,7 +18,7 @@ with one causal context for the whole node as in DottedDB (SRDS 2017).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from . import compaction
 from .applied import AppliedState
@@ -39,11 +39,13 @@ from .requests import Executed
 from .results import Read
 from .stages import ValidateStage
 from .staging import refuse_early, refuse_floor
+from .values import merges
 from .versions import (
     SEAL_TS,
     Antichain,
     Version,
     count_siblings,
+    has_merging,
     insert,
     siblings_etag,
     visible,
@@ -144,6 +146,7 @@ class Replica(AppliedState):
         *,
         wall_us: int,
         renewed: Mapping[str, int] | None = None,
+        edited: Collection[str] = (),
     ) -> list[Minted]:
         """
         Mint writes (R2, R3), which replace what this node has and the client knows.
@@ -155,21 +158,27 @@ class Replica(AppliedState):
             None deletes, by a tombstone (R9).
         :param wall_us: the wall clock, microseconds since the epoch.
         :param renewed: the keys whose values stay, each with its timestamp (R31).
+        :param edited: the keys whose merging values were made of what is here (R33).
         """
         self._lamport = max(self._lamport, payload.lamport) + 1
         ts = min(max(wall_us, 0), COUNTER_MAX)
         past = join(self.replaced(write[0] for write in writes), payload.vector)
-        if renewed and not leq(past, self._vv):
-            # A missing write may be a delete, which a renewal must not replace.
+        derived = bool(renewed or edited)
+        if derived and not leq(past, self._vv):
+            # A missing write may be a delete or an increment: these must not be lost.
             upto = [v.upto for key, *_ in writes for v in self.chains.applied(key)]
+            upto.append(payload.vector)
             past = join(self._floor, *[one for one in upto if leq(one, self._vv)])
         writer, past = self.writers.begin(past, self._vv, writes=len(writes))
         minted, commit = [], self._commits.number
         for write in writes:
-            chain = self.chains.applied(write[0])
-            stamp = renewed.get(write[0], ts) if renewed else ts
+            key, value, expires = write
+            chain = self.chains.applied(key)
+            if (merges(value) or (chain and has_merging(chain))) and key not in edited:
+                write = key, *self.editor.replacing(chain, value, expires, ts)
+            stamp = renewed.get(key, ts) if renewed else ts
             version = writer.mint(write, ts=stamp, past=past)
-            if renewed and not all(covers(past, old.dot) for old in chain):
+            if derived and not all(covers(past, old.dot) for old in chain):
                 self.add_concurrent(version)
             else:
                 self._add(version, chain, writer.upto)
@@ -326,7 +335,13 @@ class Replica(AppliedState):
         return leq(self._clock, self._vv)
 
     def compact(
-        self, keys: list[str], stable: VersionVector, *, seal: bool, passed_us: int = 0
+        self,
+        keys: list[str],
+        stable: VersionVector,
+        *,
+        seal: bool,
+        passed_us: int = 0,
+        kept_from_us: int = COUNTER_MAX,
     ) -> Compacted:
         """
         Forget pasts, drop seals and write seals, as far as possible (R9, R11).
@@ -336,6 +351,7 @@ class Replica(AppliedState):
         :param stable: what every member has reported (R12).
         :param seal: whether this node is the one that writes seals.
         :param passed_us: a time that the wall clocks of all members have passed (R27).
+        :param kept_from_us: merging values that were emptied since then stay (R34).
         """
         assert self.compactable, "staged versions may need the pasts"
         seal = seal and self.may_seal
@@ -344,12 +360,17 @@ class Replica(AppliedState):
             before = self.chains.applied(key)
             chain, floor = compaction.forget_stable(before, stable)
             if chain is not before:
+                self.editor.inspect(before)
                 self._change(key, chain, before)
                 if len(chain) < len(before):
                     self._graveyard.bury(compaction.dropped_seals(before, chain))
                 self._floor = join(self._floor, floor)
             sealed = seal and compaction.awaits_seal(
-                before, stable, passed_us=passed_us, cuts=self.cuts.heard
+                before,
+                stable,
+                passed_us=passed_us,
+                cuts=self.cuts.heard,
+                kept_from_us=kept_from_us,
             )
             if sealed:
                 writer = self.writers.first

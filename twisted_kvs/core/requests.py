@@ -195,6 +195,8 @@ class Needs(enum.Enum):
     WRITES = enum.auto()
     """What it writes does not depend on a value, or only changes when one expires.  It
     may run at any node, and twice."""
+    MERGES = enum.auto()
+    """It changes a merging value.  It may run at any node, but only once (R33)."""
     DECISION = enum.auto()
     """It is a conditional write: only the replica that decides runs it (R23)."""
 
@@ -254,6 +256,8 @@ class RequestOptions(
     """Of QUERY and STEPS, whose writes only name the keys."""
     decided: bool = False
     """Whether the steps need a decision (R23)."""
+    once: bool = False
+    """Whether no other node runs the steps if one has got them and is silent (R33)."""
     ordered: bool = False
     """Whether the replica that decides is asked first, as long as it answers (R30)."""
     skipped: tuple[Name, ...] = ()

@@ -5,6 +5,7 @@ The kinds of stored values.  Only this module tells them apart, by their first b
 text     a JSON string
 JSON     any other JSON text, in UTF-8, as its client has sent it
 binary   NUL, a media type, NUL, and any bytes
+merging  ``MERGING``, and what ``merging/contents.py`` describes
 ======== ==========================================================
 """
 
@@ -31,6 +32,10 @@ MEDIA_TYPE_MAX = 100
 _BINARY = b"\0"
 """Begins a binary value and ends its media type.  JSON text does not contain it."""
 
+MERGING = b"\1"
+EMPTIED = 1
+"""The expiry of a merging value that shows nothing, so compaction removes it."""
+
 DAMAGED = _BINARY
 """Stands for a stored value that does not match its hash; no value is like this."""
 
@@ -50,6 +55,11 @@ class Binary(NamedTuple):
     content: bytes
 
 
+def merges(value: bytes | None) -> bool:
+    """Return whether a stored value is a merging one (R32)."""
+    return value is not None and value[:1] == MERGING
+
+
 def pack(binary: Binary) -> bytes:
     """Return a binary value as it is stored."""
     return b"%b%b%b%b" % (_BINARY, binary.media_type.encode(), _BINARY, binary.content)
@@ -67,7 +77,7 @@ def pack_checked(binary: Binary) -> bytes:
 
 def unpack(value: bytes) -> Binary | None:
     """
-    Return a stored value as a binary one; None if it is JSON text.
+    Return a plain value as a binary one; None if it is JSON text.
 
     Call it before a value is shown.
 
@@ -85,6 +95,9 @@ def shown_bytes(value: bytes | None) -> int:
     """Return how many bytes a value takes in JSON; a binary one is in base64 there."""
     if value is None:
         return 0
+    if merges(value):
+        # Escapes can double the size of its texts.
+        return 2 * len(value)
     return len(value) * 4 // 3 if value.startswith(_BINARY) else len(value)
 
 
@@ -110,7 +123,7 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
 
 
 def from_stored(value: bytes) -> bytes:
-    """Return a stored value as clients get it: text and bytes as they are, or JSON."""
+    """Return a plain value as clients get it: text and bytes as they are, or JSON."""
     if value.startswith(b'"'):
         return _text_of(value).encode() if b"\\" in value else value[1:-1]
     binary = unpack(value)

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Annotated, TypeAlias
 
 import msgspec
@@ -33,8 +34,10 @@ from .causality import (
     actor_name,
     covers,
 )
+from .errors import ValueDamaged
+from .merging.joining import Dated, join_values
 from .names import name_order
-from .values import Value
+from .values import DAMAGED, EMPTIED, Value, merges
 from .wire import Counter, WireVector
 
 KEY_CODE_POINTS_MAX = 200
@@ -59,8 +62,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     """The dot is ``(actor, counter)``."""
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_CODE_POINTS_MAX)]
     value: Value | None
-    """JSON text in UTF-8, as clients are shown it, or a binary value (``pack``); None
-    for a tombstone."""
+    """Of one of the kinds in ``values.py``; None for a tombstone."""
     ts: Annotated[int, msgspec.Meta(ge=SEAL_TS, le=COUNTER_MAX)]
     """Wall clock of the node that minted the write, microseconds since the epoch;
     ``SEAL_TS`` for a seal (R9).  A renewal has that of the version before (R31)."""
@@ -83,7 +85,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
         return self.ts == SEAL_TS
 
     def is_over(self, wall_us: int) -> bool:
-        return self.value is None or 0 < self.expires <= wall_us
+        return self.value is None or 0 < self.expires <= (wall_us or EMPTIED)
 
     @property
     def origin(self) -> Name:
@@ -142,10 +144,45 @@ def winner(chain: Antichain) -> Version | None:
     """
     Return the version that wins, the same on all nodes; None if there is none.
 
-    Of concurrent renewals of a write, that is the one which lives longest (R31).
+    Of concurrent renewals of a write, that is the one which lives longest (R31).  If a
+    sibling is a merging value, it is their join, which is not stored (R32).
     """
     if len(chain) < 2:
         return chain[0] if chain else None
+    return _merged(chain)[0] if has_merging(chain) else _plain_winner(chain)
+
+
+def has_merging(chain: Antichain) -> bool:
+    """Return whether one of these siblings is a merging value."""
+    return any(merges(version.value) for version in chain)
+
+
+def doubted(chain: Antichain) -> list[Dot]:
+    """Return the siblings of which their join may ignore writes (R34)."""
+    return _merged(chain)[1] if len(chain) > 1 and has_merging(chain) else []
+
+
+# Siblings stay until the next write, and a request asks several times.
+@lru_cache(maxsize=16)
+def _merged(chain: Antichain) -> tuple[Version, list[Dot]]:
+    ranked = [version for version in chain if merges(version.value)]
+    if plain := [v for v in chain if not merges(v.value) and not v.is_seal]:
+        ranked.append(_plain_winner(tuple(plain)))
+    ranked.sort(key=rank, reverse=True)
+    damaged = msgspec.structs.replace(ranked[0], value=DAMAGED, expires=0)
+    if any(version.value == DAMAGED for version in plain):
+        return damaged, []
+    if len(ranked) == 1:
+        return ranked[0], []
+    try:
+        state, places = join_values([Dated(v.value, v.ts, v.expires) for v in ranked])
+    except (ValueDamaged, msgspec.DecodeError):
+        return damaged, []
+    won = msgspec.structs.replace(ranked[0], value=state.pack(), expires=state.expires)
+    return won, [ranked[at].dot for at in places]
+
+
+def _plain_winner(chain: Antichain) -> Version:
     won = max(chain, key=rank)
     return max([one for one in chain if are_twins(one, won)] or [won], key=_life)
 
@@ -175,7 +212,7 @@ def visible(chain: Antichain, *, wall_us: int = 0) -> Version | None:
 
 def has_any_value(chain: Antichain) -> bool:
     """Return whether one of these siblings has a value, shown or not."""
-    return any(version.value is not None for version in chain)
+    return not all(version.is_over(0) for version in chain)
 
 
 def count_siblings(chain: Antichain) -> int:

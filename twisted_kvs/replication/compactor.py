@@ -12,6 +12,7 @@ Nothing else waits for it.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache, partial
 
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.interfaces import IDelayedCall
@@ -21,14 +22,17 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import (
+    COUNTER_MAX,
     EMPTY,
     Actor,
     Name,
     VersionVector,
     both_actors,
     leq,
+    meet,
 )
 from twisted_kvs.core.compaction import stable
+from twisted_kvs.core.editor import Forgettable, writer_of
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.messages import Standing
 from twisted_kvs.core.names import name_order
@@ -77,6 +81,9 @@ class Compactor:
         self.compacted = 0
         """Keys that lost a past or a seal, or got a seal."""
         self.seals = 0
+        self.doubted = 0
+        """Versions of which a join may have ignored writes (R34)."""
+        self._holds = False
 
     @property
     def stable(self) -> VersionVector:
@@ -124,6 +131,7 @@ class Compactor:
         self._note_blocking_members()
         self._note_missing_writes()
         self._group.share_generation()
+        self._tell_editor()
         now = self._runtime.now()
         if self._running or self._stopped or now < self._next:
             return
@@ -142,6 +150,39 @@ class Compactor:
             return
         self._running = True
         ensureDeferred(self._pass(*goal, passed_us)).addBoth(self._ended)
+
+    def _tell_editor(self) -> None:
+        """Let merging values forget what they can, and report what they lose (R34)."""
+        editor, stable_vv = self._group.replica.editor, self.stable
+        ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
+        kept_from_us = self._kept_from_us()
+        editor.learn(Forgettable(stable_vv, self._passed_us(), kept_from_us, ended))
+        if self._holds != (holds := kept_from_us < COUNTER_MAX):
+            self._holds, self._done = holds, None
+        if dots := editor.take_doubted():
+            self.doubted += len(dots)
+            self._log.warn(
+                "increments or members in {count} versions may have been ignored, the "
+                "first one {actor}:{counter}: they are older than the history that "
+                "their keys still have; a node has returned after a long removal, "
+                "with an old disk, or with a clock that was set back",
+                count=len(dots),
+                actor=dots[0][0],
+                counter=dots[0][1],
+            )
+
+    def _kept_from_us(self) -> int:
+        """Return from when on removals are kept for a removed node that may return."""
+        if not self._members.unaware():
+            return COUNTER_MAX
+        return self._passed_us() - int(self._runtime.settings.removed_dial_s * 1e6)
+
+    def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
+        """Return the processes whose actors are retired, and stable here."""
+        applied = self._group.replica.applied
+        done = meet(applied.retired.entries(applied.retired.head), stable_vv)
+        writing = {writer_of(a) for a, n in applied.vv.items() if done.get(a, 0) < n}
+        return {writer_of(actor) for actor in done} - writing
 
     def _retire(self, stable_vv: VersionVector) -> None:
         """
@@ -235,7 +276,11 @@ class Compactor:
         began = began_s
         for keys in self._slices(stable_vv, seal, due):
             compacted = group.replica.compact(
-                keys, stable_vv, seal=seal, passed_us=passed_us
+                keys,
+                stable_vv,
+                seal=seal,
+                passed_us=passed_us,
+                kept_from_us=self._kept_from_us(),
             )
             self._fit(runtime.now() - began)
             looked += len(keys)

@@ -259,7 +259,8 @@ class Group:
         if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
             state = self.of(peer)
             state.report = vectors.vv
-            if not state.holds_all:
+            # A proxy that stores writes would build on these, however old (R34).
+            if not state.holds_all and not vectors.vv:
                 state.report = join(vectors.clock, vectors.vv)
 
     def keeps(self, vector: VersionVector) -> bool:

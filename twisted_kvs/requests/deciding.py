@@ -4,8 +4,9 @@ puts into one order (R30).
 
 Another replica is asked only if the first one cannot: it refuses because it cannot
 serve or store, cannot be connected to, or is believed dead.  If it got a conditional
-write and does not answer, no other one decides: it may have granted the write.  An
-ordered request then goes to the next one, and at last to any node.
+write and does not answer, no other one decides: it may have granted the write.  Nor
+does another one count an increment (R33).  Any other ordered request then goes to the
+next one, and at last to any node.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from twisted_kvs.core.results import (
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.group import Group
 
-from .forwarding import Forwarder
+from .forwarding import Forwarder, unanswered
 from .request import KeyRequest
 
 LOOK_S = 0.002
@@ -118,11 +119,12 @@ class Deciding:
                 if self._members.skipped(name):
                     request = request.with_options(skipped=(*options.skipped, name))
                     continue
+            if not request.once:
                 limit_s = min(limit_s, limits[0])
             try:
                 answer = await self._try(name, request, limit_s)
             except Unanswered:
-                if request.conditional:
+                if request.once:
                     raise
                 answer, limits = None, limits[1:]
             if isinstance(answer, Result):
@@ -157,12 +159,7 @@ class Deciding:
         except PeerUnreachable:
             return None
         except PeerError:
-            advice = "read the key"
-            if not request.options.steps:
-                advice += ", or repeat the request with the same Idempotency-Key"
-            raise Unanswered(
-                f"a replica did not answer, and may have written the value: {advice}"
-            ) from None
+            raise unanswered(request) from None
         if isinstance(answer, Refused):
             # Another one must not decide because this one is busy.
             if answer.status == Overloaded.status:

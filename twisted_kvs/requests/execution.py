@@ -9,7 +9,7 @@ come between these.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
@@ -215,7 +215,9 @@ class Execution:
         """Run the steps of a request on the applied state, and mint what they write."""
         self._check_room()
         wall_us = self._runtime.wall_us()
-        stock = Stock(self._group.replica.chains.applied, wall_us, self._may_renew)
+        replica, rng = self._group.replica, self._runtime.rng
+        chain, editor = replica.chains.applied, replica.editor
+        stock = Stock(chain, wall_us, rng, self._may_renew, editor)
         replies, edits = run_steps(request.options.steps, stock)
         writes: list[tuple[str, bytes | None, int]] = [
             (key, *edit.held) if edit.held else (key, None, 0)
@@ -226,10 +228,21 @@ class Execution:
         if not writes:
             answering = self._settle(request, payload, unread, None)
         else:
-            renewed = {k: ts for k, (_, _, ts) in edits.items() if ts is not None}
+            renewed = {
+                k: e.renewed_ts for k, e in edits.items() if e.renewed_ts is not None
+            }
+            edited = {key for key, edit in edits.items() if edit.merged}
             written = self._mint(
-                request, writes, payload, wall_us=wall_us, renewed=renewed
+                request,
+                writes,
+                payload,
+                wall_us=wall_us,
+                renewed=renewed,
+                edited=edited,
             )
+            if not leq(payload.vector, written[-1].payload.vector):
+                # It names missing writes, which these must not replace.
+                unread = join(unread, payload.vector)
             kept = [one if len(one) <= KEPT_BYTES_MAX else b"" for one in replies]
             first, statuses = written[0].version.dot, [DONE] * len(written)
             executed = Executed(
@@ -263,13 +276,16 @@ class Execution:
         *,
         wall_us: int,
         renewed: Mapping[str, int] | None = None,
+        edited: Collection[str] = (),
     ) -> list[Minted]:
         size = sum([len(value or b"") for _, value, _ in writes])
         self._group.committer.reserve(size, writes=len(writes))
         if request.upto:
             payload = Payload(join(payload.vector, request.upto), payload.lamport)
         replica = self._group.replica
-        return replica.put_together(writes, payload, wall_us=wall_us, renewed=renewed)
+        return replica.put_together(
+            writes, payload, wall_us=wall_us, renewed=renewed, edited=edited
+        )
 
     def _confirm(
         self,

@@ -7,7 +7,8 @@ only exception is a read that needs writes which that replica cannot get (R14).
 * Reads are hedged: a second replica is asked if the first one is slow.
 * A write that gets no answer is sent to a second replica.  If that does not answer
   either, this node writes itself.  All of them get the same id, so that a replica which
-  has heard of the write does not execute it again (R22).
+  has heard of the write does not execute it again (R22).  A change of a merging
+  value is not sent again (R33).
 * A replica that cannot be connected to does not count as a try.
 """
 
@@ -18,7 +19,13 @@ import msgspec
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, leq
-from twisted_kvs.core.errors import PeerError, PeerUnreachable, Removed, SlowDisk
+from twisted_kvs.core.errors import (
+    PeerError,
+    PeerUnreachable,
+    Removed,
+    SlowDisk,
+    Unanswered,
+)
 from twisted_kvs.core.executed import forwarding_id
 from twisted_kvs.core.forwards import Forward, Forwarded
 from twisted_kvs.core.messages import PeerAnswer, PeerRequest, Refused, Standing
@@ -32,6 +39,16 @@ from twisted_kvs.replication.standing import OwnStanding
 
 from .hedging import HedgedRead, raise_if_overloaded
 from .request import KeyRequest
+
+
+def unanswered(request: KeyRequest) -> Unanswered:
+    """Return the error for a write that a replica has got and not answered."""
+    advice = "read the key"
+    if not request.options.steps:
+        advice += ", or repeat the request with the same Idempotency-Key"
+    return Unanswered(
+        f"a replica did not answer, and may have written the value: {advice}"
+    )
 
 
 class Forwarder:
@@ -157,11 +174,15 @@ class Forwarder:
             left = self.left(request)
             if limit is None or left <= 0:
                 break
+            if request.options.once:
+                limit = left
             try:
                 answer = await self.try_one(name, request, min(limit, left))
             except PeerUnreachable:
                 continue
             except PeerError:
+                if request.options.once:
+                    raise unanswered(request) from None
                 limit = next(limits, None)
                 asked += 1
                 request = request.with_options(tried=(*request.options.tried, name))
@@ -170,6 +191,8 @@ class Forwarder:
                 return answer
             if answer.status == SlowDisk.status:
                 # The write may or may not be kept, as if there was no answer.
+                if request.options.once:
+                    raise SlowDisk(answer.message)
                 limit = next(limits, None)
                 request = request.with_options(tried=(*request.options.tried, name))
             refusals.append(answer)

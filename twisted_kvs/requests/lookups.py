@@ -43,7 +43,7 @@ class Lookups:
     """Shows the durable state of this node."""
 
     def __init__(self, runtime: Runtime, members: Members, group: Group) -> None:
-        self._wall_us = runtime.wall_us
+        self._wall_us, self._rng = runtime.wall_us, runtime.rng
         self._members = members
         self._group = group
 
@@ -68,7 +68,8 @@ class Lookups:
             return looked[key]
 
         try:
-            replies, _ = run_steps(request.options.steps, Stock(chain, self._wall_us()))
+            stock = Stock(chain, self._wall_us(), self._rng)
+            replies, _ = run_steps(request.options.steps, stock)
             upto = join_upto(looked.values())
         except LongRead:
             # Whichever replica runs it then shows at least the state of this one.

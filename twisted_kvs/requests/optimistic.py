@@ -92,7 +92,7 @@ class OptimisticSteps:
 
         while self._runtime.now() < until:
             try:
-                stock = Stock(chain, self._runtime.wall_us())
+                stock = Stock(chain, self._runtime.wall_us(), self._runtime.rng)
                 replies, edits = run_steps([one.step for one in plans], stock)
             except _Unread:
                 # Only now, since a plain SET reads nothing.

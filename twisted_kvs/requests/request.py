@@ -32,7 +32,7 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def key(self) -> str:
         """The key; empty if the request is about several."""
-        if self.operation in _SEVERAL_KEYS or len(self.writes) > 1:
+        if self.operation in _SEVERAL_KEYS or len(self.writes) != 1:
             return ""
         return self.writes[0].key
 
@@ -55,6 +55,13 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         return self.options.decided
 
     @property
+    def once(self) -> bool:
+        """Whether a replica that got it and does not answer is the last one to try."""
+        return self.options.once or self.conditional
+
+    @property
     def judges(self) -> bool:
         """Whether the values that are there decide what is written."""
+        if self.options.steps:
+            return True
         return any(w.value is None or w.expects is not None for w in self.writes)

@@ -74,6 +74,7 @@ class StepRequests:
         options = RequestOptions(
             steps=tuple([one.step for one in plans]),
             decided=way.needs is Needs.DECISION,
+            once=way.needs is Needs.MERGES,
             ordered=way.ordered and not self._deciders.leads,
             max_staleness_s=staleness_s,
         )

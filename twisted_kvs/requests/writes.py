@@ -10,11 +10,13 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.keyspace import not_updated
 from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.protocol import STEPS_PROTOCOL
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
     Operation,
@@ -24,6 +26,7 @@ from twisted_kvs.core.requests import (
 from twisted_kvs.core.results import (
     Result,
 )
+from twisted_kvs.core.values import merges
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.group import Group
 
@@ -34,6 +37,12 @@ from .forwarding import Forwarder
 from .recency import Recency
 from .request import KeyRequest
 from .running import Running
+
+
+def _refuse_merging(writes: tuple[Write, ...]) -> None:
+    """Raise an error for a value that nodes of the last release cannot show (R29)."""
+    if any(merges(write.value) for write in writes):
+        raise not_updated()
 
 
 class WriteRequests:
@@ -85,6 +94,8 @@ class WriteRequests:
         :param deadline: if the client has waited before.
         """
         self._running.check()
+        if operation is Operation.BATCH and self._forwarder.version < STEPS_PROTOCOL:
+            _refuse_merging(writes)
         request = KeyRequest(
             operation=operation,
             writes=writes,

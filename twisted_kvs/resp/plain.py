@@ -12,8 +12,9 @@ from typing import NamedTuple, Protocol
 
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.core.merging.contents import plain_of
 from twisted_kvs.core.requests import WRITES_MAX, Write
-from twisted_kvs.core.values import DAMAGED, from_stored, to_stored
+from twisted_kvs.core.values import DAMAGED, MERGING, from_stored, to_stored
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Kind
 
@@ -151,6 +152,8 @@ def find(show: Show, key: str, wall_us: int) -> bytes | None:
     if version is None:
         return None if key in RESERVED else b""
     value = version.value
+    if value is not None and value[:1] == MERGING:
+        value = plain_of(value)
     if value is None or value == DAMAGED:
         return None
     content = from_stored(value)

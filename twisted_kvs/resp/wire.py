@@ -9,7 +9,10 @@ from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
     Several,
+    Shape,
+    Shaped,
     Verbatim,
+    score_text,
 )
 from twisted_kvs.core.errors import (
     Forbidden,
@@ -36,6 +39,11 @@ def encode(reply: Reply, protocol: int) -> bytes:
             return b":%d\r\n" % reply
         case str():
             return b"+%b\r\n" % reply.encode()
+        case float():
+            text = score_text(reply)
+            return b",%b\r\n" % text if protocol == 3 else encode(text, protocol)
+        case Shaped():
+            return _shaped(reply.shape, reply.items, protocol)
         case Verbatim(text):
             if protocol == 2:
                 return encode(text, protocol)
@@ -60,8 +68,28 @@ def encode(reply: Reply, protocol: int) -> bytes:
             return _many(b"*", len(reply), reply, protocol)
 
 
+def _shaped(shape: Shape, items: list[Reply], protocol: int) -> bytes:
+    if shape is Shape.MISSING:
+        return encode(NoArray(), protocol)
+    if protocol == 2 or shape is Shape.SET:
+        return _many(b"*" if protocol == 2 else b"~", len(items), items, protocol)
+    parts = _each(items, protocol)
+    parts[::2] = [b"*2\r\n" + part for part in parts[::2]]
+    return b"*%d\r\n%b" % (len(items) // 2, b"".join(parts))
+
+
+def _each(items: list[Reply], protocol: int) -> list[bytes]:
+    # Nearly all items of a long list are texts, and a call takes longer than they do.
+    return [
+        b"$%d\r\n%b\r\n" % (len(item), item)
+        if type(item) is bytes
+        else encode(item, protocol)
+        for item in items
+    ]
+
+
 def _many(mark: bytes, count: int, items: list[Reply], protocol: int) -> bytes:
-    parts = [encode(item, protocol) for item in items]
+    parts = _each(items, protocol)
     return b"%b%d\r\n%b" % (mark, count, b"".join(parts))
 
 

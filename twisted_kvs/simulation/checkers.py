@@ -43,6 +43,7 @@ from twisted_kvs.core.payload import Payload, PayloadCodec, before
 from twisted_kvs.core.requests import Operation
 from twisted_kvs.core.retiring import NOBODY, Retired, has_marker
 from twisted_kvs.core.state import Commit
+from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
 from twisted_kvs.web.api import Answer
@@ -205,6 +206,9 @@ class Witness:
             again = (
                 self.given_up.is_copy(version) or version.dot in self.oracle.renewals
             )
+            if merges(version.value):
+                earlier = self.oracle.by_key[version.key][:-1]
+                again = again or any(write.ts == version.ts for write in earlier)
             if not (version.is_seal or again or is_hidden(self.oracle, version)):
                 self._check_stamp(version)
         again = again or version.dot in self.renewals.rewritten

@@ -8,10 +8,12 @@ in the core is not repeated here.  The tests compare it with an even simpler def
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field, replace
 from itertools import combinations
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
+from twisted_kvs.core.values import merges
+from twisted_kvs.core.versions import Version, winner
 
 
 @dataclass(frozen=True)
@@ -76,6 +78,11 @@ def above(dot: Dot, cuts: VersionVector) -> bool:
 def shown_of(live: Sequence[Write]) -> Write | None:
     """Return the winner among live versions; None if that is no value."""
     won = max(live, key=lambda w: w.rank, default=None)
+    if won is not None and any(merges(write.value) for write in live):
+        # What a join must show is checked by its operations.
+        both = winner(tuple(Version(*astuple(write)) for write in live))
+        assert both is not None
+        return replace(won, value=both.value, expires=both.expires)
     if won is None or won.value is None:
         return None
     same = [write for write in live if twins(write, won)]

@@ -95,6 +95,8 @@ def read_reply(data: bytes, at: int = 0) -> tuple[object, int]:
             return text.decode(), at
         case b"-":
             return RefusedCommand(text.decode()), at
+        case b",":
+            return float(text), at
         case b":":
             return int(text), at
         case b"_":

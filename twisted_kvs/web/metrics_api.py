@@ -278,6 +278,12 @@ class NodeCollector(Collector):
             "Deletions that this node has prepared for removal from all replicas.",
             compactor.seals,
         )
+        yield CounterMetricFamily(
+            "kvs_doubted_merges",
+            "Versions of counters and collections of which increments or members may "
+            "have been ignored; see the log.",
+            compactor.doubted,
+        )
         blocked: dict[str, float] = {
             peer: compactor.blocked_by().get(peer, 0.0)
             for peer in sorted(self._node.members.peers)

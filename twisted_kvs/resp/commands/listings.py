@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 
-from twisted_kvs.commands.args import SYNTAX, Args, Quota, integer
+from twisted_kvs.commands.args import SYNTAX, Args, Quota, cursor_of, integer
 from twisted_kvs.commands.globs import Matcher, fixed_beginning, literal, matcher
 from twisted_kvs.commands.replies import (
     OK,
@@ -12,6 +12,7 @@ from twisted_kvs.commands.replies import (
     Reply,
 )
 from twisted_kvs.core.errors import Forbidden
+from twisted_kvs.core.merging.contents import kind_of
 from twisted_kvs.core.requests import LISTED_MAX, WRITES_MAX, Needs, Selection
 from twisted_kvs.core.results import Listed
 from twisted_kvs.resp.client import RedisClient
@@ -36,14 +37,11 @@ async def _page(client: RedisClient, selection: Selection) -> Listed:
 
 async def scan(client: RedisClient, args: Args) -> Reply:
     """Return some keys, and a cursor for the next ones."""
-    shared, word, after = client.shared, args.take(), ""
-    if not (word.isdigit() and len(word) <= 20):
-        raise RedisError("ERR invalid cursor")
-    cursor = int(word)
+    shared, cursor, after = client.shared, cursor_of(args.take()), ""
     options = args.options({b"MATCH": 1}, {b"COUNT": 1}, {b"TYPE": 1})
     (pattern,) = options.get(b"MATCH", [b"*"])
     (count,) = options.get(b"COUNT", [b"10"])
-    (kind,) = options.get(b"TYPE", [b"string"])
+    typed = b"TYPE" in options
     limit = min(integer(count), LISTED_MAX)
     if limit < 1:
         raise RedisError(SYNTAX)
@@ -58,14 +56,19 @@ async def scan(client: RedisClient, args: Args) -> Reply:
     page = await _page(
         client,
         Selection(
-            after=after, prefix=fixed_beginning(pattern), limit=limit, values=False
+            after=after, prefix=fixed_beginning(pattern), limit=limit, values=typed
         ),
     )
     following = 0
     if page.next is not None:
         following = _cursor(page.next)
         shared.remember(following, page.next)
-    keys = [state.key.encode() for state in page.entries if kind.lower() == b"string"]
+    keys = [
+        entry.key.encode()
+        for entry in page.entries
+        if not typed
+        or kind_of(entry.value or b"").type.encode() == options[b"TYPE"][0].lower()
+    ]
     return [b"%d" % following, [*await _matching(client, keys, matches)]]
 
 

@@ -5,33 +5,46 @@ from __future__ import annotations
 from twisted_kvs.commands.args import quoted
 from twisted_kvs.commands.replies import RedisError
 
-_COUNTERS = (
-    "two nodes could accept it during a partition, and one change would be lost; read "
-    "the value and write it with WATCH, MULTI and EXEC"
+_QUEUES = (
+    "lists and streams serve as queues, and in a partition both sides would take the "
+    "same item; use a message broker"
 )
-_TYPES = "all values are strings; store the whole value with SET, for example as JSON"
+_BLOCKING = "no command waits for a key; use the form without B, or notifications"
+_PARTS = (
+    "concurrent changes of parts of a string cannot be merged, so one would be lost; "
+    "use a hash or a set, or SET the whole value"
+)
+_BITS = "there are no bitmaps or HyperLogLogs, since these do not merge here; use a set"
+_FIELD_TIMES = "only a whole key has a time to live, as in Redis 7.0"
+_NOT_BUILT = (
+    "this store does not have it; read the values, and compute that in the client"
+)
+_DUMPS = "values are not stored in the format of Redis; use COPY, or kvs export"
 _SCRIPTS = "nodes run no scripts; use WATCH, MULTI and EXEC"
 _CHANNELS = "there are no shards; use PUBLISH and SUBSCRIBE"
 _OPERATORS = "use the options of the node, and the command kvs"
 _GROUPS = {
-    _COUNTERS: (
-        b"INCR DECR INCRBY DECRBY INCRBYFLOAT APPEND SETRANGE SETBIT GETBIT BITCOUNT "
-        b"BITPOS BITOP BITFIELD BITFIELD_RO PFADD PFCOUNT PFMERGE"
-    ),
-    _TYPES: (
+    _QUEUES: (
         b"LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP LLEN LRANGE BLPOP BRPOP LREM LTRIM "
         b"LINDEX LSET LINSERT LPOS LMOVE BLMOVE RPOPLPUSH BRPOPLPUSH LMPOP BLMPOP "
-        b"SADD SREM SMEMBERS SISMEMBER SMISMEMBER SCARD SPOP SRANDMEMBER SMOVE "
-        b"SINTER SUNION SDIFF SINTERSTORE SUNIONSTORE SDIFFSTORE SINTERCARD SSCAN "
-        b"HSET HSETNX HGET HMSET HMGET HGETALL HDEL HEXISTS HINCRBY HINCRBYFLOAT "
-        b"HKEYS HVALS HLEN HSTRLEN HSCAN HRANDFIELD HEXPIRE HTTL ZADD ZREM ZRANGE "
-        b"ZRANGESTORE ZSCORE ZMSCORE ZCARD ZCOUNT ZINCRBY ZRANK ZREVRANK "
-        b"ZRANGEBYSCORE ZRANGEBYLEX ZREVRANGE ZREVRANGEBYSCORE ZREMRANGEBYSCORE "
-        b"ZREMRANGEBYRANK ZPOPMIN ZPOPMAX BZPOPMIN BZPOPMAX ZUNION ZINTER ZDIFF "
-        b"ZUNIONSTORE ZINTERSTORE ZSCAN XADD XREAD XREADGROUP XRANGE XREVRANGE XLEN "
-        b"XDEL XTRIM XACK XGROUP XCLAIM XAUTOCLAIM XPENDING XINFO GEOADD GEOPOS "
-        b"GEODIST GEOSEARCH GEORADIUS SORT SORT_RO LCS OBJECT DUMP RESTORE"
+        b"XADD XREAD XREADGROUP XRANGE XREVRANGE XLEN XDEL XTRIM XACK XGROUP XCLAIM "
+        b"XAUTOCLAIM XPENDING XINFO XSETID"
     ),
+    _BLOCKING: b"BZPOPMIN BZPOPMAX BZMPOP",
+    _PARTS: b"APPEND SETRANGE",
+    _BITS: (
+        b"SETBIT GETBIT BITCOUNT BITPOS BITOP BITFIELD BITFIELD_RO PFADD PFCOUNT "
+        b"PFMERGE PFDEBUG PFSELFTEST"
+    ),
+    _FIELD_TIMES: (
+        b"HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME "
+        b"HPERSIST HGETEX HSETEX"
+    ),
+    _NOT_BUILT: (
+        b"GEOADD GEOPOS GEODIST GEOHASH GEOSEARCH GEOSEARCHSTORE GEORADIUS "
+        b"GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO SORT SORT_RO LCS"
+    ),
+    _DUMPS: b"DUMP RESTORE OBJECT",
     _SCRIPTS: b"EVAL EVALSHA EVAL_RO EVALSHA_RO SCRIPT FUNCTION FCALL FCALL_RO MODULE",
     _CHANNELS: b"SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
     _OPERATORS: (

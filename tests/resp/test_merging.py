@@ -1,0 +1,101 @@
+"""Counters, hashes, sets and sorted sets do what docs/merging.md says."""
+
+from __future__ import annotations
+
+import re
+
+from tests.pages import PROJECT
+from tests.resp.redis_case import OneNodeCase, RedisCase
+from twisted_kvs.core.merging.draft import ITEMS_MAX
+from twisted_kvs.simulation.redis_client import RedisLine, RefusedCommand
+
+ROW = re.compile(r"^\|(.*)\|(.*`)? *\|(.*`) \| (`.*) \|$", re.MULTILINE)
+EVENT = re.compile(r"(?:after (\d+) s )?`(.*?)`")
+RESULT = re.compile(r"`(.*?)` is (about )?`(.*?)`")
+
+
+def words(reply: object) -> str:
+    """Return a reply as the page shows it."""
+    if isinstance(reply, list):
+        return " ".join(map(words, reply))
+    return reply.decode() if isinstance(reply, bytes) else str(reply)
+
+
+class ConflictTests(RedisCase):
+    """The tables of conflicts."""
+
+    def do(self, line: RedisLine, events: str) -> None:
+        """Run the commands in a cell."""
+        for seconds, command in EVENT.findall(events):
+            self.cluster.advance(int(seconds or 0) + 0.1)
+            self.assertNotIsInstance(line.ask(*command.split()), RefusedCommand)
+
+    def test_each_row(self) -> None:
+        """Both sides show the result that the page names."""
+        page = (PROJECT / "docs/merging.md").read_text("utf-8")
+        rows = ROW.findall(page)
+        self.assertEqual(len(rows), len(re.findall(r"^\|.*` is ", page, re.MULTILINE)))
+        self.assertGreater(len(rows), 30)
+        for row in rows:
+            before, side_a, side_b, afterwards = row
+            self.start(2, k=2)
+            self.cluster.advance(1)
+            lines = self.connect(0), self.connect(1)
+            self.do(lines[0], before)
+            self.storm.weather.partition(0b01)
+            self.cluster.advance(4)
+            self.do(lines[0], side_a)
+            self.do(lines[1], side_b)
+            self.storm.weather.heal()
+            self.cluster.advance(10)
+            for line in lines:
+                line.ask("READONLY")
+                for command, about, expected in RESULT.findall(afterwards):
+                    found = words(line.ask(*command.split()))
+                    if about:
+                        found = str(round(int(found), -2))
+                    self.assertEqual(found, expected, row)
+
+
+class LimitTests(OneNodeCase):
+    """What is too large is refused, and nothing of it is written."""
+
+    def fill(self, key: str) -> None:
+        """Write the largest set."""
+        for first in range(0, ITEMS_MAX, 5000):
+            self.assertEqual(self.ask("SADD", key, *range(first, first + 5000)), 5000)
+
+    def test_members(self) -> None:
+        """A full set takes no new member, until one was removed."""
+        self.fill("k")
+        self.assert_refused(self.ask("SADD", "k", "x"), "the limit is 20000")
+        self.assert_replies(("SREM k 1", 1), ("SADD k x", 1), ("SCARD k", ITEMS_MAX))
+
+    def test_bytes(self) -> None:
+        """The limit for values counts for all fields together."""
+        self.assertEqual(self.ask("HSET", "k", "a", bytes(600_000)), 1)
+        self.assert_replies(("MULTI", "OK"), ("INCR other", "QUEUED"))
+        self.ask("HSET", "k", "b", bytes(600_000))
+        self.assert_refused(self.ask("EXEC"), "1200002 bytes; the limit is 1048576")
+        self.assert_replies(("HLEN k", 1), ("EXISTS other", 0))
+
+    def test_work(self) -> None:
+        """A short request cannot make a node go through a large value very often."""
+        self.fill("k")
+        self.assert_refused(self.ask("SUNION", *["k"] * 100), "is 80000")
+        self.assert_refused(self.ask("SRANDMEMBER", "k", -(10**12)), "out of range")
+        self.ask("SADD", "long", b"a" * 1_000_000)
+        pattern = b"*" + b"a" * 1000 + b"b*"
+        self.assert_refused(self.ask("SSCAN", "long", 0, "MATCH", pattern), "is 80000")
+
+
+class OlderClusterTests(RedisCase):
+    """A cluster in the middle of an update."""
+
+    older = True
+
+    def test_refused(self) -> None:
+        """Nodes of the last release could not show these values."""
+        self.start(2, k=2)
+        self.cluster.advance(1)
+        self.assert_refused(self.connect().ask("INCR", "k"), "run 0.3.0 or later")

@@ -1,0 +1,150 @@
+"""Unions, intersections and differences of sets and sorted sets."""
+
+from __future__ import annotations
+
+import enum
+import math
+import operator
+from collections.abc import Callable, Mapping, Sequence
+
+from twisted_kvs.core.merging.contents import Content, Items
+from twisted_kvs.core.merging.numbers import spell_score
+
+from .args import NO_INTEGER, SYNTAX, Args, integer
+from .floats import score
+from .items import listed, with_contents
+from .keyspace import Keyspace
+from .ranges import ranked
+from .replies import RedisError, Reply
+from .sets import SET, members
+from .zsets import ZSET
+
+_AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
+    b"SUM": operator.add,
+    b"MIN": min,
+    b"MAX": max,
+}
+_NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
+
+
+class Combination(enum.Enum):
+    """Which members of several sets are kept."""
+
+    UNION = enum.auto()
+    INTER = enum.auto()
+    DIFF = enum.auto()
+
+
+def _combine(
+    args: Args, how: Combination, sources: Sequence[Mapping[bytes, object]]
+) -> list[bytes]:
+    args.quota.visit(sum(map(len, sources)) // 4)
+    if how is Combination.UNION:
+        return list({name: None for source in sources for name in source})
+    names, wanted = list(sources[0]), how is Combination.INTER
+    for source in sources[1:]:
+        args.quota.visit(len(names) // 16)
+        names = [name for name in names if (name in source) is wanted]
+    return names
+
+
+def _sets(keyspace: Keyspace, keys: list[str]) -> list[Items]:
+    return [keyspace.items(key, SET) for key in keys]
+
+
+def combine_sets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
+    """Return the members of several sets."""
+    return members(args, _combine(args, how, _sets(keyspace, args.keys())))
+
+
+def store_sets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
+    """Write them to a key."""
+    target, sources = args.key(), _sets(keyspace, args.keys())
+    names = _combine(args, how, sources)
+    keyspace.replace(target, Content(SET, dict.fromkeys(names, b"")))
+    return len(names)
+
+
+def _limit(args: Args) -> float:
+    options = args.options({b"LIMIT": 1})
+    limit = integer(options[b"LIMIT"][0], _NEGATIVE_LIMIT) if options else 0
+    if limit < 0:
+        raise RedisError(_NEGATIVE_LIMIT)
+    return limit or math.inf
+
+
+def sintercard(keyspace: Keyspace, args: Args) -> Reply:
+    """Return how many members several sets have in common."""
+    keys = args.counted_keys(
+        few="ERR numkeys should be greater than 0",
+        many="ERR Number of keys can't be greater than number of args",
+    )
+    limit, sources = _limit(args), _sets(keyspace, keys)
+    return int(min(len(_combine(args, Combination.INTER, sources)), limit))
+
+
+def _sources(keyspace: Keyspace, args: Args) -> list[Items]:
+    """Return sorted sets; a set counts as one whose scores are empty."""
+    few = f"ERR at least 1 input key is needed for '{args.name}' command"
+    return [
+        keyspace.items(key, SET if keyspace.kind(key) is SET else ZSET)
+        for key in args.counted_keys(few=few, many=SYNTAX, other=NO_INTEGER)
+    ]
+
+
+def zintercard(keyspace: Keyspace, args: Args) -> Reply:
+    """Return how many members several sorted sets have in common."""
+    sources = _sources(keyspace, args)
+    limit = _limit(args)
+    return int(min(len(_combine(args, Combination.INTER, sources)), limit))
+
+
+def _scored(
+    keyspace: Keyspace, args: Args, how: Combination, *, stores: bool
+) -> tuple[Items, bool]:
+    """Return the combined sorted set, and whether its scores are wanted."""
+    sources, weighs = _sources(keyspace, args), how is not Combination.DIFF
+    weights, aggregate, scored = [1.0] * len(sources), _AGGREGATES[b"SUM"], False
+    while args:
+        word = args.take().upper()
+        if word == b"WEIGHTS" and weighs and len(args) >= len(sources):
+            error = "ERR weight value is not a float"
+            weights = [score(args.take(), error) for _ in sources]
+        elif word == b"AGGREGATE" and weighs and args:
+            if (name := args.take().upper()) not in _AGGREGATES:
+                raise RedisError(SYNTAX)
+            aggregate = _AGGREGATES[name]
+        elif word == b"WITHSCORES" and not stores:
+            scored = True
+        else:
+            raise RedisError(SYNTAX)
+    names = set(_combine(args, how, sources))
+    scores: dict[bytes, float] = {}
+    # The smallest first, as Redis does: the order changes the last digits of a sum.
+    weighted = sorted(zip(sources, weights, strict=True), key=lambda one: len(one[0]))
+    for source, weight in weighted:
+        args.quota.visit(len(source))
+        for name in filter(names.__contains__, source):
+            new = _a_number(float(source[name] or 1) * weight)
+            old = scores.get(name)
+            scores[name] = new if old is None else _a_number(aggregate(old, new))
+    return dict(zip(scores, map(spell_score, scores.values()), strict=True)), scored
+
+
+def _a_number(number: float) -> float:
+    return 0.0 if math.isnan(number) else number
+
+
+def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
+    """Return the members of several sorted sets, with combined scores."""
+    items, scored = _scored(keyspace, args, how, stores=False)
+    names = ranked(args, items)
+    return with_contents(args, items, names, ZSET) if scored else listed(args, names)
+
+
+def store_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
+    """Write them to a key."""
+    target = args.key()
+    items, _ = _scored(keyspace, args, how, stores=True)
+    keyspace.replace(target, Content(ZSET, items))
+    return len(items)

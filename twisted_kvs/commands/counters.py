@@ -1,0 +1,59 @@
+"""The commands that add to a counter, or to a field of a hash."""
+
+from __future__ import annotations
+
+from twisted_kvs.core.merging.contents import ONLY, ValueKind
+from twisted_kvs.core.merging.draft import Draft
+from twisted_kvs.core.values import from_stored
+
+from .args import INTEGERS, NO_INTEGER, Args, integer
+from .floats import NO_FLOAT, fraction, rounded_sum
+from .keyspace import Keyspace
+from .replies import RedisError, Reply
+
+
+def _text(draft: Draft, name: bytes) -> bytes:
+    content = draft.state.items.get(name, b"0")
+    return from_stored(content) if draft.state.kind.is_string else content
+
+
+def _add(draft: Draft, name: bytes, amount: int, error: str) -> int:
+    total = integer(_text(draft, name), error) + amount
+    if total not in INTEGERS:
+        raise RedisError("ERR increment or decrement would overflow")
+    draft.count(name, total)
+    return total
+
+
+def incr(keyspace: Keyspace, args: Args, *, sign: int) -> Reply:
+    """Add a whole number to a counter, or take it away; 1 if there is none."""
+    key, amount = args.key(), sign * (args.integer() if args else 1)
+    if amount not in INTEGERS:
+        raise RedisError("ERR decrement would overflow")
+    return _add(keyspace.draft(key, ValueKind.COUNTER), ONLY, amount, NO_INTEGER)
+
+
+def hincrby(keyspace: Keyspace, args: Args) -> Reply:
+    """Add a whole number to a field."""
+    key, name, amount = args.key(), args.take(), args.integer()
+    draft = keyspace.draft(key, ValueKind.HASH)
+    return _add(draft, name, amount, "ERR hash value is not an integer")
+
+
+def incrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
+    """Add any number to a counter."""
+    draft = keyspace.draft(args.key(), ValueKind.COUNTER)
+    before = fraction(_text(draft, ONLY), NO_FLOAT)
+    draft.count(ONLY, rounded_sum(before, fraction(args.take())))
+    return draft.state.items[ONLY]
+
+
+def hincrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
+    """Add any number to a field."""
+    key, name, amount = args.key(), args.take(), fraction(args.take())
+    if amount is None:
+        raise RedisError("ERR value is NaN or Infinity")
+    draft = keyspace.draft(key, ValueKind.HASH)
+    before = fraction(_text(draft, name), "ERR hash value is not a float")
+    draft.count(name, rounded_sum(before, amount))
+    return draft.state.items[name]

@@ -1,0 +1,75 @@
+"""The commands for hashes."""
+
+from __future__ import annotations
+
+from twisted_kvs.core.merging.contents import ValueKind
+
+from .args import Args, wrong_count
+from .items import listed
+from .keyspace import Keyspace
+from .replies import OK, Reply
+
+HASH = ValueKind.HASH
+
+
+def hset(keyspace: Keyspace, args: Args) -> Reply:
+    """Write fields, and return how many are new."""
+    key, words = args.key(), args.rest()
+    if len(words) % 2:
+        raise wrong_count(args.name)
+    draft = keyspace.draft(key, HASH)
+    before = len(draft.state.items)
+    draft.put(zip(words[::2], words[1::2], strict=True))
+    return len(draft.state.items) - before
+
+
+def hmset(keyspace: Keyspace, args: Args) -> Reply:
+    """Write fields."""
+    hset(keyspace, args)
+    return OK
+
+
+def hsetnx(keyspace: Keyspace, args: Args) -> Reply:
+    """Write a field unless it is there."""
+    draft, name = keyspace.draft(args.key(), HASH), args.take()
+    if name in draft.state.items:
+        return 0
+    draft.put([(name, args.take())])
+    return 1
+
+
+def hget(keyspace: Keyspace, args: Args) -> Reply:
+    """Return a field."""
+    content = keyspace.items(args.key(), HASH).get(args.take())
+    args.quota.spend(len(content or b""))
+    return content
+
+
+def hmget(keyspace: Keyspace, args: Args) -> Reply:
+    """Return several fields."""
+    items = keyspace.items(args.key(), HASH)
+    contents = [items.get(name) for name in args.rest()]
+    args.quota.spend(sum(map(len, filter(None, contents))))
+    return [*contents]
+
+
+def hstrlen(keyspace: Keyspace, args: Args) -> Reply:
+    """Return the length of a field."""
+    return len(keyspace.items(args.key(), HASH).get(args.take(), b""))
+
+
+def hgetall(keyspace: Keyspace, args: Args) -> Reply:
+    """Return all fields with their values."""
+    items = keyspace.items(args.key(), HASH)
+    listed(args, items)
+    return dict(zip(items, listed(args, items.values()), strict=True))
+
+
+def hkeys(keyspace: Keyspace, args: Args) -> Reply:
+    """Return the names of all fields."""
+    return listed(args, keyspace.items(args.key(), HASH))
+
+
+def hvals(keyspace: Keyspace, args: Args) -> Reply:
+    """Return the values of all fields."""
+    return listed(args, keyspace.items(args.key(), HASH).values())

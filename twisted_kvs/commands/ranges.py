@@ -1,0 +1,175 @@
+"""The commands for ranges of a sorted set: by place, by score or by name."""
+
+from __future__ import annotations
+
+import enum
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable
+from typing import TypeAlias
+
+from twisted_kvs.core.merging.contents import Content, Items
+
+from .args import SYNTAX, Args, integer
+from .floats import score
+from .items import listed, with_contents
+from .keyspace import Keyspace
+from .replies import RedisError, Reply, Shape, Shaped
+from .zsets import ZSET
+
+Chooser: TypeAlias = Callable[[Items, list[bytes]], list[bytes]]
+"""Returns the members in a range, given all of them in their order."""
+
+
+class By(enum.Enum):
+    """What the ends of a range are."""
+
+    PLACE = b""
+    SCORE = b"BYSCORE"
+    NAME = b"BYLEX"
+
+
+def ranked(args: Args, items: Items) -> list[bytes]:
+    """Return all members, by score and then by name."""
+    args.quota.visit(len(items))
+    scores = dict(zip(items, map(float, items.values()), strict=True))
+    # Two sorts with plain keys take half the time of one with pairs.
+    return sorted(sorted(items), key=scores.__getitem__)
+
+
+def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Chooser:
+    """Return the range between two ends; a reversed one names the higher end first."""
+    order = -1 if reverse else 1
+    if by is By.PLACE:
+        ends = integer(low), integer(high)
+
+        def by_place(items: Items, names: list[bytes]) -> list[bytes]:
+            first, last = [at + len(names) if at < 0 else at for at in ends]
+            return names[::order][max(first, 0) : max(last + 1, 0)]
+
+        return by_place
+    low, high = (low, high)[::order]
+    find = _score_place if by is By.SCORE else _name_place
+    first, last = find(low, upper=False), find(high, upper=True)
+    return lambda items, names: names[first(items, names) : last(items, names)][::order]
+
+
+def _score_place(end: bytes, *, upper: bool) -> Callable[[Items, list[bytes]], int]:
+    bound = score(end.removeprefix(b"(") or b"0", "ERR min or max is not a float")
+    bisect = bisect_left if end.startswith(b"(") == upper else bisect_right
+    return lambda items, names: bisect(names, bound, key=lambda n: float(items[n]))
+
+
+def _name_place(end: bytes, *, upper: bool) -> Callable[[Items, list[bytes]], int]:
+    if end in {b"-", b"+"}:
+        return lambda items, names: 0 if end == b"-" else len(names)
+    if not end.startswith((b"(", b"[")):
+        raise RedisError("ERR min or max not valid string range item")
+    bisect = bisect_left if end.startswith(b"(") == upper else bisect_right
+    return lambda items, names: bisect(names, end[1:])
+
+
+def _select(
+    keyspace: Keyspace, args: Args, by: By | None, reverse: bool | None, *, stores: bool
+) -> tuple[Items, list[bytes], bool]:
+    """
+    Return a sorted set, its members in a range, and whether their scores are wanted.
+
+    :param by: None: an option says it, like ``reverse``.
+    """
+    key, low, high = args.key(), args.take(), args.take()
+    scored, skip, count = False, 0, -1
+    while args:
+        word = args.take().upper()
+        if word == b"WITHSCORES" and not stores:
+            scored = True
+        elif word == b"LIMIT" and len(args) >= 2:
+            skip, count = args.integer(), args.integer()
+        elif word == b"REV" and reverse is None:
+            reverse = True
+        elif word in {b"BYSCORE", b"BYLEX"} and by is None:
+            by = By(word)
+        else:
+            raise RedisError(SYNTAX)
+    by = by or By.PLACE
+    if by is By.PLACE and count != -1:
+        raise RedisError(
+            f"{SYNTAX}, LIMIT is only supported in combination with either BYSCORE or "
+            "BYLEX"
+        )
+    if scored and by is By.NAME:
+        raise RedisError(
+            f"{SYNTAX}, WITHSCORES not supported in combination with BYLEX"
+        )
+    choose = _chooser(by, low, high, reverse=bool(reverse))
+    items = keyspace.items(key, ZSET)
+    names = choose(items, ranked(args, items))
+    if by is not By.PLACE:
+        names = [] if skip < 0 else names[skip:][: None if count < 0 else count]
+    return items, names, scored
+
+
+def zrange(
+    keyspace: Keyspace, args: Args, *, by: By | None = None, reverse: bool | None = None
+) -> Reply:
+    """Return the members in a range."""
+    items, names, scored = _select(keyspace, args, by, reverse, stores=False)
+    return with_contents(args, items, names, ZSET) if scored else listed(args, names)
+
+
+def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
+    """Write the members in a range to another key."""
+    target = args.key()
+    items, names, _ = _select(keyspace, args, None, None, stores=True)
+    keyspace.replace(target, Content(ZSET, {name: items[name] for name in names}))
+    return len(names)
+
+
+def zcount(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
+    """Return how many members are in a range."""
+    key, choose = args.key(), _chooser(by, args.take(), args.take())
+    items = keyspace.items(key, ZSET)
+    return len(choose(items, ranked(args, items)))
+
+
+def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
+    """Remove the members in a range."""
+    key, choose = args.key(), _chooser(by, args.take(), args.take())
+    draft = keyspace.draft(key, ZSET)
+    names = choose(draft.state.items, ranked(args, draft.state.items))
+    draft.remove(names)
+    return len(names)
+
+
+def _pop(keyspace: Keyspace, args: Args, key: str, count: int, order: int) -> Shaped:
+    draft = keyspace.draft(key, ZSET)
+    names = ranked(args, draft.state.items)[::order][:count]
+    reply = with_contents(args, draft.state.items, names, ZSET)
+    draft.remove(names)
+    return reply
+
+
+def zpop(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
+    """Remove the first or last members, and return them."""
+    key, counted = args.key(), bool(args)
+    if len(args) > 1:
+        raise RedisError(SYNTAX)
+    reply = _pop(keyspace, args, key, args.count() if args else 1, -1 if reverse else 1)
+    return reply if counted else reply.items
+
+
+def zmpop(keyspace: Keyspace, args: Args) -> Reply:
+    """Do that with the first of several keys that has members."""
+    keys = args.counted_keys(few="ERR numkeys should be greater than 0", many=SYNTAX)
+    end, rest = args.take().upper() if args else b"", args.rest()
+    if end not in {b"MIN", b"MAX"}:
+        raise RedisError(SYNTAX)
+    count, error = 1, "ERR count should be greater than 0"
+    if len(rest) > 1 and rest[0].upper() == b"COUNT":
+        count, rest = integer(rest[1], error), rest[2:]
+    if rest or count < 1:
+        raise RedisError(error if count < 1 else SYNTAX)
+    for key in keys:
+        if keyspace.has(key):
+            flat = _pop(keyspace, args, key, count, -1 if end == b"MAX" else 1).items
+            return [key.encode(), [flat[at : at + 2] for at in range(0, len(flat), 2)]]
+    return Shaped(Shape.MISSING, [])

@@ -1,0 +1,68 @@
+"""The commands for one set."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from twisted_kvs.core.merging.contents import ValueKind
+
+from .args import SYNTAX, Args
+from .items import listed
+from .keyspace import Keyspace
+from .replies import RedisError, Reply, Shape, Shaped
+
+SET = ValueKind.SET
+
+
+def members(args: Args, names: Collection[bytes]) -> Shaped:
+    """Return members as a set."""
+    return Shaped(Shape.SET, listed(args, names))
+
+
+def sadd(keyspace: Keyspace, args: Args) -> Reply:
+    """Add members, and return how many are new."""
+    draft = keyspace.draft(args.key(), SET)
+    before = len(draft.state.items)
+    draft.put([(name, b"") for name in args.rest()])
+    return len(draft.state.items) - before
+
+
+def smembers(keyspace: Keyspace, args: Args) -> Reply:
+    """Return all members."""
+    return members(args, keyspace.items(args.key(), SET))
+
+
+def smismember(keyspace: Keyspace, args: Args) -> Reply:
+    """Return which members are there."""
+    items = keyspace.items(args.key(), SET)
+    return [int(name in items) for name in args.rest()]
+
+
+def spop(keyspace: Keyspace, args: Args) -> Reply:
+    """Remove random members, and return them."""
+    key = args.key()
+    if len(args) > 1:
+        raise RedisError(SYNTAX)
+    count = args.count() if args else None
+    draft = keyspace.draft(key, SET)
+    names = list(draft.state.items)
+    args.quota.visit(len(names) // 16)
+    names = keyspace.rng.sample(names, min(1 if count is None else count, len(names)))
+    draft.remove(names)
+    reply = members(args, names)
+    return reply if count is not None else names[0] if names else None
+
+
+def smove(keyspace: Keyspace, args: Args) -> Reply:
+    """Move a member to another set."""
+    old, new, name = args.key(), args.key(), args.take()
+    items = keyspace.items(old, SET)
+    if not items:
+        return 0
+    target = keyspace.draft(new, SET)
+    if name not in items:
+        return 0
+    if old != new:
+        keyspace.draft(old, SET).remove([name])
+        target.put([(name, b"")])
+    return 1

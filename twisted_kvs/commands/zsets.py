@@ -1,0 +1,108 @@
+"""The commands for single members of a sorted set."""
+
+from __future__ import annotations
+
+import math
+from decimal import Decimal
+
+from twisted_kvs.core.merging.contents import ValueKind
+from twisted_kvs.core.merging.draft import Draft
+from twisted_kvs.core.merging.numbers import spell_score
+
+from .args import SYNTAX, Args
+from .floats import score
+from .keyspace import Keyspace
+from .replies import RedisError, Reply
+
+ZSET = ValueKind.ZSET
+_FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
+
+
+def zadd(keyspace: Keyspace, args: Args) -> Reply:
+    """Add members or change their scores, maybe on a condition."""
+    key, words = args.key(), args.rest()
+    at = next((at for at, w in enumerate(words) if w.upper() not in _FLAGS), len(words))
+    flags, words = {word.upper() for word in words[:at]}, words[at:]
+    _check(flags, words)
+    scores = [score(raw) for raw in words[::2]]
+    draft = keyspace.draft(key, ZSET)
+    if b"INCR" in flags:
+        return _increment(draft, words[1], scores[0], flags)
+    written: dict[bytes, bytes] = {}
+    counted = 0
+    for name, new in zip(words[1::2], scores, strict=True):
+        found = written.get(name) or draft.state.items.get(name)
+        old = None if found is None else float(found)
+        if not flags or _allows(flags, old, new):
+            written[name] = found if found and new == old else spell_score(new)
+            counted += old is None or (b"CH" in flags and new != old)
+    if written:
+        draft.put(written.items())
+    return counted
+
+
+def _check(flags: set[bytes], words: list[bytes]) -> None:
+    if len(words) % 2 or not words:
+        raise RedisError(SYNTAX)
+    if {b"NX", b"XX"} <= flags:
+        raise RedisError("ERR XX and NX options at the same time are not compatible")
+    if len(flags & {b"NX", b"GT", b"LT"}) > 1:
+        raise RedisError(
+            "ERR GT, LT, and/or NX options at the same time are not compatible"
+        )
+    if b"INCR" in flags and len(words) > 2:
+        raise RedisError("ERR INCR option supports a single increment-element pair")
+
+
+def _allows(flags: set[bytes], old: float | None, new: float) -> bool:
+    if old is None:
+        return b"XX" not in flags
+    return not (
+        b"NX" in flags
+        or (b"GT" in flags and new <= old)
+        or (b"LT" in flags and new >= old)
+    )
+
+
+def _increment(draft: Draft, name: bytes, amount: float, flags: set[bytes]) -> Reply:
+    found = draft.state.items.get(name)
+    old = None if found is None else float(found)
+    new = amount if old is None else old + amount
+    if not _allows(flags, old, new):
+        return None
+    if math.isnan(new):
+        raise RedisError("ERR resulting score is not a number (NaN)")
+    if math.isinf(new):
+        draft.put([(name, spell_score(new))])
+    else:
+        is_whole = new.is_integer() and abs(new) < 2**53
+        draft.count(name, int(new) if is_whole else Decimal(repr(new)))
+    return new
+
+
+def zincrby(keyspace: Keyspace, args: Args) -> Reply:
+    """Add to a score."""
+    key, amount, name = args.key(), score(args.take()), args.take()
+    return _increment(keyspace.draft(key, ZSET), name, amount, set())
+
+
+def zmscore(keyspace: Keyspace, args: Args) -> list[Reply]:
+    """Return several scores."""
+    items = keyspace.items(args.key(), ZSET)
+    return [float(items[name]) if name in items else None for name in args.rest()]
+
+
+def zscore(keyspace: Keyspace, args: Args) -> Reply:
+    """Return a score."""
+    return zmscore(keyspace, args)[0]
+
+
+def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
+    """Return the place of a member."""
+    items, name = keyspace.items(args.key(), ZSET), args.take()
+    if name not in items:
+        return None
+    args.quota.visit(len(items) // 2)
+    own = float(items[name]), name
+    place = sum(map(own.__gt__, zip(map(float, items.values()), items, strict=True)))
+    return len(items) - 1 - place if reverse else place

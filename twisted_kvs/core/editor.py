@@ -1,0 +1,143 @@
+"""Opens merging values for one process (R33), and lets them forget history (R34)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from typing import NamedTuple
+
+from .causality import (
+    COUNTER_MAX,
+    EMPTY,
+    Actor,
+    Dot,
+    VersionVector,
+    covers,
+)
+from .errors import TooLarge, ValueDamaged
+from .merging.cells import TAG_BYTES
+from .merging.contents import content_of
+from .merging.draft import Draft
+from .merging.state import State, Sweep
+from .values import DAMAGED
+from .versions import Antichain, doubted, winner
+
+WRITERS_KEPT = 8
+"""A value never folds its latest writers."""
+
+
+def writer_of(actor: Actor) -> bytes:
+    """Return the name of a process in tags; both of its actors have the same."""
+    return (int(actor[-16:], 16) | 1).to_bytes(8)
+
+
+class Forgettable(NamedTuple):
+    """What a replica knows to be safe to forget."""
+
+    stable: VersionVector = EMPTY
+    passed_us: int = 0
+    """A time that the wall clocks of all members have passed (R27)."""
+    kept_from_us: int = COUNTER_MAX
+    """Later removals are kept for a removed node that may return."""
+    ended: Callable[[], Container[bytes]] = tuple
+    """Returns the writers that are retired (R20), with all of their writes stable."""
+
+
+class Editor:
+    """Opens merging values for one process."""
+
+    def __init__(self, actor: Callable[[], Actor]) -> None:
+        """:param actor: returns one under which the process writes now."""
+        self._actor = actor
+        self._stamp = 0
+        self._known = Forgettable()
+        self._doubted: dict[Dot, None] = {}
+
+    def learn(self, known: Forgettable) -> None:
+        """Note what may be forgotten from now on."""
+        self._known = known
+
+    def inspect(self, chain: Antichain) -> None:
+        """Note the siblings of which a join may have ignored writes."""
+        self._doubted.update(dict.fromkeys(doubted(chain)))
+
+    def take_doubted(self) -> list[Dot]:
+        """Return what ``inspect`` has noted since the last call."""
+        found, self._doubted = list(self._doubted), {}
+        return found
+
+    def begin(self, chain: Antichain, wall_us: int) -> Draft:
+        """
+        Begin to change a key.
+
+        :raises ValueDamaged: if this node cannot read it.
+        """
+        won = winner(chain)
+        if won is None or won.is_seal:
+            return self.resume(State.of(None), wall_us)
+        if won.value == DAMAGED:
+            raise ValueDamaged("a value is damaged on the disk of this node")
+        state = State.of(won.value, won.ts, won.expires)
+        if len(chain) > 1:
+            self.inspect(chain)
+        else:
+            self._sweep(state)
+            self._plan_sweep(state, won.dot, won.ts)
+            self._sweep(state)
+        return self.resume(state, wall_us)
+
+    def resume(self, state: State, wall_us: int) -> Draft:
+        """Go on to change a key, in the turn in which it was opened."""
+        history, writer = state.history, writer_of(self._actor())
+        # Above all that any node may fold, and else by the clock of this one.  One
+        # fast clock would otherwise decide all later conflicts of the value.
+        floor = history.horizon
+        if len(history.seen) > WRITERS_KEPT:
+            floor = max(floor, sorted(history.seen.values())[-WRITERS_KEPT - 1])
+        self._stamp = max(wall_us, self._stamp + 1, floor + 1)
+        return Draft(state, self._tick, writer, wall_us)
+
+    def _tick(self) -> int:
+        self._stamp += 1
+        return self._stamp - 1
+
+    def replacing(
+        self, chain: Antichain, value: bytes | None, expires: int, wall_us: int
+    ) -> tuple[bytes | None, int]:
+        """Return a write of a whole value as one that says what it has removed."""
+        try:
+            draft = self.begin(chain, wall_us)
+            draft.replace(None if value is None else content_of(value), expires)
+            return draft.close(), draft.state.expires
+        except (TooLarge, ValueDamaged):
+            return value, expires
+
+    def _plan_sweep(self, state: State, dot: Dot, ts: int) -> None:
+        """Note what can be forgotten once every member has this version."""
+        history, known = state.history, self._known
+        if history.sweep:
+            return
+        writers = []
+        if len(history.seen) > WRITERS_KEPT:
+            ended, until = known.ended(), min(known.passed_us, known.kept_from_us)
+            oldest = sorted(history.seen, key=history.seen.__getitem__)[:-WRITERS_KEPT]
+            writers = [w for w in oldest if w in ended and history.seen[w] < until]
+        if writers or history.removed:
+            history.leaving, history.removed = history.removed, {}
+            history.sweep = Sweep(dot, ts, writers)
+
+    def _sweep(self, state: State) -> None:
+        history, known = state.history, self._known
+        sweep = history.sweep
+        if not sweep or sweep.ts >= known.kept_from_us:
+            return
+        if not covers(known.stable, sweep.dot):
+            return
+        history.leaving, history.sweep = {}, None
+        if writers := history.seen.keys() & sweep.writers:
+            stamps = [history.seen.pop(writer) for writer in writers]
+            history.horizon = max(history.horizon, *stamps)
+            for name, mark in list(state.marks.items()):
+                if len(mark) > TAG_BYTES and any(map(mark.__contains__, writers)):
+                    cell = state.cell(name)
+                    cell.fold(writers)
+                    state.store(name, cell)

@@ -1,0 +1,145 @@
+"""A merging value while a step or a write changes it (R33), and its limits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.values import VALUE_BYTES_MAX
+
+from .cells import make_tag
+from .contents import ONLY, Content, ValueKind, content_of
+from .numbers import Number, minus, plus
+from .state import Lifetime, State
+
+ITEMS_MAX = 20_000
+"""Each command decodes all fields or members; so many take it about 10 ms."""
+BYTES_MAX = 4 * 2**20
+"""For names and contents, whatever the limit for values is.  The rest of the protocol's
+limit is for the history, and for joins."""
+REMOVED_MAX = 50_000
+"""Limit for counted items that were removed, and cannot be forgotten yet."""
+
+
+class Draft:
+    """A merging value while it is changed."""
+
+    def __init__(
+        self, state: State, tick: Callable[[], int], writer: bytes, wall_us: int
+    ) -> None:
+        """:param tick: returns a new stamp."""
+        self.state = state
+        self.changed = False
+        self.only_renewed = True
+        """Whether nothing but the time to live has changed."""
+        self._tick, self._writer, self._wall_us = tick, writer, wall_us
+        self._before = len(state.items), state.history.size
+        self._counted = False
+        if 0 < state.history.lifetime.expires <= wall_us:
+            state.clear(max(wall_us, 1))
+
+    def _stamp(self) -> int:
+        self.changed = True
+        stamp = self.state.history.seen[self._writer] = self._tick()
+        return stamp
+
+    def _change(self) -> int:
+        """Return the stamp of a change of items; the first one begins a new life."""
+        self.only_renewed = False
+        if not self.state.items:
+            history = self.state.history
+            history.born, history.lifetime = self._wall_us, Lifetime()
+        return self._stamp()
+
+    def put(self, items: Iterable[tuple[bytes, bytes]]) -> None:
+        """Write items.  Also equal ones: a concurrent removal then spares them."""
+        state, stamp = self.state, self._change()
+        tag = make_tag(stamp, self._writer)
+        for name, content in items:
+            if state.is_simple(name):
+                state.show(name, content, tag)
+            else:
+                cell = state.cell(name)
+                cell.remove(stamp)
+                cell.entries = [tag + content]
+                state.store(name, cell)
+
+    def count(self, name: bytes, target: Number) -> None:
+        """Add to an item, which is a number or absent, so that it shows ``target``."""
+        cell = self.state.cell(name)
+        base = cell.base(self.state.kind)
+        assert base is not None, "only numbers are counted"
+        amount = minus(target, plus(base, cell.amount() or 0))
+        cell.add(amount, self._change(), self._writer)
+        self.state.store(name, cell)
+        self._counted = True
+
+    def remove(self, names: list[bytes]) -> None:
+        """Remove different items that are there."""
+        if names:
+            self.state.remove(names, self._change())
+
+    def expire(self, expires: int) -> None:
+        """Change when the value expires; 0: never."""
+        tag = make_tag(self._stamp(), self._writer)
+        self.state.history.lifetime = Lifetime(tag, expires)
+
+    def replace(self, content: Content | None, expires: int) -> None:
+        """Replace the whole value; None deletes."""
+        self.state.clear(self._change())
+        if content is None:
+            return
+        is_counter = content.kind is ValueKind.COUNTER
+        self.state.kind = ValueKind.STRING if is_counter else content.kind
+        self.put(content.items.items())
+        self.expire(expires)
+        if is_counter:
+            # Not as an increment: two imports at two nodes would count twice.
+            cell = self.state.cell(ONLY)
+            cell.add(0, self._stamp(), self._writer)
+            self.state.store(ONLY, cell)
+
+    def redo(self, write: tuple[bytes, int] | None, *, renewed: bool) -> None:
+        """Do what a write of a whole value has done that is not minted yet."""
+        if write is None:
+            if self.state.items:
+                self.replace(None, 0)
+        elif renewed:
+            self.expire(write[1])
+        else:
+            self.replace(content_of(write[0]), write[1])
+
+    def check(self, bytes_max: int) -> None:
+        """
+        Raise ``TooLarge`` if a collection has grown beyond a limit.
+
+        One that a join has made larger can still be changed.
+        """
+        items, history = self.state.items, self.state.history
+        if self.state.kind.is_string:
+            return
+        if len(items) > max(ITEMS_MAX, self._before[0]):
+            raise TooLarge(
+                f"the value would have {len(items)} fields or members; the limit is "
+                f"{ITEMS_MAX}"
+            )
+        limit = min(bytes_max, BYTES_MAX)
+        if history.size > max(limit, self._before[1]):
+            raise TooLarge(
+                f"the value would have {history.size} bytes; the limit is {limit}"
+            )
+        if self._counted and len(history.removed) + len(history.leaving) > REMOVED_MAX:
+            raise TooLarge(
+                f"the value remembers more than {REMOVED_MAX} removed counts, because "
+                "a member of the cluster has not confirmed their removal"
+            )
+
+    def close(self) -> bytes:
+        """Return the value as it is stored."""
+        value = self.state.pack()
+        if len(value) > VALUE_BYTES_MAX:
+            raise TooLarge(
+                f"the value would have {len(value)} bytes with its history; the limit "
+                f"is {VALUE_BYTES_MAX}"
+            )
+        return value

@@ -1,0 +1,191 @@
+"""
+Joins concurrent versions of a key, of which at least one is a merging value (R32).
+
+The result depends only on their values and timestamps, so it is the same on all nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from .cells import FOLDED, PLAIN, TAG_BYTES, Cell, Share
+from .contents import ONLY, ValueKind, kind_of
+from .state import History, Lifetime, State
+
+
+class Dated(NamedTuple):
+    """What a join needs of a version."""
+
+    value: bytes | None
+    ts: int
+    expires: int
+
+
+class Joined(NamedTuple):
+    """The result of a join."""
+
+    state: State
+    doubted: list[int]
+    """The places of the siblings of which writes may have been ignored (R34)."""
+
+
+def join_values(siblings: Sequence[Dated]) -> Joined:
+    """
+    Return what siblings show together.
+
+    :param siblings: by their rank (R5), the highest first; at most one is plain.
+    :raises ValueDamaged: if one cannot be decoded.
+    """
+    kinds = {kind.type: kind for kind in [kind_of(s.value or b"") for s in siblings]}
+    for kind in kinds.values():
+        states = [State.of(*sibling) for sibling in siblings]
+        dated = [(state, one.ts) for state, one in zip(states, siblings, strict=True)]
+        for state, ts in [
+            (state, ts)
+            for state, ts in dated
+            if state.kind.type != kind.type or _has_ended(state, dated)
+        ]:
+            state.clear(max(ts, 1))
+        joined = _join(kind, states)
+        if joined.state.items:
+            break
+    return joined
+
+
+def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
+    """Return whether it had expired when a sibling began, or was written unrenewed."""
+    for other, ts in dated:
+        lifetime = other.history.lifetime
+        renews = (
+            bool(lifetime.tag)
+            and lifetime != state.history.lifetime
+            and not _supersedes(state, other)
+        )
+        at = other.history.born if renews else ts
+        if other is not state and 0 < state.expires <= at:
+            return True
+    return False
+
+
+def _supersedes(one: State, other: State) -> bool:
+    """Return whether one has seen the time to live of the other, and changed it."""
+    tag = other.history.lifetime.tag
+    return tag != one.history.lifetime.tag and one.history.has_seen(tag)
+
+
+def _join(kind: ValueKind, states: list[State]) -> Joined:
+    histories = [state.history for state in states]
+    writers = sorted({writer for history in histories for writer in history.seen})
+    history = History(
+        seen={w: max([h.seen.get(w, h.horizon) for h in histories]) for w in writers},
+        horizon=max([history.horizon for history in histories]),
+    )
+    # A sibling that knows the last writer who was folded knows all of them.
+    kin = [
+        not history.horizon or history.horizon in (one.horizon, *one.seen.values())
+        for one in histories
+    ]
+    first = states[0]
+    joined = State(kind, dict(first.items), dict(first.marks), history)
+    differ = {ONLY} if kind.is_string else set()
+    for state in states:
+        differ.update(state.history.removed, state.history.leaving)
+        differ.update([name for name, _ in state.marks.items() ^ first.marks.items()])
+    for name in sorted(differ):
+        cells = [state.cell(name) for state in states]
+        cell = Cell(_join_entries(cells, histories))
+        if any(one.shares for one in cells):
+            _join_shares(cell, cells, histories, kin)
+        joined.store(name, cell)
+    joined.measure()
+    _join_lifetimes(joined, states)
+    return Joined(joined, _doubted(histories, kin))
+
+
+def _join_entries(cells: list[Cell], histories: list[History]) -> list[bytes]:
+    """Return the entries that no sibling has seen and removed."""
+    kept = {entry for cell in cells for entry in cell.entries}
+    for cell, history in zip(cells, histories, strict=True):
+        # By tag: plain values with one timestamp have the same.
+        own = [entry[:TAG_BYTES] for entry in cell.entries]
+        kept = {e for e in kept if e[:TAG_BYTES] in own or not history.has_seen(e)}
+    return sorted(kept, reverse=True)
+
+
+def _join_shares(
+    joined: Cell, cells: list[Cell], histories: list[History], kin: list[bool]
+) -> None:
+    """
+    Take the shares of one sibling, and add what that has not seen.
+
+    Siblings may have folded different writers.  Each one has seen all that any other
+    has folded, so nothing is counted twice or left out.
+    """
+    having = [at for at, cell in enumerate(cells) if cell.shares]
+    first = max(having, key=lambda at: (kin[at], cells[at].cleared, -at))
+    own = cells[first].shares
+    without = [histories[at] for at in range(len(cells)) if at not in having]
+    joined.cleared = max([cell.cleared for cell in cells])
+    for writer in sorted({writer for cell in cells for writer in cell.shares}):
+        holders = [cells[first]] if writer == FOLDED else cells
+        shares = [cell.shares[writer] for cell in holders if writer in cell.shares]
+        if not shares:
+            continue
+        latest = max(shares, key=lambda share: share.last)
+        spent = max(
+            [share for share in shares if share.began == latest.began],
+            key=lambda share: share.spent_at,
+        )
+        lacking = without if writer in own else [histories[first], *without]
+        if not any(_has_counted(history, writer, latest) for history in lacking):
+            joined.shares[writer] = replace(spent, last=latest.last, total=latest.total)
+
+
+def _has_counted(history: History, writer: bytes, share: Share) -> bool:
+    """Return whether a sibling that lacks a share has folded or removed it."""
+    seen = history.seen.get(writer)
+    if seen is not None:
+        return share.last <= seen
+    # Even if only a part of it was folded: no increment must count twice.
+    return (share.last if writer == FOLDED else share.began) <= history.horizon
+
+
+def _join_lifetimes(joined: State, states: list[State]) -> None:
+    """Keep the longest time to live that no sibling has changed, as R31 does."""
+    if joined.kind.is_string:
+        shown = joined.cell(ONLY).entries[:1]
+        cells = [(state, state.cell(ONLY)) for state in states if state.items]
+        alive = [s for s, cell in cells if cell.shares or cell.entries[:1] == shown]
+    else:
+        alive = [s for s in states if not s.items.keys().isdisjoint(joined.items)]
+    # A value that was never given a time to live has no say: else a rate limit that
+    # was reset on one side would hold forever.
+    timed = [state for state in alive if state.history.lifetime.tag]
+    current = [s for s in timed if not any(_supersedes(other, s) for other in alive)]
+    if timed and not current and len(timed) == len(alive):
+        current = timed
+    joined.history.lifetime = max(
+        [state.history.lifetime for state in current],
+        key=lambda one: (not one.expires, one.expires, one.tag),
+        default=Lifetime(),
+    )
+    joined.history.born = min([state.history.born for state in alive], default=0)
+
+
+def _doubted(histories: list[History], kin: list[bool]) -> list[int]:
+    """List the siblings with writers that another one takes for folded, but are not."""
+    top = max(histories, key=lambda history: history.horizon)
+    if not top.horizon:
+        return []
+    return [
+        at
+        for at, history in enumerate(histories)
+        if not kin[at]
+        and any(
+            writer != PLAIN and writer not in top.seen and stamp <= top.horizon
+            for writer, stamp in history.seen.items()
+        )
+    ]

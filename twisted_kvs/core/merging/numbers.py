@@ -1,0 +1,57 @@
+"""
+The numbers in counters, fields and scores.
+
+Fractions are added as decimals without rounding.  So a sum does not depend on the order
+of its parts, and what a removal has seen can be taken away exactly.
+"""
+
+from __future__ import annotations
+
+import re
+from decimal import MAX_PREC, Context, Decimal
+from typing import TypeAlias
+
+Number: TypeAlias = int | Decimal
+
+TEXT_BYTES_MAX = 5 * 1024
+"""As in Redis; no longer text is a number."""
+_INT64 = range(-(2**63), 2**63)
+_WHOLE = re.compile(rb"0|-?[1-9][0-9]{0,17}").fullmatch
+# Four digits of exponent keep a sum below 20,000 digits.
+_REAL = re.compile(
+    rb"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]{1,4})?"
+).fullmatch
+EXACT = Context(prec=MAX_PREC)
+
+
+def parse(text: bytes) -> Number | None:
+    """Return the finite number in a text, if it is one."""
+    if _WHOLE(text):
+        return int(text)
+    if len(text) < TEXT_BYTES_MAX and _REAL(text):
+        return Decimal(text.decode())
+    return None
+
+
+def plus(one: Number, other: Number) -> Number:
+    """Return a sum; as a decimal if MessagePack has no such integer."""
+    if type(one) is int and type(other) is int and one + other in _INT64:
+        return one + other
+    return EXACT.add(one, other)
+
+
+def minus(one: Number, other: Number) -> Number:
+    """Return a difference."""
+    return plus(one, -other if isinstance(other, int) else other.copy_negate())
+
+
+def spell(number: Number) -> bytes:
+    """Return a number as text, without an exponent and without zeros at its end."""
+    if isinstance(number, int) or not number:
+        return b"%d" % int(number)
+    return f"{EXACT.normalize(number):f}".encode()
+
+
+def spell_score(score: float) -> bytes:
+    """Return the shortest text for a score."""
+    return repr(score).removesuffix(".0").encode()
