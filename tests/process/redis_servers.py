@@ -49,8 +49,10 @@ class RedisServersCase(ProcessCase):
             host, port = name.split(":")
             ports.append((host, int(port) + 50))
             listen = f"tcp:{int(port) + 50}:interface={host}"
-            settings = {"KVS_REDIS_LISTEN": listen, "KVS_DATA_DIR": f"{place}/{host}"}
-            self.node(name, K="3", VIEW=",".join(names), **settings)
+            view, data = ",".join(names), f"{place}/{host}"
+            self.node(
+                name, K="3", VIEW=view, KVS_REDIS_LISTEN=listen, KVS_DATA_DIR=data
+            )
         start_all(self.nodes)
         for name in names[:3]:
             wait_serving(name)
