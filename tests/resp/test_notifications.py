@@ -61,6 +61,38 @@ class EventTests(EventCase):
             self.ask(*command.split())
             self.assert_told(0.05, *expected)
 
+    def test_values_that_merge(self) -> None:
+        """They have the same events; one that is emptied is deleted, not expired."""
+        for command, *expected in (
+            ("HSET h a 1 b 2", "h set"),
+            ("EXPIRE h 5", "h expire"),
+            ("HDEL h a", "h set"),
+            ("HDEL h b", "h del"),
+            ("HDEL h b",),
+            ("SADD s a", "s set"),
+            ("DEL s", "s del"),
+            ("DEL s",),
+            ("INCR n", "n set"),
+            ("EXPIRE n 5", "n expire"),
+            ("PERSIST n", "n persist"),
+            ("EXPIRE n 5", "n expire"),
+            ("INCR n", "n set"),
+        ):
+            self.ask(*command.split())
+            self.cluster.advance(0.05)
+            self.assertEqual(list(map(told, self.lines)), [expected] * 4, command)
+        self.assert_told(20, "n expired")
+
+    def test_a_merge(self) -> None:
+        """After a partition both sides are told that their counter has changed."""
+        self.cluster.network.partition(self.names[:1], self.names[1:])
+        self.cluster.advance(4)
+        self.connect(0).ask("INCR", "n")
+        self.ask("INCR", "n")
+        self.assert_told(1, "n set")
+        self.storm.weather.heal()
+        self.assert_told(15, "n set")
+
     def test_a_deletion_is_told_once(self) -> None:
         """Its compaction is no event, neither for a later subscriber."""
         self.ask("SET", "k", "v")

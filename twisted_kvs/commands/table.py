@@ -17,6 +17,7 @@ from . import (
     hashes,
     items,
     keys,
+    objects,
     ranges,
     sets,
     strings,
@@ -101,6 +102,8 @@ KEY_COMMANDS = by_name(
     Command("expireat", -3, partial(expiry.expire, unit=EXAT), PUT, ONE, WRITES),
     Command("pexpireat", -3, partial(expiry.expire, unit=PXAT), PUT, ONE, WRITES),
     Command("persist", 2, expiry.persist, PUT, ONE, WRITES),
+    _reads("object", -2, objects.object_, KeyPlaces(2, 2)),
+    _reads("memory", -2, objects.memory, KeyPlaces(2, 2)),
     # Counters.
     _merges("incr", 2, counters.incr, sign=1),
     _merges("decr", 2, counters.incr, sign=-1),

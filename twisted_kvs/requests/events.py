@@ -17,11 +17,13 @@ from typing import NamedTuple
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
+from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.feed import EXAMINED_MAX, FeedPage
+from twisted_kvs.core.merging.contents import content_of
 from twisted_kvs.core.requests import ExpiryPlace
 from twisted_kvs.core.results import EventName, KeyEvent
 from twisted_kvs.core.state import Commit
-from twisted_kvs.core.versions import Antichain, Version, are_twins, visible, winner
+from twisted_kvs.core.versions import Antichain, Version, has_merging, visible, winner
 from twisted_kvs.replication.group import Group
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
@@ -49,7 +51,7 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
     """Return what a write has done, by the siblings of its key before and after."""
     old, new = winner(before), winner(after)
     assert new is not None, "a write leaves a version"
-    if old and (old.ts, old.expires, old.value) == (new.ts, new.expires, new.value):
+    if old and old.expires == new.expires and _is_same_write(old, new):
         return KeyChange(dot, new.key)
     had = visible(before, wall_us=wall_us)
     lapsed = old.expires if old and not had and not old.is_over(0) else 0
@@ -59,13 +61,25 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
         is_told = had or not (new.is_seal or lapsed or is_second)
         return KeyChange(dot, new.key, ("del",) if is_told else (), lapsed)
     names: list[EventName] = [] if had else ["new"]
-    if not (had and are_twins(had, new)):
+    if not (had and _is_same_write(had, new)):
         names.append("set")
     elif not new.expires:
         names.append("persist")
     if new.expires and not (had and had.expires == new.expires):
         names.append("expire")
     return KeyChange(dot, new.key, tuple(names), lapsed, new.expires)
+
+
+def _is_same_write(one: Version, other: Version) -> bool:
+    """Return whether both show the same, apart from the expiry (R31, R32)."""
+    if one.ts != other.ts:
+        return False
+    if one.value == other.value or one.value is None or other.value is None:
+        return one.value == other.value
+    try:
+        return content_of(one.value) == content_of(other.value)
+    except ValueDamaged:
+        return False
 
 
 class KeyEvents:
@@ -185,7 +199,10 @@ def _guess(page: FeedPage, is_unknown: Callable[[Dot], bool]) -> list[KeyChange]
     changes = []
     for _, chain in page.keys:
         won = winner(chain)
-        if won is not None and is_unknown(won.dot):
+        if won is None:
+            continue
+        parts = chain if has_merging(chain) else (won,)
+        if any(is_unknown(one.dot) and not one.is_seal for one in parts):
             change = describe(won.dot, (), chain, 0)
             names = tuple([name for name in change.names if name != "new"])
             changes.append(change._replace(names=names))

@@ -1,0 +1,105 @@
+"""OBJECT and MEMORY, by which tools describe a value."""
+
+from __future__ import annotations
+
+from twisted_kvs.core.merging.contents import ValueKind
+from twisted_kvs.core.values import from_stored
+
+from .args import SYNTAX, Args, integer, key_of
+from .keyspace import Keyspace
+from .replies import RedisError, Reply, Status
+
+_EMBEDDED_BYTES_MAX, _PACKED_BYTES_MAX, _INTSET_MAX = 44, 64, 512
+_PACKED_MAX = {ValueKind.HASH: 512, ValueKind.ZSET: 128}
+"""With its default options, Redis 7.0 changes the encoding above these sizes."""
+_OBJECT_HELP = (
+    "OBJECT <subcommand> [<arg> ...]. Subcommands are:",
+    "ENCODING <key>",
+    "    Return the encoding that Redis would choose for this value.",
+    "FREQ <key>",
+    "    Return an error: no key is evicted, so reads are not counted.",
+    "IDLETIME <key>",
+    "    Return 0: the time of the last read is not kept.",
+    "REFCOUNT <key>",
+    "    Return 1: values are not shared.",
+)
+_MEMORY_HELP = (
+    "MEMORY <subcommand> [<arg> ...]. Subcommands are:",
+    "USAGE <key> [SAMPLES <count>]",
+    "    Return the bytes of the key and its value in the store of one replica.",
+)
+
+
+def object_(keyspace: Keyspace, args: Args) -> Reply:
+    """Describe how Redis would keep a value."""
+    match args.take().upper(), args.rest():
+        case b"ENCODING", [raw]:
+            return _encoding(keyspace, key_of(raw))
+        case ((b"REFCOUNT" | b"IDLETIME" | b"FREQ") as what, [raw]):
+            if not keyspace.has(key_of(raw)):
+                return None
+            if what == b"FREQ":
+                raise RedisError(
+                    "ERR An LFU maxmemory policy is not selected, access frequency not "
+                    "tracked; no key is evicted"
+                )
+            return int(what == b"REFCOUNT")
+        case b"HELP", []:
+            return [Status(line) for line in _OBJECT_HELP]
+    raise _unknown(args)
+
+
+def _encoding(keyspace: Keyspace, key: str) -> bytes | None:
+    kind = keyspace.kind(key)
+    if kind is None:
+        return None
+    if kind.is_string:
+        held = keyspace.get(key)
+        assert held is not None
+        keyspace.used.spend(len(held.value))
+        text = from_stored(held.value)
+        if _is_integer(text):
+            return b"int"
+        return b"embstr" if len(text) <= _EMBEDDED_BYTES_MAX else b"raw"
+    items = keyspace.items(key, kind)
+    keyspace.used.visit(min(len(items), _INTSET_MAX))
+    if kind is ValueKind.SET:
+        is_packed = len(items) <= _INTSET_MAX and all(map(_is_integer, items))
+        return b"intset" if is_packed else b"hashtable"
+    if len(items) <= _PACKED_MAX[kind] and all(
+        len(part) <= _PACKED_BYTES_MAX for item in items.items() for part in item
+    ):
+        return b"listpack"
+    return b"hashtable" if kind is ValueKind.HASH else b"skiplist"
+
+
+def _is_integer(text: bytes) -> bool:
+    try:
+        integer(text)
+    except RedisError:
+        return False
+    return True
+
+
+def memory(keyspace: Keyspace, args: Args) -> Reply:
+    """Return how much space a key takes."""
+    match args.take().upper(), args.rest():
+        case b"USAGE", [raw, *options]:
+            if options and (
+                len(options) != 2
+                or options[0].upper() != b"SAMPLES"
+                or integer(options[1]) < 0
+            ):
+                raise RedisError(SYNTAX)
+            held = keyspace.whole(key_of(raw))
+            return None if held is None else len(raw) + len(held.value)
+        case b"HELP", []:
+            return [Status(line) for line in _MEMORY_HELP]
+    raise _unknown(args)
+
+
+def _unknown(args: Args) -> RedisError:
+    return RedisError(
+        f"ERR unknown subcommand or wrong number of arguments for '{args.name}'; see "
+        f"{args.name.upper()} HELP"
+    )
