@@ -58,6 +58,14 @@ def hidden_versions(chain: Antichain) -> tuple[list[Version], int]:
     return kept, len(alike) - len(kept)
 
 
+def _loses(one: Hidden, won: Version) -> bool:
+    """Return whether an earlier sibling stays hidden, and is not joined (R32)."""
+    if not (merges(one.value) or merges(won.value)):
+        return True
+    types = {kind_of(value or b"").type for value in (one.value, won.value)}
+    return len(types) > 1 and not won.is_over(0)
+
+
 def put_hidden(
     replica: Replica, winners: Sequence[Minted], hidden: Mapping[str, Sequence[Hidden]]
 ) -> list[Minted]:
@@ -75,7 +83,8 @@ def put_hidden(
     minted = []
     for won in winners:
         key = won.version.key
-        for place, one in enumerate(hidden.get(key, ()), start=1):
+        losing = [one for one in hidden.get(key, ()) if _loses(one, won.version)]
+        for place, one in enumerate(losing, start=1):
             ts = max(won.version.ts - place, 0)
             version = writer.mint((key, one.value, one.expires), ts=ts, past=past)
             replica.add_concurrent(version)

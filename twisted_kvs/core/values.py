@@ -101,6 +101,15 @@ def shown_bytes(value: bytes | None) -> int:
     return len(value) * 4 // 3 if value.startswith(_BINARY) else len(value)
 
 
+def is_readable(content: bytes) -> bool:
+    """Return whether bytes are a text that JSON shows."""
+    try:
+        content.decode()
+    except UnicodeDecodeError:
+        return False
+    return not _UNREADABLE.search(content)
+
+
 def to_stored(content: bytes, bytes_max: int) -> bytes:
     """
     Return a value as it is stored: readable text as a JSON string, the rest as bytes.
