@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Iterable
+from decimal import Decimal
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -16,11 +18,13 @@ from tests.resp.redis_case import RedisCase
 from tests.web.fakes import RawClient, Received, match_of
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.errors import BadRequest, TooLarge
+from twisted_kvs.core.hidden import hidden_versions
 from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.core.merging.contents import ValueKind, content_of, kind_of, plain_of
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import HIDDEN_MAX, TTL_S_MAX
-from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, to_stored
-from twisted_kvs.core.versions import Version, rank, winner
+from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, merges, to_stored
+from twisted_kvs.core.versions import Version, rank, visible, winner
 from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.bodies import stamp
@@ -48,6 +52,17 @@ FIELDS = JSON_TEXTS.map(b'"value":%b'.__mod__) | st.builds(
     st.binary(),
     MEDIA_TYPES,
 )
+TEXTS = st.text().map(str.encode) | st.binary()
+SCORES = st.floats(allow_nan=False).map(repr)
+COMMANDS = st.one_of(
+    st.tuples(st.just("INCRBY"), st.integers(-(2**63), 2**63 - 1).map(str)),
+    st.tuples(st.just("INCRBYFLOAT"), st.sampled_from(["0.1", "-1e-17", "1e4000"])),
+    st.tuples(st.just("HSET"), TEXTS, TEXTS, TEXTS, TEXTS),
+    st.tuples(st.just("HINCRBY"), st.just("n"), st.just("2")),
+    st.tuples(st.just("SADD"), TEXTS, TEXTS),
+    st.tuples(st.just("ZADD"), SCORES, TEXTS, SCORES, TEXTS),
+)
+AFTERWARDS = st.sampled_from([(), ("DEL",), ("SET", "5"), ("EXPIREAT", "2000000000")])
 WRITES = st.one_of(
     st.tuples(st.just("json"), JSON_TEXTS, TTLS),
     st.tuples(st.just("raw"), st.binary(), MEDIA_TYPES, TTLS),
@@ -59,13 +74,19 @@ WRITES = st.one_of(
     ),
     st.just(("delete",)),
 )
-CONTENTS = st.dictionaries(
-    KEYS.filter(lambda key: key not in RESERVED),
-    st.lists(WRITES, min_size=1, max_size=3),
-    min_size=1,
-    max_size=3,
-)
-"""For each key the writes of nodes that do not reach each other."""
+MERGING_WRITES = st.tuples(st.just("merging"), COMMANDS, AFTERWARDS)
+
+
+def contents(writes: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
+    """Draw for each key the writes of nodes that do not reach each other."""
+    return st.dictionaries(
+        KEYS.filter(lambda key: key not in RESERVED),
+        st.lists(writes, min_size=1, max_size=3),
+        min_size=1,
+        max_size=3,
+    )
+
+
 NODES = st.sampled_from([REPLICA, PROXY])
 
 
@@ -110,7 +131,9 @@ class BackupCase(RedisCase):
 
     def exported(self, at: int, query: str = "all=true") -> dict[str, Any]:
         """Return the lines about keys, by key."""
-        lines = map(json.loads, self.export(at, query).splitlines())
+        # Python refuses integers of 5,000 digits.
+        read = partial(json.loads, parse_int=Decimal)
+        lines = map(read, self.export(at, query).splitlines())
         return {line["key"]: line for line in lines if line["type"] == "key"}
 
     def stored(self, at: int, keys: Iterable[str]) -> dict[str, object]:
@@ -128,10 +151,13 @@ def _content(version: Version | None) -> tuple[bytes | None, int]:
     assert version is not None
     if version.value is None:
         return None, 0
-    if version.value.startswith(b"\0"):
-        return version.value, version.expires
+    value = version.value
+    if kind_of(value) is ValueKind.STRING:
+        value = plain_of(value) or b""
+    if value.startswith(b"\0") or merges(value):
+        return value, version.expires
     # A line has no line breaks between the tokens of JSON.
-    return version.value.replace(b"\r", b" ").replace(b"\n", b" "), version.expires
+    return value.replace(b"\r", b" ").replace(b"\n", b" "), version.expires
 
 
 class LawTests(BackupCase):
@@ -143,6 +169,10 @@ class LawTests(BackupCase):
         if door == "redis":
             time = ("PXAT", str(what[1])) if what[1] else ()
             self.assertEqual(self.connect(at).ask("SET", key, what[0], *time), "OK")
+        elif door == "merging":
+            for command, *words in filter(None, what):
+                reply = self.connect(at).ask(command, key, *words)
+                self.assertNotIsInstance(reply, Exception)
         elif door == "delete":
             self.client().put(self.names[at], key, "deleted")
             status = self.http(at, "DELETE", f"/kv-store/{name}").status
@@ -165,13 +195,8 @@ class LawTests(BackupCase):
             ).status
         self.assertIn(status, (200, 201))
 
-    @given(CONTENTS, NODES, NODES)
-    @example({"k": [("json", DEEP, 0), ("json", DEEP, 0), ("delete",)]}, PROXY, PROXY)
-    @example({"k": [("delete",), ("redis", b"v", 1_800_000_000_000_000)]}, 0, 0)
-    def test_export_and_import_restore_everything(
-        self, content: dict[str, list[Any]], exports: int, imports: int
-    ) -> None:
-        """Each replica gets the same siblings and winners, also the second time."""
+    def write_apart(self, content: dict[str, list[Any]]) -> None:
+        """Start a cluster, and write siblings."""
         self.begin()
         for at in range(3):
             self.storm.weather.partition(1 << at)
@@ -183,12 +208,68 @@ class LawTests(BackupCase):
         self.cluster.advance(2)
         for key, writes in content.items():
             self.assertEqual(len(self.node(0).replica.chains.durable(key)), len(writes))
+
+    @given(contents(WRITES), NODES, NODES)
+    @example({"k": [("json", DEEP, 0), ("json", DEEP, 0), ("delete",)]}, PROXY, PROXY)
+    @example({"k": [("delete",), ("redis", b"v", 1_800_000_000_000_000)]}, 0, 0)
+    def test_export_and_import_restore_everything(
+        self, content: dict[str, list[Any]], exports: int, imports: int
+    ) -> None:
+        """Each replica gets the same siblings and winners, also the second time."""
+        self.write_apart(content)
         saved, backup = self.stored(REPLICA, content), self.export(exports)
         self.begin()
         for _ in range(2):
             self.assertEqual(self.load(imports, backup)["result"], "success")
             for at in range(3):
                 self.assertEqual(self.stored(at, content), saved)
+
+    def shown(self, at: int, keys: Iterable[str]) -> dict[str, object]:
+        """Return kind, items and expiry of the winner and of what it hides."""
+        found: dict[str, object] = {}
+        for key in keys:
+            chain = self.node(at).replica.chains.durable(key)
+            found[key] = [
+                (content_of(value), expires)
+                for value, expires in map(
+                    _content, filter(None, [visible(chain), *hidden_versions(chain)[0]])
+                )
+                if value
+            ]
+        return found
+
+    @given(
+        contents(st.booleans().flatmap(lambda b: MERGING_WRITES if b else WRITES)),
+        NODES,
+        NODES,
+    )
+    @example({"k": [("merging", ("INCR",), ())] * 3}, PROXY, PROXY)
+    @example(
+        {"k": [("merging", (c, "1", "2"), ()) for c in ("SADD", "HSET", "ZADD")]}, 0, 0
+    )
+    def test_values_that_merge_return_and_count_once(
+        self, content: dict[str, list[Any]], exports: int, imports: int
+    ) -> None:
+        """Also after a second import, and after two on both sides of a partition."""
+        self.write_apart(content)
+        saved, backup = self.shown(REPLICA, content), self.export(exports)
+        self.begin()
+        for _ in range(2):
+            self.assertEqual(self.load(imports, backup)["result"], "success")
+            for at in range(3):
+                self.assertEqual(self.shown(at, content), saved)
+        lines = self.exported(REPLICA, "")
+        self.storm.weather.partition(0b0001)
+        for at in (0, 1):
+            self.assertEqual(self.load(at, backup)["result"], "success")
+        self.storm.weather.heal()
+        self.cluster.advance(10, until=self.cluster.converged)
+        again = self.exported(REPLICA, "")
+        for field in ("kind", "value", "base64", "expires"):
+            self.assertEqual(
+                {key: one.get(field) for key, one in again.items()},
+                {key: one.get(field) for key, one in lines.items()},
+            )
 
 
 def line(key: str, *hidden: object, **fields: object) -> bytes:

@@ -82,18 +82,22 @@ class Sibling(msgspec.Struct, frozen=True, array_like=True, gc=False):
     expires: Natural
     ts: Natural
     node: Natural
+    joined: bool = False
+    """Whether it is part of ``Examined.merged``."""
 
 
 class Examined(_Result, frozen=True, kw_only=True):
     """All versions of a key."""
 
     siblings: list[Sibling]
-    """The winner first; the key shows it if there is an ETag."""
+    """The winner first, or those that are joined.  Without an ETag none is shown."""
     etag: str
     fate: FateName | None = None
     """What has become of the write that the client has asked about."""
     held_by: list[Natural] = []
     """Numbers of the replicas that are known to have that write."""
+    merged: Hidden | None = None
+    """What the siblings show together, if they are joined (R32)."""
 
 
 class KeyEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -14,6 +14,7 @@ from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.hidden import hidden_versions
 from twisted_kvs.core.listing import find_page, join_upto, read_keys
+from twisted_kvs.core.merging.contents import kind_of
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import Hidden
 from twisted_kvs.core.results import (
@@ -24,11 +25,12 @@ from twisted_kvs.core.results import (
     Replied,
     Sibling,
 )
-from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, shown_bytes
+from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import (
     Antichain,
     Version,
     count_siblings,
+    has_merging,
     rank,
     siblings_etag,
     visible,
@@ -149,7 +151,13 @@ class Lookups:
         read = replica.read(key, request.payload, wall_us=wall_us)
         chain = [x for x in replica.chains.durable(key) if not x.is_seal]
         won = winner(tuple(chain))
-        chain.sort(key=lambda version: (version is won, rank(version)), reverse=True)
+        counted = _counted(chain, won) if won else []
+        chain.sort(key=lambda one: (one in counted, rank(one)), reverse=True)
+        merged = None
+        if won and has_merging(tuple(chain)) and counted != [max(chain, key=rank)]:
+            merged = (
+                Hidden() if won.is_over(wall_us) else Hidden(_intact(won), won.expires)
+            )
         size = sum(shown_bytes(version.value) for version in chain)
         if len(chain) > 1 and size > VALUE_BYTES_MAX:
             raise TooLarge(
@@ -160,9 +168,10 @@ class Lookups:
             Sibling(
                 version.dot,
                 None if version.is_over(wall_us) else _intact(version),
-                0 if version.value is None else version.expires,
+                0 if version.is_over(0) else version.expires,
                 version.ts,
                 self._number(version.origin),
+                joined=merged is not None and version in counted,
             )
             for version in chain
         ]
@@ -170,14 +179,15 @@ class Lookups:
         return Examined(
             siblings=siblings,
             etag=read.etag,
-            fate=self._fate(dot, chain) if dot else None,
+            fate=self._fate(dot, chain, counted) if dot else None,
             held_by=sorted(map(self._number, self._group.holders(dot))) if dot else [],
+            merged=merged,
             payload=read.payload,
             fresh=read.fresh,
         )
 
-    def _fate(self, dot: Dot, chain: list[Version]) -> FateName:
-        if chain and chain[0].dot == dot:
+    def _fate(self, dot: Dot, chain: list[Version], counted: list[Version]) -> FateName:
+        if any(version.dot == dot for version in counted):
             return "shown"
         if any(version.dot == dot for version in chain):
             return "hidden"
@@ -186,6 +196,20 @@ class Lookups:
     def _number(self, name: Name) -> int:
         # A node that was started without a view has the number 0.
         return self._members.view.numbers.get(name, 0)
+
+
+def _counted(chain: list[Version], won: Version) -> list[Version]:
+    """Return the siblings that make what a key shows: the winner, or a join (R32)."""
+    if not has_merging(tuple(chain)):
+        return [won]
+    plain = winner(tuple(one for one in chain if not merges(one.value)))
+    shown = kind_of(won.value or b"").type
+    return [
+        one
+        for one in chain
+        if (one is plain or merges(one.value))
+        and (one.is_over(0) or kind_of(one.value or b"").type == shown)
+    ]
 
 
 def _intact(version: Version) -> bytes | None:

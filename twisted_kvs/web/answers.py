@@ -40,6 +40,7 @@ from twisted_kvs.node import Node
 from .api import Answer, Stream
 from .bodies import Listing, stamp, state_of, to_json, versions_of
 from .feed import LINES, FeedLines
+from .kinds import show
 
 INERT = (
     ("Content-Security-Policy", "default-src 'none'; sandbox"),
@@ -209,17 +210,19 @@ class Answers:
             headers.append(("KVS-Siblings", str(read.siblings)))
         if version.expires:
             headers.append((EXPIRES, stamp(version.expires)))
+        value, kind = show(version.value)
+        if kind:
+            headers.append(("KVS-Kind", kind))
         if options.bare:
-            content, media_type = (
-                from_stored(version.value),
-                media_type_of(version.value),
-            )
+            content, media_type = from_stored(value), media_type_of(value)
             return Answer(200, content, (*headers, *INERT), media_type)
-        value, binary = version.value, unpack(version.value)
+        binary = unpack(value)
         if binary is not None:
             value = msgspec.json.encode(binary.content)
             headers.append(("KVS-Encoding", "base64"))
         fields = self._fields(version.actor, version.ts, token)
+        if kind:
+            fields = b'"kind":"%b",%b' % (kind.encode(), fields)
         body = b'{"result":"success","value":%b,%b}\n' % (value, fields)
         return Answer(200, body, tuple(headers))
 

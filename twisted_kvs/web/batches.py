@@ -9,12 +9,15 @@ from typing import Annotated
 import msgspec
 
 from twisted_kvs.core.causality import COUNTER_MAX
-from twisted_kvs.core.errors import BadRequest, KVSError
+from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from twisted_kvs.core.keys import check_key
+from twisted_kvs.core.merging.contents import content_of
+from twisted_kvs.core.merging.draft import ITEMS_MAX
 from twisted_kvs.core.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
-from twisted_kvs.core.values import VALUE_BYTES_MAX
+from twisted_kvs.core.values import VALUE_BYTES_MAX, merges
 
 from . import parsing
+from .kinds import KindName, parse_content
 
 BODY_BYTES_MAX = 16 * 2**20
 """Limit for the body of a batch, whatever the limit of values."""
@@ -32,6 +35,8 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key: str
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     """Any JSON value, also null."""
+    kind: KindName | msgspec.UnsetType = msgspec.UNSET
+    """Makes ``value`` a counter, a hash, a set or a sorted set."""
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
     """In place of ``value``: a binary value."""
     content_type: str | msgspec.UnsetType = msgspec.UNSET
@@ -92,6 +97,7 @@ def parse_writes(
     if not 1 <= len(items) <= WRITES_MAX:
         raise BadRequest(f"writes has {len(items)} items; expected 1 to {WRITES_MAX}")
     writes: dict[str, Write] = {}
+    room = ITEMS_MAX
     for at, item in enumerate(items):
         try:
             write = _parse_write(bytes(item), value_bytes_max)
@@ -99,10 +105,20 @@ def parse_writes(
                 raise BadRequest(f"{write.key} is a reserved name, not a key")
             if write.key in writes:
                 raise BadRequest("this key is in the batch twice")
+            room -= count_items(write.value)
+            if room < 0:
+                raise TooLarge(
+                    f"the values have more than {ITEMS_MAX} fields and members together"
+                )
         except KVSError as error:
             raise type(error)(f"writes[{at}]: {error}", at=at) from None
         writes[write.key] = write
     return tuple(writes.values())
+
+
+def count_items(value: bytes | None) -> int:
+    """Return the fields or members of a value; a write takes time for each."""
+    return len(content_of(value).items) if value and merges(value) else 0
 
 
 def check_single(fields: Iterable[str]) -> None:
@@ -169,6 +185,8 @@ def parse_value(
     :raises KVSError: if it is invalid or too large.
     """
     value = item.value
+    if item.kind is not msgspec.UNSET and value is msgspec.UNSET:
+        raise BadRequest("only a write with a value has a kind")
     if not isinstance(item.base64, msgspec.UnsetType):
         if item.deleted or value is not msgspec.UNSET:
             raise BadRequest("value, base64 and deleted: true exclude each other")
@@ -185,6 +203,8 @@ def parse_value(
         return None if item.deleted else value
     if item.deleted:
         raise BadRequest("value and deleted: true exclude each other")
+    if not isinstance(item.kind, msgspec.UnsetType):
+        return parse_content(item.kind, bytes(value), value_bytes_max)
     bytes_max = VALUE_BYTES_MAX if value_bytes_max is None else value_bytes_max
     return parsing.check_value(bytes(value), "value", bytes_max=bytes_max)
 

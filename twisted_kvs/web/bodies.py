@@ -17,13 +17,15 @@ from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.results import Entry, Examined, FateName
 from twisted_kvs.core.values import unpack
 
+from .kinds import KindName, show
+
 _T = TypeVar("_T")
 Optional: TypeAlias = _T | UnsetType
 """A field that is there only where it applies."""
 OnlyTrue: TypeAlias = Annotated[bool, msgspec.Meta(extra_json_schema={"const": True})]
 
 
-Reason: TypeAlias = Literal["timestamp", "address"]
+Reason: TypeAlias = Literal["timestamp", "address", "merge"]
 
 
 def to_json(body: object) -> bytes:
@@ -55,6 +57,7 @@ class DetailedError(Error, frozen=True):
 class ValueFields(TypedDict, total=False):
     """The fields of a value, which several bodies have."""
 
+    kind: KindName
     value: msgspec.Raw
     base64: bytes
     content_type: str
@@ -70,6 +73,8 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     timestamp: Optional[str] = UNSET
     """Seconds since the epoch, with six decimals."""
     node_id: Optional[int] = UNSET
+    kind: Optional[KindName] = UNSET
+    """Of a value that merges."""
     value: Optional[msgspec.Raw] = UNSET
     """The JSON that was written."""
     base64: Optional[bytes] = UNSET
@@ -127,6 +132,8 @@ class VersionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     dot: str
     timestamp: str
     node_id: int
+    kind: Optional[KindName] = UNSET
+    """Of a value that merges."""
     value: Optional[msgspec.Raw] = UNSET
     """The JSON that was written."""
     base64: Optional[bytes] = UNSET
@@ -138,6 +145,7 @@ class VersionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     expires: Optional[str] = UNSET
     """When the value expires; like ``timestamp``."""
     shown: bool
+    """Whether reads show it, alone or as a part of ``merged``."""
 
 
 class Fate(msgspec.Struct, frozen=True, kw_only=True):
@@ -153,11 +161,13 @@ class Versions(Success, frozen=True, kw_only=True):
     """The answer of ``GET /v1/versions/KEY``."""
 
     decided_by: Reason | None
-    """Why the first version is shown; null if there are not several."""
+    """Why the first version is shown, or ``merge``; null if there are not several."""
     etag: str | None
     """Null if the key has no value."""
     causal_payload: str
     versions: list[VersionState]
+    merged: Optional[ValueFields] = UNSET
+    """What the versions show together, if they merge."""
     write: Optional[Fate] = UNSET
 
 
@@ -174,6 +184,8 @@ class Found(Stored, frozen=True, kw_only=True):
     """The answer of ``GET /kv-store/KEY``; the other fields are about its write."""
 
     value: msgspec.Raw
+    kind: Optional[KindName] = UNSET
+    """Of a value that merges."""
 
 
 class WriteResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -255,7 +267,13 @@ def versions_of(found: Examined, token: str, dot: Dot | None) -> Versions:
     """Return the versions of a key, and what has become of the write ``dot``."""
     siblings = found.siblings
     decided_by: Reason | None = None
-    if len(siblings) > 1:
+    merged: Optional[ValueFields] = UNSET
+    if found.merged:
+        decided_by, merged = (
+            "merge",
+            _of_value(found.merged.value, found.merged.expires),
+        )
+    elif len(siblings) > 1:
         decided_by = "address" if siblings[0].ts == siblings[1].ts else "timestamp"
     write: Optional[Fate] = UNSET
     if dot and found.fate:
@@ -265,7 +283,9 @@ def versions_of(found: Examined, token: str, dot: Dot | None) -> Versions:
             dot=name_of(one.dot),
             timestamp=stamp(one.ts),
             node_id=one.node,
-            shown=one is siblings[0] and bool(found.etag),
+            shown=bool(found.etag)
+            and (one.joined if found.merged else one is siblings[0])
+            and one.value is not None,
             **_of_value(one.value, one.expires),
         )
         for one in siblings
@@ -275,6 +295,7 @@ def versions_of(found: Examined, token: str, dot: Dot | None) -> Versions:
         etag=found.etag or None,
         causal_payload=token,
         versions=versions,
+        merged=merged,
         write=write,
     )
 
@@ -283,7 +304,11 @@ def _of_value(value: bytes | None, expires: int) -> ValueFields:
     fields: ValueFields = {"expires": stamp(expires)} if expires else {}
     if value is None:
         fields["deleted"] = True
-    elif binary := unpack(value):
+        return fields
+    value, kind = show(value)
+    if kind:
+        fields["kind"] = kind
+    if binary := unpack(value):
         fields["content_type"], fields["base64"] = binary
     elif value:
         fields["value"] = msgspec.Raw(value)

@@ -22,6 +22,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from . import parsing
 from .batches import KeyWrite, expiring, parse_value
+from .kinds import KindName
 
 LINES = b"application/x-ndjson"
 LINE_BYTES_MAX = VALUE_BYTES_MAX * 4 // 3 + 128 * 1024
@@ -44,6 +45,7 @@ class HiddenWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An item of ``hidden``; the fields are those of ``KeyWrite``."""
 
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
+    kind: KindName | msgspec.UnsetType = msgspec.UNSET
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
     content_type: str | msgspec.UnsetType = msgspec.UNSET
     expires: str | msgspec.UnsetType = msgspec.UNSET

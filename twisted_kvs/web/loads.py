@@ -24,17 +24,20 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from twisted_kvs.commands.keyspace import not_updated
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.errors import (
+    BadRequest,
     ConditionFailed,
     InternalError,
     KVSError,
     Overloaded,
     TooLarge,
 )
+from twisted_kvs.core.merging.draft import ITEMS_MAX
 from twisted_kvs.core.payload import Payload, join_payloads
-from twisted_kvs.core.protocol import ALL_PROTOCOL
+from twisted_kvs.core.protocol import ALL_PROTOCOL, STEPS_PROTOCOL
 from twisted_kvs.core.requests import (
     KEYS_MAX,
     NOTHING_TO_DELETE,
@@ -46,10 +49,12 @@ from twisted_kvs.core.requests import (
     Write,
 )
 from twisted_kvs.core.results import Changed, Listed, Rejected
+from twisted_kvs.core.values import merges
 from twisted_kvs.node import Node
 
 from .answers import error_answer
 from .api import Answer
+from .batches import count_items
 from .bodies import Loaded, to_json
 from .bulk_lines import LINE_BYTES_MAX, LineSplitter, check_line_nesting, parse_line
 from .port.incoming import IncomingBody
@@ -80,16 +85,17 @@ class _Batch:
         """The number of its first line."""
         self.writes: dict[str, Write] = {}
         self.hidden: dict[str, tuple[Hidden, ...]] = {}
-        self.versions = self.size = 0
+        self.versions = self.size = self.items = 0
         self.until = 0.0
         """How long it waits for more lines."""
         self.written: Deferred[None] | None = None
 
-    def takes(self, write: Write, *, versions: int, size: int) -> bool:
+    def takes(self, write: Write, *, versions: int, size: int, items: int) -> bool:
         """Return whether one more line fits."""
         return (
             self.versions + versions <= WRITES_MAX
             and self.size + size <= BATCH_BYTES
+            and self.items + items <= ITEMS_MAX
             and write.key not in self.writes
         )
 
@@ -241,8 +247,8 @@ class Load:
         write, hidden = parsed
         if 0 < write.expires <= self._wall_us():
             write = Write(write.key)
-        versions, size = 1 + len(hidden), len(line)
-        fits = self._batch.takes(write, versions=versions, size=size)
+        versions, size, items = 1 + len(hidden), len(line), count_items(write.value)
+        fits = self._batch.takes(write, versions=versions, size=size, items=items)
         if not fits and self._batch.writes:
             await self._write_batch()
         if not self._batch.writes:
@@ -253,6 +259,7 @@ class Load:
             self._batch.hidden[write.key] = hidden
         self._batch.versions += versions
         self._batch.size += size
+        self._batch.items += items
         self._number = number
 
     # Batches.
@@ -324,9 +331,13 @@ class Load:
     ) -> None:
         hidden = {w.key: hidden[w.key] for w in writes if w.key in hidden}
         omitted = 0
-        if hidden:
+        merging = any(merges(write.value) for write in writes)
+        if hidden or merging:
             # A new node knows the version of its cluster only then (R29).
             await self._node.forwarder.ready()
+            if merging and self._node.forwarder.version < STEPS_PROTOCOL:
+                # Not 503: the load would try again for a long time.
+                raise BadRequest(str(not_updated()))
             if self._node.forwarder.version < ALL_PROTOCOL:
                 hidden, omitted = {}, sum(map(len, hidden.values()))
         options = RequestOptions(id=name, hidden=hidden or None)

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from itertools import groupby
-from typing import Annotated, NamedTuple, TypeAlias
+from typing import Annotated, NamedTuple, TypeAlias, get_args
 
 import msgspec
 
@@ -26,6 +26,7 @@ from . import bodies, parsing
 from .batches import STAMP, BatchWrite
 from .conditions import COPIES_MAX
 from .health_api import NotReady
+from .kinds import KindName
 from .port.answering import DETAILED
 from .port.request import Right, Route
 
@@ -145,6 +146,7 @@ HEADERS: Mapping[str, tuple[Schema, str]] = {
     "ETag": ({"type": "string", "pattern": '^".+"$'}, "Identifies the value."),
     "KVS-Siblings": ({"type": "integer", "minimum": 2}, "Concurrent versions."),
     "KVS-Encoding": ({"const": "base64"}, "The value is binary."),
+    "KVS-Kind": ({"enum": list(get_args(KindName))}, "Of a value that merges."),
     "KVS-Expires": (
         {"type": "string", "pattern": r"^\d+\.\d{6}$"},
         "When the value expires, in seconds since the epoch.",
@@ -182,7 +184,7 @@ _WATCH = KindFacts(
 )
 _GET = KindFacts(
     (*_READ.parameters, "If-None-Match"),
-    (*_READ.headers, "ETag", "KVS-Siblings", "KVS-Encoding", "KVS-Expires"),
+    (*_READ.headers, "ETag", "KVS-Siblings", "KVS-Encoding", "KVS-Kind", "KVS-Expires"),
     (*_READ.errors, errors.NotFound),
 )
 _BATCH = KindFacts(

@@ -37,7 +37,7 @@ from twisted_kvs.core.forwards import (
 from twisted_kvs.core.messages import PeerAnswer, PeerRequest
 from twisted_kvs.core.payload import PayloadCodec
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
-from twisted_kvs.core.requests import Executed, Operation, RequestOptions, Write
+from twisted_kvs.core.requests import Executed, Hidden, Operation, RequestOptions, Write
 from twisted_kvs.core.results import (
     Changed,
     Entry,
@@ -66,6 +66,7 @@ from .bodies import (
     Versions,
     VersionState,
 )
+from .kinds import parse_content
 
 _REJECTIONS = {
     error.status: error.code
@@ -283,10 +284,17 @@ def _examined(body: Versions, common: Mapping[str, Any]) -> Examined:
             _microseconds(one.expires or ""),
             _microseconds(one.timestamp),
             one.node_id,
+            joined=one.shown,
         )
         for one in body.versions
     ]
     examined = Examined(siblings=siblings, etag=body.etag or "", **common)
+    if body.merged:
+        # The version has fallen since such values were written (R29).
+        state = KeyState(key="", **body.merged)
+        value = None if state.deleted else _value(state)
+        merged = Hidden(value, _microseconds(state.expires or ""))
+        examined = replace(examined, merged=merged)
     if not body.write:
         return examined
     return replace(examined, fate=body.write.fate, held_by=body.write.held_by)
@@ -296,7 +304,8 @@ def _as_read(examined: Examined, key: str) -> Read:
     version = None
     if examined.etag:
         won = examined.siblings[0]
-        version = Version(*won.dot, key, won.value, won.ts, {}, won.expires)
+        shown = examined.merged or won
+        version = Version(*won.dot, key, shown.value, won.ts, {}, shown.expires)
     return Read(
         version=version,
         etag=examined.etag,
@@ -310,7 +319,8 @@ def _as_read(examined: Examined, key: str) -> Read:
 def _value(state: KeyState | VersionState) -> bytes:
     if isinstance(state.base64, bytes):
         return pack(Binary(state.content_type or "", state.base64))
-    return bytes(state.value) if isinstance(state.value, msgspec.Raw) else b""
+    text = bytes(state.value) if isinstance(state.value, msgspec.Raw) else b""
+    return parse_content(state.kind, text, None) if state.kind else text
 
 
 def _dot(name: str) -> Dot:
