@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.resp import client
+from twisted_kvs.core.recent import Recent
 from twisted_kvs.resp.commands import listings
 
 from .redis_case import OneNodeCase
@@ -50,7 +50,7 @@ class ListingTests(OneNodeCase):
 
     def test_old_cursors(self) -> None:
         """A node remembers a limited number of them."""
-        self.patch(client, "CURSORS_MAX", 2)
+        self.port_of().shared.cursors = Recent(2, size=lambda cursor, after: 1)
         replies = [self.ask("SCAN", "0", "COUNT", count) for count in (1, 2, 3)]
         cursors = [reply[0] for reply in replies if isinstance(reply, list)]
         self.assert_refused(self.ask("SCAN", cursors[0]), "begin again with 0")
@@ -92,8 +92,5 @@ class ListingTests(OneNodeCase):
         self.assertIsInstance(self.ask("RANDOMKEY"), bytes)
         self.patch(listings, "LISTED_KEYS_MAX", 1000)
         self.assert_refused(self.ask("KEYS", "*"), "use SCAN")
-        self.patch(listings, "FLUSHED_MAX", 1000)
-        self.assert_refused(self.ask("FLUSHALL"), "more than 1000 keys")
-        self.patch(listings, "FLUSHED_MAX", 2000)
         self.assert_refused(self.ask("FLUSHDB", "NOW"), "syntax error")
         self.assert_replies(("FLUSHDB ASYNC", "OK"), ("DBSIZE", 0), ("RANDOMKEY", None))

@@ -68,7 +68,7 @@ class ReaderTests(SynchronousTestCase):
             reader = CommandReader(BYTES_MAX)
             reader.feed(data + encode_command("PING"))
             error = self.assertRaises(TooLarge, reader.next)
-            self.assertIn("10001 arguments; the limit is 10000", str(error))
+            self.assertIn("50001 arguments; the limit is 50000", str(error))
             self.assertEqual(reader.next(), [b"PING"])
 
     def test_a_long_backlog(self) -> None:

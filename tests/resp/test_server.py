@@ -23,7 +23,7 @@ class ReportTests(OneNodeCase):
             ("CLIENT SETINFO LIB-NAME redis-py", "OK"),
             ("CLIENT NO-EVICT on", "OK"),
         )
-        self.assert_refused(self.ask("SELECT", "1"), "there is only 0")
+        self.assert_refused(self.ask("SELECT", "16"), "DB index is out of range")
         self.assert_refused(self.ask("HELLO", "4"), "NOPROTO")
         self.assert_refused(self.ask("AUTH", "x"), "without any password")
         told = self.ask("HELLO", "3", "SETNAME", "cart")

@@ -135,14 +135,12 @@ class StringTests(OneNodeCase):
             ("MSET a 1 b", "wrong number of arguments for 'mset'"),
             ("EXPIRE a 1 SOON", "Unsupported option"),
             ("APPEND a b", "APPEND is not supported: concurrent changes of parts"),
-            ("LPUSH a 1", "all values are strings"),
+            ("LPUSH a 1", "both sides would take the same item"),
             ("EVAL 1 0", "nodes run no scripts"),
             ("NONSENSE a", "unknown command 'NONSENSE'"),
-            ("GET " + "k" * 201, "200"),
-            ("SET get_all_replicas 1", "get_all_replicas"),
+            ("GET " + "k" * 4097, "the limit is 4096"),
         ):
             self.assert_refused(self.ask(*command.split()), text)
-        self.assert_refused(self.ask("SET", b"\xff", "1"), "UTF-8")
         self.assert_refused(self.ask("SET", "a", "x" * 2**20 + "x"), "the limit is")
         self.assert_replies(("DBSIZE", 0))
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
-from twisted_kvs.core.errors import BadRequest, TooLarge
-from twisted_kvs.core.keys import check_key, check_not_reserved
+from twisted_kvs.core.databases import DATABASES
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
 
 from .replies import RedisError
@@ -53,14 +54,20 @@ class Args:
     """A cursor over the arguments of one command."""
 
     def __init__(
-        self, name: str, words: Sequence[bytes], value_bytes_max: int, quota: Quota
+        self,
+        name: str,
+        words: Sequence[bytes],
+        value_bytes_max: int,
+        quota: Quota,
+        *,
+        database: int,
     ) -> None:
         """
         Begin before the first argument.
 
         :param name: of the command, in lower case, for errors.
         """
-        self.name, self.quota = name, quota
+        self.name, self.quota, self.database = name, quota, database
         self._words, self._at = words, 0
         self._value_bytes_max = value_bytes_max
 
@@ -79,10 +86,10 @@ class Args:
         return list(self._words[at:])
 
     def key(self) -> str:
-        return key_of(self.take())
+        return stored_key(self.database, self.take())
 
     def keys(self) -> list[str]:
-        return [key_of(raw) for raw in self.rest()]
+        return [stored_key(self.database, raw) for raw in self.rest()]
 
     def value(self) -> bytes:
         """Return the next argument as a value, in the form that is stored."""
@@ -129,16 +136,16 @@ class Args:
         return found
 
 
-def key_of(raw: bytes) -> str:
-    """
-    Return a key.
-
-    :raises KVSError: if this store cannot have it.
-    """
-    try:
-        return check_not_reserved(check_key(raw.decode()))
-    except UnicodeDecodeError:
-        raise BadRequest("the key is not valid UTF-8") from None
+def database_of(raw: bytes) -> int:
+    """Return the number of a database."""
+    number = integer(raw)
+    if not -(2**31) <= number < 2**31:
+        raise RedisError(
+            f"ERR value is out of range, value must between {-(2**31)} and {2**31 - 1}"
+        )
+    if not 0 <= number < DATABASES:
+        raise RedisError("ERR DB index is out of range")
+    return number
 
 
 def integer(raw: bytes, error: str = NO_INTEGER) -> int:

@@ -7,10 +7,11 @@ from enum import Flag, auto
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.requests import Needs
 from twisted_kvs.metrics import Kind
 
-from .args import Args, Quota, key_of, wrong_count
+from .args import Args, Quota, wrong_count
 
 _Subject = TypeVar("_Subject")
 _Result = TypeVar("_Result")
@@ -71,10 +72,17 @@ class RedisCall(NamedTuple):
     words: list[bytes]
     """Without the name."""
     value_bytes_max: int
+    database: int
 
     def args(self) -> Args:
         """Return a new cursor."""
-        return Args(self.command.name, self.words, self.value_bytes_max, Quota())
+        return Args(
+            self.command.name,
+            self.words,
+            self.value_bytes_max,
+            Quota(),
+            database=self.database,
+        )
 
     def needs(self) -> Needs:
         """Return what the call needs as a step."""
@@ -106,7 +114,7 @@ class RedisCall(NamedTuple):
         named = self.words[first - 1 : last if last >= 0 else None : step]
         if counted and self.words[last].isdigit() and len(self.words[last]) < 10:
             named += self.words[last + 1 :][: int(self.words[last])]
-        return [key_of(raw) for raw in named]
+        return [stored_key(self.database, raw) for raw in named]
 
 
 def by_name(

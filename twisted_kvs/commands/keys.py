@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from .args import Args, integer
+from twisted_kvs.core.keys import stored_key
+
+from .args import Args, database_of
 from .keyspace import Keyspace
 from .replies import OK, RedisError, Reply, Status
+
+_SAME = "ERR source and destination objects are the same"
 
 
 def exists(keyspace: Keyspace, args: Args) -> Reply:
@@ -44,12 +48,12 @@ def rename(keyspace: Keyspace, args: Args, *, replaces: bool) -> Reply:
 
 def copy(keyspace: Keyspace, args: Args) -> Reply:
     """Copy a value to another key."""
-    old, new = args.key(), args.key()
+    old, name = args.key(), args.take()
     options = args.options({b"REPLACE": 0}, {b"DB": 1})
-    if b"DB" in options:
-        check_database(options[b"DB"][0])
+    database = database_of(*options[b"DB"]) if b"DB" in options else args.database
+    new = stored_key(database, name)
     if old == new:
-        raise RedisError("ERR source and destination objects are the same")
+        raise RedisError(_SAME)
     held = keyspace.whole(old)
     if held is None or (b"REPLACE" not in options and keyspace.has(new)):
         return 0
@@ -58,7 +62,15 @@ def copy(keyspace: Keyspace, args: Args) -> Reply:
     return 1
 
 
-def check_database(raw: bytes) -> None:
-    """Raise an error unless an argument names the only database."""
-    if integer(raw) != 0:
-        raise RedisError("ERR DB index is out of range; there is only 0")
+def move(keyspace: Keyspace, args: Args) -> Reply:
+    """Move a value to another database, unless its key is there."""
+    name, database = args.take(), database_of(args.take())
+    old, new = stored_key(args.database, name), stored_key(database, name)
+    if old == new:
+        raise RedisError(_SAME)
+    held = keyspace.whole(old)
+    if held is None or keyspace.has(new):
+        return 0
+    keyspace.put(new, *held)
+    keyspace.delete(old)
+    return 1

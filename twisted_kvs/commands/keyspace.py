@@ -21,7 +21,7 @@ from twisted_kvs.core.merging.contents import (
 )
 from twisted_kvs.core.merging.draft import Draft
 from twisted_kvs.core.merging.state import State
-from twisted_kvs.core.requests import WRITES_MAX
+from twisted_kvs.core.requests import STEP_WRITES_MAX
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 
@@ -74,8 +74,8 @@ class Stock:
 def not_updated() -> NotServing:
     """Return the error for what the last release lacks (R29)."""
     return NotServing(
-        "counters, hashes, sets and sorted sets can be written once all members of "
-        "the cluster run 0.3.0 or later"
+        "counters, hashes, sets, sorted sets, databases besides 0 and keys of any "
+        "bytes can be used once all members of the cluster run 0.3.0 or later"
     )
 
 
@@ -95,7 +95,7 @@ class Keyspace:
         """Counts what the commands do with values."""
         self._read_quota = Quota()
         self._sizes: dict[str, int] = {}
-        """The stored bytes of each key that was read or deleted."""
+        """The stored bytes of each key that was read or written."""
 
     @property
     def stored_bytes(self) -> int:
@@ -153,6 +153,9 @@ class Keyspace:
     def put(self, key: str, value: bytes, expires: int = 0) -> None:
         """Replace the value of a key."""
         self._write(key)
+        if self._stock.editor is not None:
+            # This node will mint the write, and load what it replaces.
+            self._load(key)
         if key in self._drafts or merges(value):
             self.replace(key, content_of(value), expires)
         else:
@@ -288,11 +291,11 @@ class Keyspace:
 
     def _write(self, key: str) -> None:
         self._check(key, "write")
-        if len(self._edits) + len(self._drafts) >= WRITES_MAX:
+        if len(self._edits) + len(self._drafts) >= STEP_WRITES_MAX:
             written = self._edits.keys() | self._drafts.keys()
-            if len(written) == WRITES_MAX and key not in written:
+            if len(written) == STEP_WRITES_MAX and key not in written:
                 raise BadRequest(
-                    f"this writes too many keys at once; the limit is {WRITES_MAX}"
+                    f"this writes too many keys at once; the limit is {STEP_WRITES_MAX}"
                 )
 
     def _check(self, key: str, right: str) -> None:

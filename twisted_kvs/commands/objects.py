@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.merging.contents import ValueKind
 from twisted_kvs.core.values import from_stored
 
-from .args import SYNTAX, Args, integer, key_of
+from .args import SYNTAX, Args, integer
 from .keyspace import Keyspace
 from .replies import RedisError, Reply, Status
 
@@ -34,9 +35,9 @@ def object_(keyspace: Keyspace, args: Args) -> Reply:
     """Describe how Redis would keep a value."""
     match args.take().upper(), args.rest():
         case b"ENCODING", [raw]:
-            return _encoding(keyspace, key_of(raw))
+            return _encoding(keyspace, stored_key(args.database, raw))
         case ((b"REFCOUNT" | b"IDLETIME" | b"FREQ") as what, [raw]):
-            if not keyspace.has(key_of(raw)):
+            if not keyspace.has(stored_key(args.database, raw)):
                 return None
             if what == b"FREQ":
                 raise RedisError(
@@ -91,7 +92,7 @@ def memory(keyspace: Keyspace, args: Args) -> Reply:
                 or integer(options[1]) < 0
             ):
                 raise RedisError(SYNTAX)
-            held = keyspace.whole(key_of(raw))
+            held = keyspace.whole(stored_key(args.database, raw))
             return None if held is None else len(raw) + len(held.value)
         case b"HELP", []:
             return [Status(line) for line in _MEMORY_HELP]

@@ -7,6 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from typing import TypeAlias
 
+from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.merging.contents import Content, Items
 
 from .args import SYNTAX, Args, integer
@@ -171,5 +172,8 @@ def zmpop(keyspace: Keyspace, args: Args) -> Reply:
     for key in keys:
         if keyspace.has(key):
             flat = _pop(keyspace, args, key, count, -1 if end == b"MAX" else 1).items
-            return [key.encode(), [flat[at : at + 2] for at in range(0, len(flat), 2)]]
+            return [
+                database_and_name(key)[1],
+                [flat[at : at + 2] for at in range(0, len(flat), 2)],
+            ]
     return Shaped(Shape.MISSING, [])

@@ -50,7 +50,9 @@ def plan(
     for call in calls:
         keys += call.allowed(token)
         needs.add(call.needs())
-    commands = [(call.command.name.encode(), call.words) for call in calls]
+    commands = [
+        (call.command.name.encode(), call.words, call.database) for call in calls
+    ]
     limit = calls[0].value_bytes_max if calls else 0
     # Writes that go with reads are as good as conditional: the client acts on both.
     need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
@@ -98,12 +100,18 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
     if any(keyspace.has_changed(key, mark) for key, mark in step.watched.items()):
         return None
     replies: list[Reply] = []
-    for name, words in step.commands:
+    for name, words, database in step.commands:
         command = KEY_COMMANDS.get(name.upper())
         if command is None:
             raise BadRequest(f"the replica does not know the command {name!r}")
         try:
-            args = Args(command.name, words, step.value_bytes_max, keyspace.used)
+            args = Args(
+                command.name,
+                words,
+                step.value_bytes_max,
+                keyspace.used,
+                database=database,
+            )
             replies.append(command.run(keyspace, args))
         except RedisError as error:
             replies.append(error)

@@ -93,6 +93,7 @@ KEY_COMMANDS = by_name(
     Command("rename", 3, partial(keys.rename, replaces=True), BATCH, TWO, DECISION),
     Command("renamenx", 3, partial(keys.rename, replaces=False), BATCH, TWO, DECISION),
     Command("copy", -3, keys.copy, BATCH, TWO, DECISION),
+    Command("move", 3, keys.move, BATCH, ONE, DECISION),
     Command("ttl", 2, partial(expiry.ttl, unit=EX), Kind.GET, ONE),
     Command("pttl", 2, partial(expiry.ttl, unit=PX), Kind.GET, ONE),
     Command("expiretime", 2, partial(expiry.ttl, unit=EXAT), Kind.GET, ONE),

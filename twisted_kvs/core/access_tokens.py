@@ -19,6 +19,7 @@ from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 
+from .databases import is_marked, marked_key
 from .errors import BadConfiguration, Forbidden, Unauthorized
 
 RIGHTS = ("read", "write", "admin")
@@ -53,7 +54,11 @@ class AccessToken(NamedTuple):
         :param key: the key or the prefix.
         :raises Forbidden: if it does not begin with this token's prefix.
         """
-        if not key.startswith(self.prefix):
+        prefix = self.prefix
+        if prefix and is_marked(key):
+            # The prefix holds for the name, in every database (R35).
+            prefix = key[0] + marked_key(0, prefix.encode())[1:]
+        if not key.startswith(prefix):
             raise Forbidden(
                 f"the token of {self.name} allows only keys that begin with "
                 f"{self.prefix!r}"

@@ -16,10 +16,12 @@ the node shows.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from .causality import Dot, VersionVector, join, leq, restrict
 from .cuts import below
+from .databases import FIRST_PLAIN, in_all_databases
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
 from .outcomes import Frontier
 from .payload import Checkpoint
@@ -84,6 +86,7 @@ class Feed:
         values: bool = True,
         hidden: bool = False,
         lists: bool = True,
+        everywhere: bool = False,
         bytes_max: int = PAGE_BYTES_MAX,
         examined_max: int = EXAMINED_MAX,
     ) -> None:
@@ -94,12 +97,16 @@ class Feed:
         :param values: False: the reader needs none, so ``UNREAD`` may take their place.
         :param hidden: whether the listing has keys whose values a deletion hides.
         :param lists: False: the reader keeps no copy, so it is never reset.
+        :param everywhere: whether the prefix stands for names in all databases (R35).
         :param bytes_max: limit for the keys and values of a page; a larger value comes
             alone.
         :param examined_max: limit for the changes that a page examines, > 0; see
             ``FRUITLESS_MAX``.
         """
         self.prefix = prefix
+        self.prefixes = in_all_databases(prefix) if everywhere else (prefix,)
+        """Those of the stored keys, in their order."""
+        self._least = "" if everywhere or prefix else FIRST_PLAIN
         self._since = since
         self._values = values
         self._listed = has_any_value if hidden else visible
@@ -184,10 +191,7 @@ class Feed:
     ) -> tuple[str | None, VersionVector]:
         """Add the next keys of the listing; return the last one and what was read."""
         chains_read: list[Antichain] = []
-        first = self.prefix if after < self.prefix else after + "\0"
-        for key, chain in chains.lister(values=self._values)(first):
-            if not key.startswith(self.prefix):
-                break
+        for key, chain in self._following(chains, after):
             if len(chains_read) == self._examined_max or (
                 # The reader has no copy of a deleted key.
                 self._listed(chain) and not page.add(key, chain, values=self._values)
@@ -196,6 +200,16 @@ class Feed:
             chains_read.append(chain)
             after = key
         return None, join_upto(chains_read)
+
+    def _following(
+        self, chains: PendingChains, after: str
+    ) -> Iterator[tuple[str, Antichain]]:
+        listed = chains.lister(values=self._values)
+        for prefix in self.prefixes:
+            for key, chain in listed(max(prefix, self._least, after + "\0")):
+                if not key.startswith(prefix):
+                    break
+                yield key, chain
 
     def _report(
         self,
@@ -212,7 +226,8 @@ class Feed:
             changes, last = chains.changed(done, upto, examined_max=self._examined_max)
             before: Dot | None = None
             for dot, key in changes:
-                wanted = key.startswith(self.prefix) and key not in page.keys
+                follows = key.startswith(self.prefixes) and key >= self._least
+                wanted = follows and key not in page.keys
                 # Values count even if the reader does not want them: they are read.
                 if wanted and not page.add(key, chains.durable(key), values=True):
                     return done if before is None else join(done, until(upto, before))

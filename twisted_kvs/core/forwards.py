@@ -6,10 +6,10 @@ from typing import Annotated
 
 import msgspec
 
+from .databases import STORED_KEY_MAX
 from .requests import NO_OPTIONS, Executed, Operation, RequestOptions, Write
 from .results import Result
 from .values import JSON, MEDIA_TYPE_MAX
-from .versions import KEY_CODE_POINTS_MAX
 from .wire import Natural, PeerMessage, WireVector
 
 TYPED_PROTOCOL = 5
@@ -51,7 +51,7 @@ class Forward(PeerMessage, frozen=True, kw_only=True):
 class Get(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A client's GET."""
 
-    key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_CODE_POINTS_MAX)]
+    key: Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
     vector: WireVector
     """P: the vector of the client's payload, which the forwarder has verified."""
     lamport: Natural

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 
+from .databases import NAME_BYTES_MAX, marked_key
 from .errors import BadRequest, TooLarge
-from .versions import KEY_CODE_POINTS_MAX
+
+KEY_CODE_POINTS_MAX = 200
 
 RESERVED = frozenset(
     {"get_node_details", "get_all_replicas", "update_view", "update-view"}
@@ -31,6 +33,22 @@ def check_key(key: str) -> str:
             f"the key has {len(key)} characters; the limit is {KEY_CODE_POINTS_MAX}"
         )
     return key
+
+
+def stored_key(database: int, name: bytes) -> str:
+    """
+    Return the stored key for any name in any database (R35).
+
+    :raises TooLarge: if it has more than ``NAME_BYTES_MAX`` bytes.
+    """
+    if len(name) > NAME_BYTES_MAX:
+        raise TooLarge(f"the key has {len(name)} bytes; the limit is {NAME_BYTES_MAX}")
+    if not database:
+        try:
+            return check_not_reserved(check_key(name.decode()))
+        except (UnicodeDecodeError, BadRequest, TooLarge):
+            pass
+    return marked_key(database, name)
 
 
 def check_not_reserved(key: str) -> str:

@@ -14,11 +14,13 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from .causality import Actor, VersionVector, join
+from .databases import FIRST_PLAIN
 from .errors import TooLarge
+from .keys import KEY_CODE_POINTS_MAX
 from .pending import PendingChains
 from .requests import Selection
 from .values import shown_bytes
-from .versions import KEY_CODE_POINTS_MAX, Antichain, visible
+from .versions import Antichain, visible
 
 PAGE_BYTES_MAX = 2**20
 READ_BYTES_MAX = 4 * 2**20
@@ -132,8 +134,8 @@ def find_page(
 def _start(selection: Selection) -> str:
     """Return a text that no wanted key sorts before, and no other one after."""
     after, prefix = selection.after, selection.prefix
-    if after < prefix:
-        return prefix
+    if after < prefix or not after:
+        return prefix or FIRST_PLAIN
     if after.startswith(prefix) and after and _folder(after, selection) == after:
         return after + _LAST
     return after + "\0"

@@ -9,8 +9,8 @@ import msgspec
 
 from .access_tokens import AccessToken
 from .causality import COUNTER_MAX, Dot, Name
+from .databases import STORED_KEY_MAX
 from .values import Value
-from .versions import KEY_CODE_POINTS_MAX
 from .wire import Natural
 
 REQUEST_ID_MAX = 100
@@ -55,7 +55,7 @@ TTL_S_MAX = 10**9
 class Write(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One write of a request."""
 
-    key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_CODE_POINTS_MAX)]
+    key: Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
     value: Value | None = None
     """JSON text; None deletes."""
     expects: tuple[str, ...] | None = None
@@ -108,7 +108,9 @@ def meets(etag: str, expects: tuple[str, ...]) -> bool:
 LISTED_MAX = 1000
 KEYS_MAX = 100
 WRITES_MAX = 500
-"""Keys that a client can write together."""
+"""Keys of a batch, and of steps that share a request."""
+STEP_WRITES_MAX = 10_000
+"""Keys that one step writes: libraries put all keys of a task into one transaction."""
 
 
 class Selection(
@@ -125,7 +127,8 @@ class Selection(
     """Exactly these; then the other fields but ``values`` do not count."""
     prefix: str = ""
     after: str = ""
-    """Only what sorts after this key or folder."""
+    """Only what sorts after this key or folder.  Without it and without a prefix,
+    marked keys are left out (R35)."""
     delimiter: Annotated[str, msgspec.Meta(max_length=1)] = ""
     """Keys that contain it after the prefix are grouped into folders."""
     limit: Annotated[int, msgspec.Meta(ge=1, le=LISTED_MAX)] = 100
@@ -175,7 +178,8 @@ class Following(
     """A checkpoint; empty: begin with all keys; ``NOW``: with future changes."""
     values: bool = True
     all: bool = False
-    """Also what ordinary readers are not shown, and a backup needs."""
+    """Also what ordinary readers are not shown, and a backup needs: hidden versions,
+    and the keys of all databases."""
     may_reset: bool = False
     """Begin anew if the node lacks what the reader has received; else refuse."""
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
@@ -204,8 +208,8 @@ class Needs(enum.Enum):
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Commands that a replica runs together: one, or those of a transaction."""
 
-    commands: list[tuple[bytes, list[bytes]]]
-    """Names and arguments."""
+    commands: list[tuple[bytes, list[bytes], Natural]]
+    """Names and arguments, each with the number of its database."""
     value_bytes_max: Natural
     """The limit of the node that has the client."""
     watched: dict[str, str] = {}

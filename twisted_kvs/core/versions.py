@@ -34,13 +34,13 @@ from .causality import (
     actor_name,
     covers,
 )
+from .databases import STORED_KEY_MAX
 from .errors import ValueDamaged
 from .merging.joining import Dated, join_values
 from .names import name_order
 from .values import DAMAGED, EMPTIED, Value, merges
 from .wire import Counter, WireVector
 
-KEY_CODE_POINTS_MAX = 200
 SEAL_TS = -1
 """Timestamp of a seal: lower than that of any client's write."""
 
@@ -60,7 +60,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     """The writer; its name is the node that first processed the write."""
     counter: Counter
     """The dot is ``(actor, counter)``."""
-    key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_CODE_POINTS_MAX)]
+    key: Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
     value: Value | None
     """Of one of the kinds in ``values.py``; None for a tombstone."""
     ts: Annotated[int, msgspec.Meta(ge=SEAL_TS, le=COUNTER_MAX)]

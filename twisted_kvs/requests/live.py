@@ -144,7 +144,12 @@ class Live:
         vv = self._replica.durable.vv
         wake = []
         for waiting, (prefix, feed) in self._waiting.items():
-            if changed is None or prefix is None or _has_prefix(changed, prefix):
+            prefixes = (prefix or "",) if feed is None else feed.prefixes
+            if (
+                changed is None
+                or prefix is None
+                or any(_has_prefix(changed, one) for one in prefixes)
+            ):
                 wake.append(waiting)
             elif feed is not None:
                 feed.skip(vv)

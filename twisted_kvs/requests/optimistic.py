@@ -16,9 +16,10 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.args import Quota
-from twisted_kvs.commands.keyspace import Edit, Stock
+from twisted_kvs.commands.keyspace import Edit, Stock, not_updated
 from twisted_kvs.commands.steps import StepPlan, run_steps
 from twisted_kvs.core.causality import Actor
+from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import ConditionFailed, Overloaded, TooLarge
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import (
@@ -74,6 +75,8 @@ class OptimisticSteps:
         found: dict[str, Entry] = {}
 
         def chain(key: str) -> Antichain:
+            if is_marked(key):
+                raise not_updated()
             entry = found.get(key)
             if entry is None:
                 raise _Unread
@@ -96,6 +99,7 @@ class OptimisticSteps:
                 replies, edits = run_steps([one.step for one in plans], stock)
             except _Unread:
                 # Only now, since a plain SET reads nothing.
+                keys = [key for key in keys if not is_marked(key)]
                 payload = await self._read(keys, payload, look, found, quota=Quota())
                 continue
             if not edits:

@@ -160,6 +160,7 @@ class Watches:
             values=following.values,
             hidden=_wants_hidden(following),
             lists=following.events is None,
+            everywhere=following.all or following.events is not None,
             bytes_max=PIECE_BYTES,
         )
 

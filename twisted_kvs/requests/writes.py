@@ -11,6 +11,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.keyspace import not_updated
+from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
@@ -39,9 +40,9 @@ from .request import KeyRequest
 from .running import Running
 
 
-def _refuse_merging(writes: tuple[Write, ...]) -> None:
-    """Raise an error for a value that nodes of the last release cannot show (R29)."""
-    if any(merges(write.value) for write in writes):
+def _refuse_new(writes: tuple[Write, ...]) -> None:
+    """Raise an error for what nodes of the last release cannot show (R29)."""
+    if any(merges(write.value) or is_marked(write.key) for write in writes):
         raise not_updated()
 
 
@@ -94,8 +95,8 @@ class WriteRequests:
         :param deadline: if the client has waited before.
         """
         self._running.check()
-        if operation is Operation.BATCH and self._forwarder.version < STEPS_PROTOCOL:
-            _refuse_merging(writes)
+        if self._forwarder.version < STEPS_PROTOCOL:
+            _refuse_new(writes)
         request = KeyRequest(
             operation=operation,
             writes=writes,

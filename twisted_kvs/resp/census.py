@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
+from twisted_kvs.core.databases import BEFORE_MARKED, database_and_name
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.requests import LISTED_MAX, Needs, Selection
 from twisted_kvs.node import Node
 from twisted_kvs.requests.steps import Way
 
-from .notifications import database_and_name
 from .pace import TimeSlice
 from .session import RedisSession
 
@@ -84,7 +84,7 @@ class Census:
 
     async def _count(self) -> dict[int, KeyCount]:
         counts: defaultdict[int, KeyCount] = defaultdict(KeyCount)
-        after: str | None = ""
+        after: str | None = BEFORE_MARKED
         while after is not None:
             await self._pace.keep()
             selection = Selection(after=after, limit=LISTED_MAX, values=False)

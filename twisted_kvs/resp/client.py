@@ -14,6 +14,7 @@ from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import KVSError, Overloaded, Unauthorized
+from twisted_kvs.core.recent import Recent
 from twisted_kvs.core.requests import Needs
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
@@ -26,12 +27,17 @@ from .pace import TimeSlice
 from .reader import ARGUMENT_BYTES
 from .session import Bundle, RedisSession
 
-CURSORS_MAX = 10_000
+CURSORS_BYTES_MAX = 8 * 2**20
+"""About 30,000 cursors."""
 WATCHED_BYTES = 1024
 """The memory of a watched key, at most."""
 SEARCHES_MAX = 4
 """How many commands may collect all keys at the same time; others wait."""
 Later: TypeAlias = Coroutine[Any, Any, Reply]
+
+
+def _cursor_bytes(cursor: int, after: str) -> int:
+    return 200 + 2 * len(after)
 
 
 class Access:
@@ -89,7 +95,9 @@ class Shared:
     """By their number."""
     made: int = 0
     """How many connections there were."""
-    cursors: dict[int, str] = field(default_factory=dict)
+    cursors: Recent[int, str] = field(
+        default_factory=lambda: Recent(CURSORS_BYTES_MAX, size=_cursor_bytes)
+    )
     """Where each SCAN continues; the oldest are forgotten."""
     searches: DeferredSemaphore = field(
         default_factory=lambda: DeferredSemaphore(SEARCHES_MAX)
@@ -99,13 +107,6 @@ class Shared:
     def is_master(self) -> bool:
         """Whether the node takes writes, as clients and load balancers check."""
         return not self.node.members.removed
-
-    def remember(self, cursor: int, after: str) -> None:
-        """Keep the place of a SCAN."""
-        self.cursors.pop(cursor, None)
-        self.cursors[cursor] = after
-        if len(self.cursors) > CURSORS_MAX:
-            del self.cursors[next(iter(self.cursors))]
 
 
 @dataclass(kw_only=True, eq=False)
@@ -128,6 +129,9 @@ class RedisClient:
     readonly: bool = False
     """Whether it has said READONLY, and so reads at this node."""
     protocol: int = 2
+    database: int = 0
+    queued_database: int = 0
+    """That of the next command after MULTI, which may follow a SELECT."""
     name: bytes = b""
     library: dict[bytes, bytes] = field(default_factory=dict)
     password: bytes = b""
@@ -223,7 +227,7 @@ class RedisClient:
     def call(self, name: bytes, words: list[bytes]) -> RedisCall:
         """Return a call of a command that uses keys, as a part of another command."""
         limit = self.shared.node.settings.value_bytes_max
-        return RedisCall(KEY_COMMANDS[name], words, limit)
+        return RedisCall(KEY_COMMANDS[name], words, limit, self.database)
 
     def forget_transaction(self) -> None:
         """End MULTI and WATCH."""

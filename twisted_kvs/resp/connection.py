@@ -208,7 +208,8 @@ class RedisConnection(Protocol):
 
     def _answer_alone(self, data: bytes) -> bool:
         """Answer input that is one plain GET, which most input is; or return False."""
-        key, state, shared = lone_key(data), self._state, self._shared
+        key = lone_key(data, self.client.database)
+        state, shared = self._state, self._shared
         if key is None or state.draining:
             return False
         began = self._now()

@@ -23,6 +23,7 @@ from twisted_kvs.metrics import Kind
 from .client import Later, RedisClient
 from .commands.multi import QUEUED, enqueue, refuse
 from .commands.refusals import unknown
+from .parts import is_long, run_in_parts
 from .plain import Answered, PlainRun
 from .rows import CommandRow
 from .wire import encode, encode_error
@@ -51,6 +52,7 @@ class Interpreter:
         return PlainRun(
             self._shared.session.show,
             protocol=client.protocol,
+            database=client.database,
             wall_us=node.runtime.wall_us(),
             value_bytes_max=node.settings.value_bytes_max,
             may_write=not client.readonly or client.runs_here(writes=True),
@@ -158,7 +160,9 @@ class Interpreter:
                 f"ERR Can't execute '{known.name}': only (P|S)SUBSCRIBE / "
                 "(P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             )
-        call = RedisCall(known, args[1:], self._node.settings.value_bytes_max)
+        call = RedisCall(
+            known, args[1:], self._node.settings.value_bytes_max, client.database
+        )
         if client.queue is not None and Runs.IN_MULTI not in known.runs:
             enqueue(client, call)
             return None
@@ -168,6 +172,8 @@ class Interpreter:
         if call.command.keys is None:
             reply: Reply | Later = call.command.run(self._client, call.args())
             return reply
+        if is_long(call):
+            return run_in_parts(self._client, call)
         return self._run_alone(call)
 
     async def _run_alone(self, call: RedisCall) -> Reply:

@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.commands.replies import RedisError
+from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.requests import NOW, ExpiryPlace, Following
@@ -52,11 +53,6 @@ def write_flags(flags: frozenset[str]) -> bytes:
     """Return the value of ``notify-keyspace-events``, as Redis writes it."""
     text = "".join([flag for flag in _FLAGS if flag in flags])
     return text.replace(_ALL, "A").encode()
-
-
-def database_and_name(key: str) -> tuple[int, bytes]:
-    """Return how Redis clients know a stored key."""
-    return 0, key.encode()
 
 
 class Notifications:

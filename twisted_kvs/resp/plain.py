@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple, Protocol
 
+from twisted_kvs.core.databases import DATABASES, marked_key
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.core.keys import RESERVED
 from twisted_kvs.core.merging.contents import plain_of
@@ -31,6 +32,8 @@ _BEGINNINGS = tuple(
     for count, names in ((2, (b"GET", b"get")), (3, (b"SET", b"set")))
     for name in names
 )
+_MARKS = ["", *[marked_key(number, b"") for number in range(1, DATABASES)]]
+"""What makes a stored key of such a one, in each database (R35)."""
 _OK = b"+OK\r\n"
 _FOUND, _MISSING, _WRITTEN = (Kind.GET, 200), (Kind.GET, 404), (Kind.PUT, 200)
 COMMANDS_MAX, BYTES_MAX = 1000, 64 * 1024
@@ -61,6 +64,7 @@ class PlainRun:
         show: Show,
         *,
         protocol: int,
+        database: int,
         wall_us: int,
         value_bytes_max: int,
         may_write: bool,
@@ -68,6 +72,7 @@ class PlainRun:
         """Begin a row; it must end in this turn of the reactor."""
         self._show = show
         self._writes_max = WRITES_MAX if may_write else 0
+        self._mark = _MARKS[database]
         self._nil = NIL[protocol]
         self._wall_us = wall_us
         self._value_bytes_max = value_bytes_max
@@ -89,7 +94,7 @@ class PlainRun:
             end = found.end()
             if found.lastindex == 2:
                 length, key = found.group(1, 2)
-                if len(key) != int(length) or not self._get(key.decode()):
+                if len(key) != int(length) or not self._get(self._mark + key.decode()):
                     break
             else:
                 length, key, size = found.group(3, 4, 5)
@@ -97,7 +102,7 @@ class PlainRun:
                 if (
                     len(key) != int(length)
                     or data[end - 2 : end] != b"\r\n"
-                    or not self._set(key.decode(), value)
+                    or not self._set(self._mark + key.decode(), value)
                 ):
                     break
             at = end
@@ -150,6 +155,7 @@ def find(show: Show, key: str, wall_us: int) -> bytes | None:
     """
     version = show(key, wall_us=wall_us)
     if version is None:
+        # A reserved name is stored under another key.
         return None if key in RESERVED else b""
     value = version.value
     if value is not None and value[:1] == MERGING:
@@ -165,10 +171,10 @@ def begins_plain(data: bytes, at: int) -> bool:
     return data.startswith(_BEGINNINGS, at)
 
 
-def lone_key(data: bytes) -> str | None:
+def lone_key(data: bytes, database: int) -> str | None:
     """Return the key if some input is one plain GET and nothing else."""
     found = _COMMAND(data)
     if found is None or found.lastindex != 2 or found.end() != len(data):
         return None
     length, key = found.group(1, 2)
-    return key.decode() if len(key) == int(length) else None
+    return _MARKS[database] + key.decode() if len(key) == int(length) else None

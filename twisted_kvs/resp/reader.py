@@ -14,7 +14,10 @@ import re
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.errors import TooLarge
 
-ARGUMENTS_MAX = 10_000
+ARGUMENTS_MAX = 50_000
+DIVISIBLE = frozenset({b"DEL", b"UNLINK", b"MSET", b"MGET", b"EXISTS", b"TOUCH"})
+DIVISIBLE_MAX = 1_000_000, 64 * 2**20
+"""These commands run in parts, so they may have so many arguments and bytes."""
 ARGUMENT_BYTES = 48
 """The memory of an argument besides its content."""
 COUNT_MAX, BULK_BYTES_MAX = 2**31 - 1, 512 * 2**20
@@ -66,9 +69,22 @@ class CommandReader:
         """The memory that waits for the rest of a command, about; 0: none has begun."""
         held = len(self._input) - self._at + len(self._later)
         if self._missing:
-            kept = min(self._size, self._bytes_max)
+            kept = min(self._size, self._limits()[1])
             held += kept + ARGUMENT_BYTES * (len(self._args) + 1)
         return held
+
+    def _limits(self) -> tuple[int, int]:
+        """Return the limits for the arguments of this command, and their bytes."""
+        if self._args and len(self._args[0]) < 8 and self._args[0].upper() in DIVISIBLE:
+            return DIVISIBLE_MAX[0], max(DIVISIBLE_MAX[1], self._bytes_max)
+        return ARGUMENTS_MAX, self._bytes_max
+
+    def _exceeds(self, size: int) -> bool:
+        """Return whether the next argument is dropped; a short name never is."""
+        count_max, bytes_max = self._limits()
+        return size > bytes_max or (
+            self._count > count_max and (size > 8 or bool(self._args))
+        )
 
     def feed(self, data: bytes) -> None:
         """Add input."""
@@ -116,16 +132,17 @@ class CommandReader:
 
     def _finish(self) -> list[bytes]:
         args, size, count = self._args, self._size, self._count
+        count_max, bytes_max = ARGUMENTS_MAX, self._bytes_max
+        if count > count_max or size > bytes_max:
+            count_max, bytes_max = self._limits()
         self._args, self._size = [], 0
         self.skip(self._at)
-        if count > ARGUMENTS_MAX:
+        if count > count_max:
             raise TooLarge(
-                f"the command has {count} arguments; the limit is {ARGUMENTS_MAX}"
+                f"the command has {count} arguments; the limit is {count_max}"
             )
-        if size > self._bytes_max:
-            raise TooLarge(
-                f"the command has {size} bytes; the limit is {self._bytes_max}"
-            )
+        if size > bytes_max:
+            raise TooLarge(f"the command has {size} bytes; the limit is {bytes_max}")
         return args
 
     def _line(self, mark: int, what: str) -> int | None:
@@ -176,7 +193,9 @@ class CommandReader:
             if not 0 <= length <= BULK_BYTES_MAX:
                 raise ProtocolFault("invalid bulk length")
             start, end = self._at, self._at + length
-            if self._size + length > self._bytes_max or self._count > ARGUMENTS_MAX:
+            size = self._size + length
+            is_large = size > self._bytes_max or self._count > ARGUMENTS_MAX
+            if is_large and self._exceeds(size):
                 self._size += length
                 self._drop = length + 2
                 continue

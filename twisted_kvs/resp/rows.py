@@ -8,6 +8,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.metrics import Kind
 
 from .client import RedisClient
+from .parts import is_long
 from .session import Bundle
 
 
@@ -39,8 +40,13 @@ class CommandRow:
         try:
             known.check(len(args))
             call = RedisCall(
-                known, args[1:], client.shared.node.settings.value_bytes_max
+                known,
+                args[1:],
+                client.shared.node.settings.value_bytes_max,
+                client.database,
             )
+            if is_long(call):
+                return False
             step = plan([call], {}, client.token())
         except KVSError:
             return False

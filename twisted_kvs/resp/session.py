@@ -57,7 +57,7 @@ class Bundle:
     @classmethod
     def of(cls, plan: StepPlan) -> Bundle:
         """Return one step."""
-        size = sum([sum(map(len, words)) for _, words in plan.step.commands])
+        size = sum([sum(map(len, words)) for _, words, _ in plan.step.commands])
         return cls([plan], len(plan.keys), size)
 
 

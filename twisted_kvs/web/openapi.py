@@ -17,9 +17,9 @@ import msgspec
 
 from twisted_kvs.core import errors
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.keys import KEY_CODE_POINTS_MAX
 from twisted_kvs.core.requests import KEYS_MAX, LISTED_MAX, TTL_S_MAX, WRITES_MAX
 from twisted_kvs.core.values import MEDIA_TYPE_MAX
-from twisted_kvs.core.versions import KEY_CODE_POINTS_MAX
 from twisted_kvs.metrics import Kind
 
 from . import bodies, parsing

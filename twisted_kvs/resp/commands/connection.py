@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from twisted_kvs.commands.args import SYNTAX, Args, integer, wrong_count
-from twisted_kvs.commands.keys import check_database
+from twisted_kvs.commands.args import SYNTAX, Args, database_of, integer, wrong_count
 from twisted_kvs.commands.replies import (
     OK,
     RedisError,
@@ -106,8 +105,8 @@ def _name(raw: bytes) -> bytes:
 
 
 def select(client: RedisClient, args: Args) -> Reply:
-    """Accept the only database."""
-    check_database(args.take())
+    """Use another database."""
+    client.database = database_of(args.take())
     return OK
 
 
@@ -122,7 +121,7 @@ def reset(client: RedisClient, args: Args) -> Reply:
     leave_all(client)
     client.forget_transaction()
     client.protocol, client.name, client.password = 2, b"", b""
-    client.readonly = False
+    client.readonly, client.database = False, 0
     return Status("RESET")
 
 
@@ -170,7 +169,7 @@ def _line(client: RedisClient) -> bytes:
         "age": int(client.shared.node.runtime.now() - client.began),
         "idle": 0,
         "flags": "N",
-        "db": 0,
+        "db": client.database,
         "sub": len(client.channels),
         "psub": len(client.patterns),
         "ssub": 0,

@@ -3,84 +3,117 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 from twisted_kvs.commands.args import SYNTAX, Args, Quota, cursor_of, integer
-from twisted_kvs.commands.globs import Matcher, fixed_beginning, literal, matcher
-from twisted_kvs.commands.replies import (
-    OK,
-    RedisError,
-    Reply,
+from twisted_kvs.commands.globs import Matcher, fixed_bytes, matcher
+from twisted_kvs.commands.replies import OK, Encoded, RedisError, Reply
+from twisted_kvs.core.databases import (
+    DATABASES,
+    beginnings,
+    database_and_name,
+    is_marked,
 )
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.merging.contents import kind_of
-from twisted_kvs.core.requests import LISTED_MAX, WRITES_MAX, Needs, Selection
-from twisted_kvs.core.results import Listed
+from twisted_kvs.core.requests import LISTED_MAX, Needs, Selection
+from twisted_kvs.core.results import Entry
 from twisted_kvs.resp.client import RedisClient
+from twisted_kvs.resp.parts import run_in_parts
+from twisted_kvs.resp.wire import encode
 
-LISTED_KEYS_MAX = 100_000
+LISTED_KEYS_MAX = 1_000_000
 """Limit for KEYS, whose answer is one reply."""
-FLUSHED_MAX = 10_000
-"""More deletions than this take longer than clients wait."""
 
 
-async def _page(client: RedisClient, selection: Selection) -> Listed:
+def _prefixes(client: RedisClient, database: int, begins: bytes) -> list[str]:
+    """Return the prefixes of the stored keys whose names begin so (R35)."""
     token = client.token()
     if token is not None:
         token.check_right("read")
-        if not selection.prefix.startswith(token.prefix):
+        if not begins.startswith(token.prefix.encode()):
             raise Forbidden(
                 f"the token of {token.name} allows only patterns that begin with "
                 f"{token.prefix!r}"
             )
-    return await client.shared.session.page(selection, client.way(Needs.READS))
+    return beginnings(database, begins)
+
+
+async def _page(
+    client: RedisClient,
+    prefixes: list[str],
+    after: str = "",
+    *,
+    limit: int = LISTED_MAX,
+    values: bool = False,
+) -> tuple[list[Entry], str | None]:
+    """Return the next keys, and after which one more may follow; None: no more."""
+    entries: list[Entry] = []
+    for prefix in prefixes:
+        if after > prefix and not after.startswith(prefix):
+            continue
+        if len(entries) == limit:
+            return entries, entries[-1].key
+        selection = Selection(
+            prefix=prefix,
+            after=after if is_marked(after) == is_marked(prefix) else "",
+            limit=limit - len(entries),
+            values=values,
+        )
+        page = await client.shared.session.page(selection, client.way(Needs.READS))
+        entries += page.entries
+        if page.next is not None:
+            return entries, page.next
+    return entries, None
+
+
+def _names(entries: list[Entry]) -> list[bytes]:
+    return [database_and_name(entry.key)[1] for entry in entries]
+
+
+async def _matching(
+    client: RedisClient, names: list[bytes], matches: Matcher
+) -> list[bytes]:
+    found = []
+    for name in names:
+        await client.shared.pace.keep()
+        if matches(name):
+            found.append(name)
+    return found
 
 
 async def scan(client: RedisClient, args: Args) -> Reply:
     """Return some keys, and a cursor for the next ones."""
-    shared, cursor, after = client.shared, cursor_of(args.take()), ""
+    shared, cursor = client.shared, cursor_of(args.take())
     options = args.options({b"MATCH": 1}, {b"COUNT": 1}, {b"TYPE": 1})
     (pattern,) = options.get(b"MATCH", [b"*"])
     (count,) = options.get(b"COUNT", [b"10"])
-    typed = b"TYPE" in options
     limit = min(integer(count), LISTED_MAX)
     if limit < 1:
         raise RedisError(SYNTAX)
-    if cursor:
-        if cursor not in shared.cursors:
-            raise RedisError(
-                "ERR this node does not know the cursor, or has forgotten it; begin "
-                "again with 0"
-            )
-        after = shared.cursors[cursor]
-    matches = matcher(pattern)
-    page = await _page(
-        client,
-        Selection(
-            after=after, prefix=fixed_beginning(pattern), limit=limit, values=typed
-        ),
+    after = shared.cursors.get(cursor) if cursor else ""
+    if after is None or (after and database_and_name(after)[0] != args.database):
+        raise RedisError(
+            "ERR this node does not know the cursor, or has forgotten it; begin again "
+            "with 0"
+        )
+    matches, types = matcher(pattern), options.get(b"TYPE", [])
+    prefixes = _prefixes(client, args.database, fixed_bytes(pattern))
+    entries, last = await _page(
+        client, prefixes, after, limit=limit, values=bool(types)
     )
     following = 0
-    if page.next is not None:
-        following = _cursor(page.next)
-        shared.remember(following, page.next)
-    keys = [
-        entry.key.encode()
-        for entry in page.entries
-        if not typed
-        or kind_of(entry.value or b"").type.encode() == options[b"TYPE"][0].lower()
-    ]
-    return [b"%d" % following, [*await _matching(client, keys, matches)]]
-
-
-async def _matching(
-    client: RedisClient, keys: list[bytes], matches: Matcher
-) -> list[bytes]:
-    found = []
-    for key in keys:
-        await client.shared.pace.keep()
-        if matches(key):
-            found.append(key)
-    return found
+    if last is not None:
+        following = _cursor(last)
+        shared.cursors.put(following, last)
+    for wanted in types:
+        entries = [
+            entry
+            for entry in entries
+            if kind_of(entry.value or b"").type.encode() == wanted.lower()
+        ]
+    return [b"%d" % following, [*await _matching(client, _names(entries), matches)]]
 
 
 def _cursor(after: str) -> int:
@@ -89,63 +122,72 @@ def _cursor(after: str) -> int:
     return int.from_bytes(digest, "big") >> 12 or 1
 
 
-async def _find(client: RedisClient, pattern: bytes, most: int) -> list[bytes]:
-    """
-    Return all keys that match.
-
-    :raises RedisError: if there are more than ``most``.
-    """
-    matches, prefix, after = matcher(pattern), fixed_beginning(pattern), ""
-    found: list[bytes] = []
-    quota = Quota()
-    async with client.shared.searches:
-        # Else each search that waits would begin on the stack of the one before.
-        await client.shared.pace.rest()
-        while True:
-            await client.shared.pace.keep()
-            page = await _page(
-                client,
-                Selection(after=after, prefix=prefix, limit=LISTED_MAX, values=False),
-            )
-            keys = [state.key.encode() for state in page.entries]
-            keys = await _matching(client, keys, matches)
-            quota.spend(sum(map(len, keys)))
-            found += keys
-            if len(found) > most:
-                raise RedisError(f"ERR there are more than {most} keys; use SCAN")
-            if page.next is None:
-                return found
-            after = page.next
+async def _walk(
+    client: RedisClient,
+    prefixes: list[str],
+    take: Callable[[list[bytes]], Awaitable[object]],
+) -> int:
+    """Let a function take the names of all keys, page by page; return their number."""
+    after: str | None = ""
+    count = 0
+    while after is not None:
+        await client.shared.pace.keep()
+        entries, after = await _page(client, prefixes, after)
+        count += len(entries)
+        await take(_names(entries))
+    return count
 
 
 async def keys(client: RedisClient, args: Args) -> Reply:
     """Return all keys that match a pattern."""
-    return [*await _find(client, args.take(), LISTED_KEYS_MAX)]
+    pattern, found, quota = args.take(), list[bytes](), Quota()
+    matches, count = matcher(pattern), 0
+
+    async def take(names: list[bytes]) -> None:
+        nonlocal count
+        names = await _matching(client, names, matches)
+        quota.spend(sum(map(len, names)))
+        found.append(b"".join([encode(name, client.protocol) for name in names]))
+        count += len(names)
+        if count > LISTED_KEYS_MAX:
+            raise RedisError(
+                f"ERR there are more than {LISTED_KEYS_MAX} keys; use SCAN"
+            )
+
+    prefixes = _prefixes(client, args.database, fixed_bytes(pattern))
+    async with client.shared.searches:
+        # Else each search that waits would begin on the stack of the one before.
+        await client.shared.pace.rest()
+        await _walk(client, prefixes, take)
+    return Encoded(b"*%d\r\n%b" % (count, b"".join(found)))
 
 
 async def dbsize(client: RedisClient, args: Args) -> Reply:
     """Return the number of keys."""
-    return len(await _find(client, b"*", LISTED_KEYS_MAX))
+    prefixes = _prefixes(client, args.database, b"")
+    return await _walk(client, prefixes, lambda names: client.shared.pace.keep())
 
 
 async def randomkey(client: RedisClient, args: Args) -> Reply:
     """Return one of the first keys."""
-    page = await _page(client, Selection(limit=100, values=False))
-    if not page.entries:
-        return None
-    return client.shared.node.runtime.rng.choice(page.entries).key.encode()
+    entries, _ = await _page(client, _prefixes(client, args.database, b""), limit=100)
+    return client.shared.node.runtime.rng.choice(_names(entries)) if entries else None
 
 
-async def flush(client: RedisClient, args: Args) -> Reply:
-    """Delete all keys, some at a time."""
+async def flush(client: RedisClient, args: Args, *, everywhere: bool = False) -> Reply:
+    """Delete all keys that the client may, in its database or in all."""
     if len(args) > 1:
         raise RedisError(SYNTAX)
     args.options({b"SYNC": 0, b"ASYNC": 0})
-    token, pattern = client.token(), b"*"
+    token, begins = client.token(), b""
     if token is not None:
         token.check_right("write")
-        pattern = literal(token.prefix) + b"*"
-    found = await _find(client, pattern, FLUSHED_MAX)
-    for at in range(0, len(found), WRITES_MAX):
-        await client.run_step([client.call(b"DEL", found[at : at + WRITES_MAX])])
+        begins = token.prefix.encode()
+    for database in range(DATABASES) if everywhere else [args.database]:
+        prefixes = _prefixes(client, database, begins)
+        await _walk(client, prefixes, partial(_delete, client, database))
     return OK
+
+
+async def _delete(client: RedisClient, database: int, names: list[bytes]) -> None:
+    await run_in_parts(client, client.call(b"DEL", names)._replace(database=database))

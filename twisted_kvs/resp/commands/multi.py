@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
+from contextlib import suppress
 
 from twisted.internet.defer import Deferred, ensureDeferred
 
-from twisted_kvs.commands.args import Args, Quota
+from twisted_kvs.commands.args import Args, Quota, database_of
 from twisted_kvs.commands.command import RedisCall, Runs
 from twisted_kvs.commands.replies import OK, Encoded, NoArray, RedisError, Reply, Status
 from twisted_kvs.core.errors import KVSError, TooLarge
@@ -29,13 +30,16 @@ def multi(client: RedisClient, args: Args) -> Reply:
     if client.queue is not None:
         raise RedisError("ERR MULTI calls can not be nested")
     client.queue, client.spoilt = [], False
+    client.queued_database = client.database
     return OK
 
 
 def enqueue(client: RedisClient, call: RedisCall) -> None:
     """Keep a command for EXEC."""
     assert client.queue is not None
-    call.allowed(client.token())
+    call = call._replace(database=client.queued_database)
+    if len(call.words) <= QUEUED_WORDS_MAX:
+        call.allowed(client.token())
     if call.command.run is publish:
         check_message(client, call.words)
     size = client.queued_bytes + sum(map(len, call.words))
@@ -46,6 +50,10 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
             f"ERR the limits for a transaction are {QUEUED_MAX} commands, "
             f"{QUEUED_WORDS_MAX} arguments and {limit} bytes"
         )
+    if call.command.name == "select":
+        # Its error comes with EXEC.
+        with suppress(RedisError):
+            client.queued_database = database_of(call.words[0])
     client.queue.append(call)
     client.queued_bytes, client.queued_words = size, words
 

@@ -13,6 +13,7 @@ from twisted_kvs.commands.replies import (
     Reply,
     Status,
 )
+from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.notifications import read_flags, write_flags
 
@@ -21,7 +22,7 @@ _CONFIG = {
     b"appendfsync": b"always",
     b"appendonly": b"yes",
     b"cluster-enabled": b"no",
-    b"databases": b"1",
+    b"databases": b"%d" % DATABASES,
     b"latency-monitor-threshold": b"0",
     b"latency-tracking": b"no",
     b"maxmemory": b"0",

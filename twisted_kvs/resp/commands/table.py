@@ -43,7 +43,7 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("dbsize", 1, listings.dbsize, Kind.LIST),
     Command("randomkey", 1, listings.randomkey, Kind.LIST),
     Command("flushdb", -1, listings.flush, Kind.BATCH),
-    Command("flushall", -1, listings.flush, Kind.BATCH),
+    Command("flushall", -1, partial(listings.flush, everywhere=True), Kind.BATCH),
     Command("subscribe", -2, subscribe, runs=_JOINS),
     Command("psubscribe", -2, partial(subscribe, pattern=True), runs=_JOINS),
     Command("unsubscribe", -1, unsubscribe, runs=Runs.SUBSCRIBED),
