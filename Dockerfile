@@ -23,7 +23,9 @@ RUN python3 -m venv /opt/build \
         --only-binary :all: --require-hashes -r /locks/requirements.lock \
     # Twisted's own tests: 18 MB.
     && find /opt/kvs/lib -path '*/twisted/*' -type d -name test -prune \
-        -exec rm -r {} +
+        -exec rm -r {} + \
+    # Scripts use only Lua 5.1 of the versions that lupa brings.
+    && find /opt/kvs/lib -path '*/lupa/lua*.so' ! -name 'lua51.*' -delete
 COPY . /source
 RUN /opt/build/bin/pip wheel --no-deps --no-index --no-build-isolation \
         --wheel-dir /wheel /source \

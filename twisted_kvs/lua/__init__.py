@@ -1,0 +1,1 @@
+"""Runs the Lua scripts of Redis clients, in a process of their own."""

@@ -1,0 +1,246 @@
+"""
+The node's end of the process in which scripts run.
+
+Nothing can interrupt Lua inside a pattern match, its parser or a comparison of long
+strings, and a bug in it would end the node.  A process can always be ended, and holds
+no secret.  The node waits while a script runs, so the script is atomic.
+"""
+
+from __future__ import annotations
+
+import gc
+import hashlib
+import importlib.util
+import signal
+import socket
+import subprocess
+import sys
+import time
+import weakref
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from msgspec import msgpack
+from twisted.logger import Logger
+
+from twisted_kvs.core.errors import (
+    BadRequest,
+    InternalError,
+    KVSError,
+    Overloaded,
+    TooLarge,
+)
+
+from .worker import HEADER, MEMORY_BYTES, OUT_OF_MEMORY
+
+CPU_S = 0.05
+"""Limit for the scripts of a step and their commands; the node does nothing else."""
+WAIT_S = 2.0
+"""Limit for waiting, if the process gets no CPU time."""
+MESSAGE_BYTES_MAX = 8 * 2**20
+"""Limit for a result, or one command; the node needs about 20 ms to pass it on."""
+LOGGED_BYTES_MAX = 1024
+_UNWINDING_S = 0.01
+"""For a script that is told to end."""
+_TOO_SLOW = f"the script has taken more than {CPU_S * 1000:.0f} ms of CPU time"
+
+
+def _limit(why: str) -> TooLarge:
+    return TooLarge(f"{why}; nothing was written")
+
+
+class _Child:
+    """One process, and the connection to it."""
+
+    def __init__(self) -> None:
+        lupa = importlib.util.find_spec("lupa")
+        if lupa is None or lupa.origin is None:
+            raise InternalError("scripts need the package lupa, which is not installed")
+        places = Path(__file__).with_name("worker.py"), Path(lupa.origin).parents[1]
+        self._socket, theirs = socket.socketpair()
+        with theirs:
+            self._process = subprocess.Popen(  # noqa: S603 - no input of clients
+                [sys.executable, "-I", "-S", *map(str, places)],
+                stdin=theirs.fileno(),
+                stdout=theirs.fileno(),
+                stderr=subprocess.DEVNULL,
+                env={},  # That of the node has its secrets.
+                start_new_session=True,  # Ctrl-C is for the node, which then drains.
+            )
+        self.end = weakref.finalize(self, self._end, self._process, self._socket)
+        """Ends the process, and returns its status."""
+
+    @staticmethod
+    def _end(process: subprocess.Popen[bytes], connection: socket.socket) -> int:
+        process.kill()
+        connection.close()
+        return process.wait()
+
+    @property
+    def has_ended(self) -> bool:
+        return self._process.poll() is not None
+
+    def ask(self, message: bytes, left_s: float, until: float) -> tuple[bytes, float]:
+        """
+        Return the next message of the process, and the CPU time that it has taken.
+
+        :raises OSError: if the process has ended, or does not answer ``until`` then.
+        """
+        self._socket.settimeout(max(until - time.monotonic(), 0.001))
+        self._socket.sendall(HEADER.pack(len(message), left_s) + message)
+        received = bytearray()
+        self._receive(received, HEADER.size)
+        length, took_s = HEADER.unpack_from(received)
+        if length > MESSAGE_BYTES_MAX:
+            raise _limit(
+                f"the limit for a result or command of a script is {MESSAGE_BYTES_MAX} "
+                "bytes"
+            )
+        self._receive(received, HEADER.size + length)
+        return bytes(received[HEADER.size :]), took_s
+
+    def _receive(self, received: bytearray, length: int) -> None:
+        while len(received) < length:
+            piece = self._socket.recv(2**16)
+            if not piece:
+                raise ConnectionResetError
+            received += piece
+
+
+class LuaProcess:
+    """Runs scripts, one at a time; the first one starts the process."""
+
+    _log = Logger()
+
+    def __init__(self, *, enabled: bool) -> None:
+        self._enabled = enabled
+        self.spent_s = 0.0
+        """The CPU time that scripts and their commands have taken so far."""
+        self._child: _Child | None = None
+
+    def close(self) -> None:
+        """End the process, if there is one."""
+        if self._child is not None:
+            self._child.end()
+        self._child = None
+
+    def check_enabled(self) -> None:
+        """Raise ``BadRequest`` if the operator has turned scripts off."""
+        if not self._enabled:
+            raise BadRequest("scripts are turned off by the setting KVS_REDIS_SCRIPTS")
+
+    def compile(self, source: bytes) -> bytes:
+        """Return why a script cannot be compiled; nothing if it can."""
+        why = self._talk(["compile", source], lambda *_: None, self.spent_s)
+        assert isinstance(why, bytes), why
+        return why
+
+    def run(
+        self,
+        script: Sequence[object],
+        call: Callable[[list[bytes], int], object],
+        *,
+        since_s: float,
+    ) -> object:
+        """Do what ``Lua.run`` in ``commands/keyspace.py`` promises."""
+        # A full collection can take longer than a script may, and is not its fault.
+        collects = gc.isenabled()
+        gc.disable()
+        try:
+            return self._talk(["run", *script], call, since_s)
+        finally:
+            if collects:
+                gc.enable()
+
+    def _talk(
+        self,
+        first: object,
+        call: Callable[[list[bytes], int], object],
+        since_s: float,
+    ) -> object:
+        """Send a request, and answer what the script asks until it has a result."""
+        self.check_enabled()
+        if self._child is None or self._child.has_ended:
+            self._start()
+        message, until = msgpack.encode(first), time.monotonic() + WAIT_S
+        self._check_time(since_s, until)
+        began = time.thread_time()
+        while True:
+            answer = self._ask(message, since_s + CPU_S - self.spent_s, until)
+            try:
+                match answer:
+                    case [b"result", result]:
+                        return result
+                    case [b"limit", bytes(why)]:
+                        raise _limit(why.decode())
+                self._check_time(since_s, until)
+                message = msgpack.encode([self._serve(answer, call)])
+            except Exception:
+                # Not by ending the process, since a new one takes long to start.
+                if answer[0] != b"limit":
+                    self._ask(msgpack.encode([]), _UNWINDING_S, until)
+                raise
+            finally:
+                now = time.thread_time()
+                self.spent_s += now - began
+                began = now
+
+    def _check_time(self, since_s: float, until: float) -> None:
+        if self.spent_s - since_s > CPU_S:
+            raise _limit(_TOO_SLOW)
+        if time.monotonic() > until:
+            raise _starved()
+
+    def _serve(
+        self, request: list[object], call: Callable[[list[bytes], int], object]
+    ) -> object:
+        match request:
+            case [b"call", list(words), int(protocol)]:
+                return call(words, protocol)
+            case [b"sha1", bytes(text)]:
+                return hashlib.sha1(text, usedforsecurity=False).hexdigest()
+            case [b"log", bytes(text)]:
+                self._log.debug("a script says {text!r}", text=text[:LOGGED_BYTES_MAX])
+                return True
+        raise AssertionError("the process of scripts has sent an unknown request")
+
+    def _ask(self, message: bytes, left_s: float, until: float) -> list[object]:
+        assert self._child is not None
+        try:
+            answer, took_s = self._child.ask(message, max(left_s, 0.001), until)
+        except (OSError, TooLarge) as error:
+            self.spent_s += max(left_s, 0)
+            status = self._child.end()
+            self._start()  # It gets ready while the node goes on.
+            raise self._cause(error, status) from None
+        self.spent_s += took_s
+        return msgpack.decode(answer, type=list[object])
+
+    def _cause(self, error: Exception, status: int | None) -> KVSError:
+        if isinstance(error, KVSError):
+            return error
+        if isinstance(error, TimeoutError):
+            return _starved()
+        if status == -signal.SIGPROF:
+            return _limit(_TOO_SLOW)
+        if status == OUT_OF_MEMORY:
+            return _limit(f"the script needs more than {MEMORY_BYTES} bytes of memory")
+        self._log.warn(
+            "the process for Lua scripts has ended with status {status}; a script has "
+            "failed, and the next one gets a new process",
+            status=status,
+        )
+        return _limit(f"the Lua interpreter has ended with status {status}")
+
+    def _start(self) -> None:
+        self.close()
+        try:
+            self._child = _Child()
+        except OSError as error:
+            raise Overloaded(
+                f"this node cannot start a process for scripts: {error.strerror}"
+            ) from None
+
+
+def _starved() -> Overloaded:
+    return Overloaded("the machine is too busy for the script; nothing was written")

@@ -1,0 +1,262 @@
+-- What a script can reach, and the loop that runs scripts for `process.py`.
+--
+-- Invariant: a script gets only tables that are made for its run, and functions that
+-- keep nothing.  So it can leave nothing behind for the next one.
+
+local modules = ...
+local encode, decode = modules.cmsgpack.encode, modules.cmsgpack.decode
+local SCRIPT, READ_ONLY = "@user_script", "Attempt to modify a readonly table"
+local KEPT_KB = 4096
+
+local receive, send, out_of_memory, main
+-- Of the script that runs: its globals and libraries, the coroutine that runs, whether
+-- the node has told it to end, and whether it has set the seed of `math.random`.
+local globals, views, natives, thread, ended, seeded
+
+-- Passes on the results of a protected call; a limit cannot be caught.
+local function passed(ok, ...)
+  if not ok and ... == "not enough memory" then os.exit(out_of_memory) end
+  if ended then error("the script was ended", 0) end
+  return ok, ...
+end
+
+local function ask(request)
+  passed(true)
+  send(encode(request))
+  local message = receive()
+  ended = message == encode({})
+  passed(true)
+  return decode(message)[1]
+end
+
+-- Returns the line that a script has reached, for errors.
+local function place()
+  for level = 2, 20 do
+    local frame = debug.getinfo(level, "Sl")
+    if not frame or frame.source == SCRIPT then return frame and frame.currentline end
+  end
+end
+
+local function where()
+  local line = place()
+  return line and ("user_script:%d: "):format(line) or ""
+end
+
+-- Returns a function of C that calls `f`.  After `return f()`, Lua would have forgotten
+-- the line of the script, which errors must name.  The only such function that Lua can
+-- make is a coroutine, which must not fail; so a hook raises the error in the caller.
+local function native(f)
+  local function serve(ok, ...)
+    if ok then return serve(pcall(f, coroutine.yield(...))) end
+    local why = ...
+    if why == "not enough memory" then os.exit(out_of_memory) end
+    debug.sethook(thread, function()
+      debug.sethook()
+      error(type(why) == "string" and where() .. why or why, 0)
+    end, "r")
+    return serve(true)
+  end
+  return coroutine.wrap(function(...) return serve(pcall(f, ...)) end)
+end
+
+local function read_only() error(READ_ONLY, 2) end
+
+-- What `getmetatable` shows of strings, globals and libraries.
+local SEALED = newproxy(true)
+getmetatable(SEALED).__newindex, getmetatable(SEALED).__metatable = read_only, false
+getmetatable("").__metatable = SEALED
+
+local function guard(index)
+  return {__index = index, __newindex = read_only, __metatable = SEALED}
+end
+
+local function copy(from, names)
+  local to = {}
+  for name in names:gmatch("%S+") do to[name] = from[name] end
+  return to
+end
+
+-- The functions that are safe as they are, and those that need a check.
+
+local base = copy(_G, [[
+  _VERSION assert error gcinfo getmetatable ipairs next pairs rawequal select tonumber tostring type
+]])
+
+local function with_text(ok, ...)
+  if not ok and type(...) == "table" and type(rawget(..., "err")) == "string" then
+    return false, (...).err
+  end
+  return ok, ...
+end
+
+function base.pcall(...) return with_text(passed(pcall(...))) end
+
+function base.xpcall(f, handler) return passed(xpcall(f, handler)) end
+
+function base.rawget(from, key)
+  if from == globals then return views[key] or base[key] end
+  return rawget(from, key)
+end
+
+for name, change in pairs({rawset = rawset, setmetatable = setmetatable}) do
+  base[name] = function(value, ...)
+    if rawequal(getmetatable(value), SEALED) then error(READ_ONLY) end
+    return change(value, ...)
+  end
+end
+
+function base.unpack(list, ...)
+  local first, last = ...
+  -- Lua 5.1 writes behind its stack if the count overflows (CVE-2025-46817).
+  if not (math.abs(first or 1) + math.abs(last or 1) < 2 ^ 30) then
+    error("too many results to unpack", 2)
+  end
+  return unpack(list, ...)
+end
+
+function base.collectgarbage(what)
+  return (what == nil or what == "collect" or what == "count") and collectgarbage(what) or 0
+end
+
+-- Bytecode is not verified, and could read and write any memory.
+local function compile(source)
+  local f, why = loadstring((source:gsub("^\27", "?")), SCRIPT)
+  passed(f, why)
+  return f, why
+end
+
+function base.loadstring(source)
+  local f, why = compile(source)
+  return f and setfenv(f, globals), why
+end
+
+local coroutines = copy(coroutine, "create status")
+
+function coroutines.running()
+  return main ~= thread and thread or nil
+end
+
+function coroutines.yield(...)
+  if main == thread then error("attempt to yield across metamethod/C-call boundary", 0) end
+  return coroutine.yield(...)
+end
+
+local function returned_to(outer, ...)
+  thread = outer
+  return passed(...)
+end
+
+function coroutines.resume(inner, ...)
+  if type(inner) ~= "thread" then error("bad argument #1 to 'resume' (coroutine expected)", 2) end
+  local outer = thread
+  thread = inner
+  return returned_to(outer, coroutine.resume(inner, ...))
+end
+
+local function raised(ok, ...)
+  if not ok then error(..., 0) end
+  return ...
+end
+
+function coroutines.wrap(f)
+  local inner = coroutine.create(f)
+  return function(...) return raised(coroutines.resume(inner, ...)) end
+end
+
+local mathematics = {}
+for name, value in pairs(math) do mathematics[name] = value end
+
+function mathematics.randomseed(seed)
+  seeded = true
+  math.randomseed(seed)
+end
+
+local GUARDS = {
+  coroutine = guard(coroutines), math = guard(mathematics), string = guard(string), table = guard(table),
+}
+for name, library in pairs({
+  bit = modules.bit, cjson = modules.cjson.library, cmsgpack = modules.cmsgpack.library,
+  redis = modules.redis.library, struct = modules.struct,
+}) do
+  GUARDS[name] = guard(function(_, key)
+    local value = library[key]
+    if type(value) ~= "function" then return value end
+    natives[value] = natives[value] or native(value)
+    return natives[value]
+  end)
+end
+
+local GLOBALS = guard(function(_, name)
+  local value = views[name] or base[name]
+  if value then return value end
+  if not GUARDS[name] then
+    error(("Script attempted to access nonexistent global variable '%s'"):format(tostring(name)), 2)
+  end
+  views[name] = setmetatable({}, GUARDS[name])
+  return views[name]
+end)
+
+-- Running scripts.
+
+-- Weak, so it needs no limit.
+local compiled = setmetatable({}, {__mode = "v"})
+
+local function prepare(source)
+  local script, why = compiled[source]
+  if not script then script, why = compile(source) end
+  compiled[source] = script
+  return script, why and "ERR Error compiling script (new function): " .. why
+end
+
+local function with_place(why)
+  if type(why) == "table" then
+    why = rawget(why, "err")
+    why = type(why) == "string" and why or "ERR unknown error"
+  else
+    why = "ERR " .. tostring(why):gsub("^sandbox:%d+: ", where())
+  end
+  return {text = why, line = place()}
+end
+
+local function run(source, name, keys, args)
+  local script, why = prepare(source)
+  if not script then return {"result", {err = why}} end
+  globals, natives = setmetatable({}, GLOBALS), {}
+  views = {KEYS = keys, ARGV = args, _G = globals}
+  modules.cjson.reset()
+  modules.redis.reset(ask)
+  local ok, result = xpcall(setfenv(script, globals), with_place)
+  setfenv(script, {})
+  if ended then return {"limit", "the script was ended"} end
+  if passed(ok, result) then
+    ok, result = passed(pcall(modules.redis.reply, result))
+    return {ok and "result" or "limit", result}
+  end
+  -- A string if the stack had no room for `with_place`.
+  if type(result) == "string" or result.text:find("stack overflow", 1, true) then
+    return {"limit", "the script calls functions too deeply (stack overflow)"}
+  end
+  local where = result.line and (" script: %s, on %s:%d."):format(name, SCRIPT, result.line)
+  return {"result", {err = result.text .. (where or "")}}
+end
+
+local function answer(request)
+  if request[1] == "run" then return run(unpack(request, 2)) end
+  return {"result", select(2, prepare(request[2])) or ""}
+end
+
+return function(receiving, sending, seed, status)
+  receive, send, out_of_memory, seeded = receiving, sending, status, true
+  -- In a coroutine, since `native` cannot name the main thread.
+  main = coroutine.create(function()
+    while true do
+      if seeded then seed = seed + 1; math.randomseed(seed) end
+      thread, ended, seeded = main, false, false
+      send(encode(answer(decode(receive()))))
+      globals, views, natives = nil, nil, nil
+      -- Lua 5.1 does not collect when it runs out of memory.
+      if collectgarbage("count") > KEPT_KB then collectgarbage() end
+    end
+  end)
+  error(select(2, coroutine.resume(main)), 0)
+end

@@ -1,0 +1,84 @@
+"""
+The process in which scripts run: ``python -I -S worker.py DIRECTORY_OF_LUPA``.
+
+It passes messages between the node and ``sandbox.lua``.  The kernel ends it when a
+script has used up its CPU time.  It imports little, since the first script waits.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import signal
+import struct
+import sys
+import time
+
+HEADER = struct.Struct("<If")
+"""The length of a message, and CPU seconds: what is left, or what was taken."""
+MEMORY_BYTES = 32 * 2**20
+OUT_OF_MEMORY = 3
+"""An exit status."""
+_MODULES = ("numbers", "bit", "cjson", "cmsgpack", "struct", "redis", "sandbox")
+
+
+class _Line:
+    """The connection to the node; the timer runs from a message to its answer."""
+
+    def __init__(self) -> None:
+        self._began = 0.0
+
+    def receive(self) -> bytes:
+        header = sys.stdin.buffer.read(HEADER.size)
+        if len(header) < HEADER.size:
+            os._exit(0)
+        length, left_s = HEADER.unpack(header)
+        message = sys.stdin.buffer.read(length)
+        self._began = time.thread_time()
+        signal.setitimer(signal.ITIMER_PROF, left_s)
+        return message
+
+    def send(self, message: bytes) -> None:
+        signal.setitimer(signal.ITIMER_PROF, 0)
+        took_s = time.thread_time() - self._began
+        sys.stdout.buffer.write(HEADER.pack(len(message), took_s) + message)
+        sys.stdout.buffer.flush()
+
+
+def _refuse(*_: object) -> str:
+    raise AttributeError("scripts cannot use objects of Python")
+
+
+def main(packages: str) -> None:
+    """Run scripts until the node closes the connection."""
+    sys.path.append(packages)
+    import lupa.lua51 as lupa  # type: ignore[import-untyped] # it brings no types
+
+    lua = lupa.LuaRuntime(
+        encoding=None,
+        register_eval=False,
+        register_builtins=False,
+        attribute_filter=_refuse,
+        max_memory=MEMORY_BYTES,
+    )
+    # Each module gets those before it.
+    modules = lua.table()
+    for name in _MODULES:
+        with open(f"{os.path.dirname(__file__)}/{name}.lua", "rb") as file:
+            modules[name.encode()] = lua.execute(file.read(), modules, name="=sandbox")
+    seed = int.from_bytes(os.urandom(3))
+    # The node may have been started with the signal ignored or blocked.
+    signal.signal(signal.SIGPROF, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, [])
+    # Should a bug in Lua let a script out: no files, connections or processes.
+    for limit in ("NOFILE", "NPROC", "FSIZE", "CORE"):
+        resource.setrlimit(getattr(resource, f"RLIMIT_{limit}"), (0, 0))
+    line = _Line()
+    try:
+        modules[b"sandbox"](line.receive, line.send, seed, OUT_OF_MEMORY)
+    except lupa.LuaMemoryError:
+        os._exit(OUT_OF_MEMORY)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])
