@@ -32,6 +32,7 @@ GATE = (
     "tests.process.test_redis.RedisCase.test_tls",
     "tests.process.test_redis_oracle",
     "tests.process.test_redis_order",
+    "tests.process.test_redis_scripts",
     "tests.process.test_start.DaemonTests",
     "tests.process.test_start.RefusalTests.test_what_others_use",
     "tests.process.test_start.SingleTests.test_memory_only",

@@ -45,6 +45,7 @@ from .core.requests import Following
 from .core.settings import Settings
 from .core.state import Commit, ReplicaState
 from .core.view import ReplicaCount, View
+from .lua.process import LuaProcess
 from .peers.api import PeerTransport
 from .replication.compactor import Compactor
 from .replication.deciders import Deciders
@@ -177,7 +178,8 @@ class Node:
         self.fetch = CausalFetch(*base, pulls=self.pulls)
         forwarder = Forwarder(*base, standing=standing, messenger=messenger)
         self.forwarder = forwarder
-        lookups = Lookups(*base)
+        self.lua = LuaProcess(enabled=runtime.settings.redis_scripts)
+        lookups = Lookups(*base, self.lua)
         pace = Pace(runtime, self.running)
         self.watches = Watches(
             runtime,
@@ -213,6 +215,7 @@ class Node:
             standing=standing,
             reads=self.reads,
             confirmations=self._confirmations,
+            lua=self.lua,
         )
         self.writes = WriteRequests(
             runtime,
@@ -302,6 +305,7 @@ class Node:
         self._confirmations.stop()
         self.committer.stop()
         self.sender.stop()
+        self.lua.close()
 
     def halt(self) -> None:
         """Stop at once and finish nothing, as ``kill -9`` does; for simulations."""
@@ -313,6 +317,7 @@ class Node:
         self._confirmations.stop()
         self.committer.stop()
         self.messenger.close()
+        self.lua.close()
 
     def _committed(self, commit: Commit) -> None:
         if commit.minted:

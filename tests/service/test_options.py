@@ -264,6 +264,11 @@ class EveryOption(SynchronousTestCase):
             refusal = self.assertRaises(SystemExit, parsed, **settings)
             self.assertRegex(str(refusal), cause)
 
+    def test_redis_scripts(self) -> None:
+        """Scripts run unless they are turned off."""
+        self.assertTrue(parsed().settings.redis_scripts)
+        self.assertFalse(parsed(KVS_REDIS_SCRIPTS="0").settings.redis_scripts)
+
     def test_redis_local(self) -> None:
         """Redis commands stay at their node only if that is asked for."""
         self.assertFalse(parsed().settings.redis_local)

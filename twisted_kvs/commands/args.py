@@ -75,6 +75,12 @@ class Args:
         """Return how many arguments are left."""
         return len(self._words) - self._at
 
+    def of(self, name: str, words: Sequence[bytes]) -> Args:
+        """Return the arguments of a command that runs as a part of this one."""
+        return Args(
+            name, words, self._value_bytes_max, self.quota, database=self.database
+        )
+
     def take(self) -> bytes:
         if not self:
             raise wrong_count(self.name)

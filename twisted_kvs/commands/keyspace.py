@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.databases import FIRST_PLAIN, is_marked
 from twisted_kvs.core.editor import Editor
-from twisted_kvs.core.errors import BadRequest, NotServing, ValueDamaged
+from twisted_kvs.core.errors import BadRequest, NotServing, TooLarge, ValueDamaged
 from twisted_kvs.core.merging.contents import (
     ONLY,
     Content,
@@ -26,9 +27,12 @@ from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 
 from .args import Quota
-from .replies import RedisError
+from .channel_names import check_speaker
+from .replies import RedisError, Reply
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
+EXAMINED_MAX = 5000
+"""Limit for the keys that one listing of a script goes through."""
 _ABSENT = "-"
 """Begins the mark of a key without a value."""
 _UNPACKED_SHARE = 4
@@ -56,6 +60,29 @@ class Edit(NamedTuple):
     """Whether it is a merging value that was made of the stored one (R33)."""
 
 
+class Lua(Protocol):
+    """Runs scripts; ``lua/process.py`` does the I/O that this takes."""
+
+    spent_s: float
+    """The CPU time that scripts and their commands have taken so far."""
+
+    def run(
+        self,
+        script: Sequence[object],
+        call: Callable[[list[bytes], int], object],
+        *,
+        since_s: float,
+    ) -> object:
+        """
+        Return the result of a script, or its error as a table.
+
+        :param script: its code, its hash, KEYS and ARGV.
+        :param call: runs a command for a version of RESP; an exception ends the script.
+        :param since_s: ``spent_s`` when the step began.
+        :raises KVSError: if the script has exceeded a limit, or cannot run.
+        """
+
+
 @dataclass(slots=True)
 class Stock:
     """The keys of a node at one moment."""
@@ -67,8 +94,17 @@ class Stock:
     """Whether the node would know if a value had been deleted and forgotten (R31)."""
     editor: Editor | None = None
     """None: merging values cannot be changed."""
+    lua: Lua | None = None
+    """None: scripts cannot run."""
+    listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
+    """For scripts: lists the keys from one on, without their values."""
     unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
     """The merging values that steps have used last, for the next ones."""
+
+    @property
+    def scripts_s(self) -> float:
+        """A clock that runs while scripts do."""
+        return 0.0 if self.lua is None else self.lua.spent_s
 
 
 def not_updated() -> NotServing:
@@ -96,6 +132,9 @@ class Keyspace:
         self._read_quota = Quota()
         self._sizes: dict[str, int] = {}
         """The stored bytes of each key that was read or written."""
+        self._scripts_s = stock.scripts_s
+        self.messages: list[Reply] = []
+        """What scripts have published: a channel, its text, and so on."""
 
     @property
     def stored_bytes(self) -> int:
@@ -221,6 +260,47 @@ class Keyspace:
             )
         return now != mark
 
+    # For scripts.
+
+    def run_script(
+        self, script: Sequence[object], call: Callable[[list[bytes], int], object]
+    ) -> object:
+        """Do what ``Lua.run`` does; the scripts of a step share their time."""
+        if self._stock.lua is None:
+            raise NotServing(
+                "scripts can run once all members of the cluster run 0.3.0 or later"
+            )
+        return self._stock.lua.run(script, call, since_s=self._scripts_s)
+
+    def keys(self, prefix: str) -> list[str]:
+        """Return the keys with a value that begin so, in their order."""
+        self._check(prefix, "read")
+        edited = {*self._earlier, *self._edits, *self._drafts}
+        found = [
+            key
+            for key in edited
+            if key.startswith(prefix)
+            and is_marked(key) == is_marked(prefix)
+            and self._exists(key)
+        ]
+        for count, (key, chain) in enumerate(self._stock.listed(prefix or FIRST_PLAIN)):
+            if not key.startswith(prefix):
+                break
+            if count == EXAMINED_MAX:
+                raise TooLarge(
+                    f"the limit for KEYS and SCAN in a script is {EXAMINED_MAX} keys "
+                    "that begin as the pattern does; nothing was written"
+                )
+            if key not in edited and visible(chain, wall_us=self.wall_us):
+                found.append(key)
+        return sorted(found)
+
+    def publish(self, channel: bytes, text: bytes) -> None:
+        """Keep a message for the node that has the client, which publishes it."""
+        check_speaker(self._token, channel)
+        self.used.spend(len(channel) + len(text))
+        self.messages += channel, text
+
     # One kind of value; these raise an error if the key has another one.
 
     def get(self, key: str) -> Held | None:
@@ -309,6 +389,10 @@ class Keyspace:
             return 0
         self._sizes[key] = sum([len(v.value or b"") for v in self._stock.chain(key)])
         return self._sizes[key]
+
+    def _exists(self, key: str) -> bool:
+        draft = self._drafts.get(key)
+        return bool(draft.state.items if draft else self._held(key))
 
     def _edit(self, key: str) -> Edit | None:
         return self._edits.get(key) or self._earlier.get(key)

@@ -50,6 +50,13 @@ class Shape(enum.IntEnum):
     """RESP3 makes a list of every two items."""
     MISSING = 3
     """As ``NoArray``."""
+    # Only scripts return the others.
+    MAP = 4
+    """Keys of any type, each before its value."""
+    BOOLEAN = 5
+    BIG_NUMBER = 6
+    VERBATIM = 7
+    """A format of three letters, and a text."""
 
 
 class Shaped:
@@ -96,13 +103,13 @@ def score_text(score: float) -> bytes:
 
 def _pack_other(other: KVSError | Shaped) -> Ext:
     if isinstance(other, Shaped):
-        return Ext(other.shape.value, encode(other.items))
+        return Ext(other.shape.value, encode(other.items, enc_hook=_pack_other))
     return Ext(0, encode((other.code, str(other))))
 
 
 def _unpack_other(shape: int, packed: memoryview) -> KVSError | Shaped:
     if shape:
-        return Shaped(Shape(shape), decode(packed))
+        return Shaped(Shape(shape), _unpack(packed))
     code, message = decode(packed, type=tuple[str, str])
     return error_of(code)(message)
 

@@ -11,18 +11,20 @@ from typing import NamedTuple
 
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
-from twisted_kvs.core.requests import Needs, Step
+from twisted_kvs.core.requests import WRITES_MAX, Needs, Step
 
 from .args import VISITS_MAX, Args
 from .command import RedisCall
 from .keyspace import Edit, Keyspace, Stock
 from .replies import RedisError, Reply, pack_reply
-from .table import KEY_COMMANDS
+from .table import KEY_COMMANDS, UNNAMED
 
 WORK_BYTES_MAX = 4 * 2**20
 """When steps have read and replied so much, the rest of their request does not run."""
 _VISIT_BYTES = 4 * WORK_BYTES_MAX // VISITS_MAX
 """A quarter of the work that one step may do ends a request, too."""
+_SCRIPTS_S = 0.01
+"""So does this much time in scripts."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
@@ -36,6 +38,8 @@ class StepPlan(NamedTuple):
     step: Step
     keys: list[str]
     needs: Needs
+    uses_others: bool = False
+    """Whether it may use keys that it does not name, as a script does."""
 
 
 def plan(
@@ -58,7 +62,8 @@ def plan(
     need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
     if len(needs) == 1:
         need = needs.pop()
-    return StepPlan(Step(commands, limit, dict(watched), token), keys, need)
+    others = any(call.command.keys is UNNAMED for call in calls)
+    return StepPlan(Step(commands, limit, dict(watched), token), keys, need, others)
 
 
 def run_steps(
@@ -68,20 +73,24 @@ def run_steps(
     Run steps in their order, at least the first one.
 
     :returns: the packed outcome of each step that has run, and what they write.
-        An outcome is a list with the reply to each command; None if a watched key has
-        changed; or an error, and then the step writes nothing.
+        An outcome is a list with the reply to each command, and then what scripts have
+        published; None if a watched key has changed; or an error, and then the step
+        writes nothing.
     :raises ValueDamaged: if the first step should run at another replica.
     :raises LongRead: if the stock does so for the first step.
     """
     outcomes: list[bytes] = []
     edits: dict[str, Edit] = {}
-    size = 0
+    size, until_s = 0, stock.scripts_s + _SCRIPTS_S
     for step in steps:
         keyspace = Keyspace(stock, edits, step.token)
         outcome: Reply
         try:
             outcome = _run(step, keyspace)
-            edits.update(keyspace.finish(step.value_bytes_max))
+            more = keyspace.finish(step.value_bytes_max)
+            if edits and len(edits) + sum([k not in edits for k in more]) > WRITES_MAX:
+                break  # Only after a script; the step runs again with the next request.
+            edits.update(more)
         except (LongRead, ValueDamaged):
             if outcomes:
                 break
@@ -91,7 +100,7 @@ def run_steps(
         outcomes.append(pack_reply(outcome))
         size += len(outcomes[-1]) + keyspace.used.spent + keyspace.stored_bytes
         size += _VISIT_BYTES * keyspace.used.visits
-        if size > WORK_BYTES_MAX:
+        if size > WORK_BYTES_MAX or stock.scripts_s > until_s:
             break
     return outcomes, edits
 
@@ -115,4 +124,4 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
             replies.append(command.run(keyspace, args))
         except RedisError as error:
             replies.append(error)
-    return replies
+    return replies + keyspace.messages

@@ -29,7 +29,10 @@ from .expiry import EX, EXAT, PX, PXAT
 from .keyspace import Keyspace
 from .ranges import By
 from .replies import Reply
+from .scripts.evaluation import evaluate, evaluate_unknown
 
+UNNAMED = KeyPlaces(1, 0)
+"""Scripts use any keys, so what they declare does not count."""
 ONE, TWO = KeyPlaces(1, 1), KeyPlaces(1, 2)
 ALL, PAIRS = KeyPlaces(1, -1), KeyPlaces(1, -1, 2)
 WRITES, DECISION = Needs.WRITES, Needs.DECISION
@@ -168,4 +171,11 @@ KEY_COMMANDS = by_name(
     _reads("zrevrangebylex", -4, ranges.zrange, by=By.NAME, reverse=True),
     _reads("zintercard", -3, algebra.zintercard, COUNTED),
     *[row for how in Combination for row in _combinations(how)],
+)
+_script = partial(evaluate, commands=KEY_COMMANDS)
+KEY_COMMANDS |= by_name(
+    Command("eval", -3, partial(_script, may_write=True), BATCH, UNNAMED, DECISION),
+    Command("eval_ro", -3, partial(_script, may_write=False), Kind.GET, UNNAMED),
+    Command("evalsha", -3, evaluate_unknown, BATCH, UNNAMED, DECISION),
+    Command("evalsha_ro", -3, evaluate_unknown, Kind.GET, UNNAMED),
 )

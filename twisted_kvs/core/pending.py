@@ -28,6 +28,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from .causality import Dot, VersionVector, covers
+from .errors import Overloaded
 from .fence import Fence
 from .reader import Change, VersionReader
 from .recent import Recent
@@ -115,13 +116,19 @@ class PendingChains:
         return list(self._steps)
 
     def lister(
-        self, *, values: bool = True
+        self, *, values: bool = True, applied: bool = False
     ) -> Callable[[str], Iterator[tuple[str, Antichain]]]:
         """
         Return a function that lists keys in the durable state, from a given one on.
 
         Use it within one turn of the reactor; see ``VersionReader.listed``.
+
+        :param applied: list the applied state.
+        :raises Overloaded: if that is not possible until a commit is durable.
         """
+        if applied and (self._validations or self._forgotten is not None):
+            raise Overloaded("this node is storing many writes of others; try again")
+        step = -1 if applied else 0
         if not self._steps:
             return partial(self._listed, values=values)
         # The store may already show commits that are not published.
@@ -131,7 +138,7 @@ class PendingChains:
             stored = self._listed(first, values=values)
             places = range(bisect_left(pending, first), len(pending))
             return heapq.merge(
-                ((pending[at], self._steps[pending[at]][0][1]) for at in places),
+                ((pending[at], self._steps[pending[at]][step][1]) for at in places),
                 (found for found in stored if found[0] not in self._steps),
                 key=itemgetter(0),
             )

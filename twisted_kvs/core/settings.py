@@ -162,6 +162,8 @@ class Settings:
     redis_local: bool = False
     """Whether Redis commands without a condition run at the node that gets them, not
     at the replica that decides (R23)."""
+    redis_scripts: bool = True
+    """Whether Lua scripts may run at this node, and its clients may send them."""
 
     def __post_init__(self) -> None:
         """

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.keyspace import Stock
+from twisted_kvs.commands.keyspace import Lua, Stock
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.core.causality import EMPTY, VersionVector, actor_name, join, leq
 from twisted_kvs.core.errors import (
@@ -48,7 +48,7 @@ from twisted_kvs.core.results import (
     Result,
 )
 from twisted_kvs.core.retiring import has_marker
-from twisted_kvs.core.versions import Version, visible
+from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.standing import OwnStanding
 
@@ -72,7 +72,9 @@ class Execution:
         standing: OwnStanding,
         reads: ReadRequests,
         confirmations: Confirmations,
+        lua: Lua,
     ) -> None:
+        self._lua = lua
         self._runtime = runtime
         self._members = members
         self._group = group
@@ -217,7 +219,9 @@ class Execution:
         wall_us = self._runtime.wall_us()
         replica, rng = self._group.replica, self._runtime.rng
         chain, editor = replica.chains.applied, replica.editor
-        stock = Stock(chain, wall_us, rng, self._may_renew, editor)
+        stock = Stock(
+            chain, wall_us, rng, self._may_renew, editor, self._lua, self._listed
+        )
         replies, edits = run_steps(request.options.steps, stock)
         writes: list[tuple[str, bytes | None, int]] = [
             (key, *edit.held) if edit.held else (key, None, 0)
@@ -250,6 +254,9 @@ class Execution:
             )
             answering = self._confirm(request, executed, written, unread)
         return answering.addCallback(msgspec.structs.replace, replies=replies)
+
+    def _listed(self, first: str) -> Iterator[tuple[str, Antichain]]:
+        return self._group.replica.chains.lister(values=False, applied=True)(first)
 
     def _may_renew(self, version: Version) -> bool:
         """
@@ -367,6 +374,9 @@ class Execution:
                 await self._confirmations.copies(request, found.first) if found else 0
             )
             seen = replica.seen(keys, payload, repeated=repeated)
+            if request.options.steps:
+                # A script has read keys that the request does not name.
+                seen = Payload(join(seen.vector, replica.durable.closed), seen.lamport)
             return self._changed(copies, found, seen, unread, repeated=repeated)
 
         durable = self._group.committer.durable(replica.last_commit)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.keyspace import Stock
+from twisted_kvs.commands.keyspace import Lua, Stock
 from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
@@ -44,7 +45,10 @@ from .request import KeyRequest
 class Lookups:
     """Shows the durable state of this node."""
 
-    def __init__(self, runtime: Runtime, members: Members, group: Group) -> None:
+    def __init__(
+        self, runtime: Runtime, members: Members, group: Group, lua: Lua
+    ) -> None:
+        self._lua = lua
         self._wall_us, self._rng = runtime.wall_us, runtime.rng
         self._members = members
         self._group = group
@@ -57,6 +61,7 @@ class Lookups:
         """
         replica, (vector, lamport) = self._group.replica, request.payload
         looked: dict[str, Antichain] = {}
+        examined: list[Antichain] = []
         hurried = request.asker_left is not None and not request.options.patient
         room = WORK_BYTES_MAX if hurried else math.inf
 
@@ -69,10 +74,17 @@ class Lookups:
                 raise LongRead
             return looked[key]
 
+        def listed(first: str) -> Iterator[tuple[str, Antichain]]:
+            for found in replica.chains.lister(values=False)(first):
+                examined.append(found[1])
+                yield found
+
         try:
-            stock = Stock(chain, self._wall_us(), self._rng)
+            stock = Stock(
+                chain, self._wall_us(), self._rng, lua=self._lua, listed=listed
+            )
             replies, _ = run_steps(request.options.steps, stock)
-            upto = join_upto(looked.values())
+            upto = join_upto([*looked.values(), *examined])
         except LongRead:
             # Whichever replica runs it then shows at least the state of this one.
             replies, upto = [], replica.durable.closed

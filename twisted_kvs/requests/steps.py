@@ -79,6 +79,8 @@ class StepRequests:
             max_staleness_s=staleness_s,
         )
         keys = tuple(map(Write, dict.fromkeys([k for one in plans for k in one.keys])))
+        if len(keys) == 1 and any(one.uses_others for one in plans):
+            keys = ()  # Else the replica would wait only for the writes of this key.
         if way.needs is Needs.READS:
             result = await self._reads.query(keys, payload, options, deadline=until)
         else:

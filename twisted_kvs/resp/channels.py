@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
+from twisted_kvs.commands.channel_names import check_name, hears_events
 from twisted_kvs.commands.globs import Matcher, matcher
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
 from twisted_kvs.core.messages import CountSubscribers, SubscriberCounts
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.node import Node
 
-from .channel_names import check_name, hears_events
 from .notifications import Notifications
 from .pace import TimeSlice
 from .session import RedisSession

@@ -25,6 +25,7 @@ from .channels import Channels
 from .master import Master
 from .pace import TimeSlice
 from .reader import ARGUMENT_BYTES
+from .scripts import KnownScripts, publish_all
 from .session import Bundle, RedisSession
 
 CURSORS_BYTES_MAX = 8 * 2**20
@@ -85,6 +86,7 @@ class Shared:
     session: RedisSession
     channels: Channels
     census: Census
+    scripts: KnownScripts
     master: Master
     pace: TimeSlice
     access: Access
@@ -210,6 +212,11 @@ class RedisClient:
             self.check_waits()
         outcomes = await self.shared.session.run(bundle, self.way(needs))
         self.used = True
+        for one, outcome in zip(bundle.plans, outcomes, strict=False):
+            if isinstance(outcome, list) and outcome[len(one.step.commands) :]:
+                messages = outcome[len(one.step.commands) :]
+                del outcome[len(one.step.commands) :]
+                await publish_all(self.shared.node, messages, self.shared.session.past)
         return outcomes
 
     async def run_step(

@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
 from twisted_kvs.commands.command import Command, RedisCall, Runs
+from twisted_kvs.commands.refusals import unknown
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import (
     InternalError,
@@ -22,7 +23,6 @@ from twisted_kvs.metrics import Kind
 
 from .client import Later, RedisClient
 from .commands.multi import QUEUED, enqueue, refuse
-from .commands.refusals import unknown
 from .parts import is_long, run_in_parts
 from .plain import Answered, PlainRun
 from .rows import CommandRow
@@ -163,6 +163,7 @@ class Interpreter:
         call = RedisCall(
             known, args[1:], self._node.settings.value_bytes_max, client.database
         )
+        call = self._shared.scripts.resolve(call)
         if client.queue is not None and Runs.IN_MULTI not in known.runs:
             enqueue(client, call)
             return None

@@ -14,6 +14,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twisted_kvs.commands.channel_names import event_channels
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import KVSError
@@ -22,8 +23,6 @@ from twisted_kvs.core.requests import NOW, ExpiryPlace, Following
 from twisted_kvs.core.results import EventName, Followed, KeyEvent
 from twisted_kvs.node import Node
 from twisted_kvs.requests.watching import Watch
-
-from .channel_names import event_channels
 
 RETRY_S = 0.1
 _FROM_NOW = Following(since=NOW, values=False, events=ExpiryPlace())

@@ -23,6 +23,7 @@ from .connection import RedisConnection
 from .master import Master
 from .pace import TimeSlice
 from .request_log import RequestLog
+from .scripts import KnownScripts
 from .session import RedisSession
 
 
@@ -65,6 +66,7 @@ class RedisPort(Port, Factory):
             session=session,
             channels=channels,
             census=Census(node, session, pace),
+            scripts=KnownScripts(node.lua),
             master=Master(node, state, channels, address or RedisAddress()),
             pace=pace,
             access=Access(decode, wall_us=runtime.wall_us),

@@ -47,7 +47,7 @@ class CommandRow:
             )
             if is_long(call):
                 return False
-            step = plan([call], {}, client.token())
+            step = plan([client.shared.scripts.resolve(call)], {}, client.token())
         except KVSError:
             return False
         if plans and step.needs is not plans[0].needs:

@@ -71,6 +71,17 @@ def encode(reply: Reply, protocol: int) -> bytes:
 def _shaped(shape: Shape, items: list[Reply], protocol: int) -> bytes:
     if shape is Shape.MISSING:
         return encode(NoArray(), protocol)
+    match shape, items:
+        case Shape.BOOLEAN, [truth] if protocol == 3:
+            return b"#t\r\n" if truth else b"#f\r\n"
+        case Shape.BIG_NUMBER, [bytes(digits)] if protocol == 3:
+            return b"(%b\r\n" % digits
+        case Shape.VERBATIM, [bytes(form), bytes(text)] if protocol == 3:
+            return b"=%d\r\n%b:%b\r\n" % (len(text) + 4, form, text)
+        case Shape.BOOLEAN | Shape.BIG_NUMBER | Shape.VERBATIM, _:
+            return encode(items[-1], protocol)
+        case Shape.MAP, _ if protocol == 3:
+            return _many(b"%", len(items) // 2, items, protocol)
     if protocol == 2 or shape is Shape.SET:
         return _many(b"*" if protocol == 2 else b"~", len(items), items, protocol)
     parts = _each(items, protocol)

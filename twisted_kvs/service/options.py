@@ -133,6 +133,11 @@ _REDIS_LOCAL = Variable(
     "for distant sites: Redis commands without a condition run at the node that gets "
     "them",
 )
+_REDIS_SCRIPTS = Variable(
+    "redis-scripts",
+    "KVS_REDIS_SCRIPTS",
+    "run Lua scripts of Redis clients (default: on)",
+)
 _DATA_DIR = Variable(
     "data-dir",
     "KVS_DATA_DIR",
@@ -215,7 +220,7 @@ _VARIABLES = (
     *(_TLS_CERT, _TLS_KEY, _TLS_CA, _TLS),
     *(_LOG_FORMAT, _LOG_LEVEL),
 )
-_FLAGS = (_OPEN_UNTIL_AUTH, _SPREAD, _REDIS_LOCAL, _LOG_REQUESTS)
+_FLAGS = (_OPEN_UNTIL_AUTH, _SPREAD, _REDIS_LOCAL, _REDIS_SCRIPTS, _LOG_REQUESTS)
 
 
 class Options(usage.Options):
@@ -462,7 +467,9 @@ class Options(usage.Options):
                     limit, text, limit.least, limit.most, whole=limit.whole
                 )
         settings = Settings(
-            spread=self._flag(_SPREAD), redis_local=self._flag(_REDIS_LOCAL)
+            spread=self._flag(_SPREAD),
+            redis_local=self._flag(_REDIS_LOCAL),
+            redis_scripts=self._flag(_REDIS_SCRIPTS, default=True),
         )
         if dead_after_s := chosen.get("dead_after_s"):
             # Keep the ratio of the defaults: a silent node is probed at half the time.
@@ -486,7 +493,7 @@ class Options(usage.Options):
             )
         return settings
 
-    def _flag(self, variable: Variable) -> bool:
+    def _flag(self, variable: Variable, *, default: bool = False) -> bool:
         on, off = variable.option, f"no-{variable.option}"
         if self[on] or self[off]:
             if self[on] and self[off]:
@@ -494,7 +501,7 @@ class Options(usage.Options):
                     f"got both --{on} and --{off}, expected only one of them"
                 )
             return bool(self[on])
-        text = unquoted(self._environ.get(variable.name, _FALSE[0])).lower()
+        text = unquoted(self._environ.get(variable.name, str(int(default)))).lower()
         if text not in _TRUE + _FALSE:
             raise BadConfiguration(
                 f"{variable.shown}: got {_quoted(text)}, expected one of "

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.channel_names import check_listener
 from twisted_kvs.commands.replies import (
     Pushed,
     RedisError,
@@ -12,7 +13,6 @@ from twisted_kvs.commands.replies import (
     Several,
 )
 from twisted_kvs.core.access_tokens import AccessToken
-from twisted_kvs.resp.channel_names import check_listener
 from twisted_kvs.resp.channels import CHANNELS_MAX
 from twisted_kvs.resp.client import RedisClient
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from twisted_kvs.commands.args import quoted
-from twisted_kvs.commands.replies import RedisError
+from .args import quoted
+from .replies import RedisError
 
 _QUEUES = (
     "lists and streams serve as queues, and in a partition both sides would take the "
@@ -20,7 +20,7 @@ _NOT_BUILT = (
     "this store does not have it; read the values, and compute that in the client"
 )
 _DUMPS = "values are not stored in the format of Redis; use COPY, or kvs export"
-_SCRIPTS = "nodes run no scripts; use WATCH, MULTI and EXEC"
+_SCRIPTS = "there are no functions or modules; use a script with EVAL"
 _CHANNELS = "there are no shards; use PUBLISH and SUBSCRIBE"
 _OPERATORS = "use the options of the node, and the command kvs"
 _GROUPS = {
@@ -45,7 +45,7 @@ _GROUPS = {
         b"GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO SORT SORT_RO LCS"
     ),
     _DUMPS: b"DUMP RESTORE",
-    _SCRIPTS: b"EVAL EVALSHA EVAL_RO EVALSHA_RO SCRIPT FUNCTION FCALL FCALL_RO MODULE",
+    _SCRIPTS: b"FUNCTION FCALL FCALL_RO MODULE",
     _CHANNELS: b"SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
     _OPERATORS: (
         b"SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN REPLICAOF SLAVEOF FAILOVER "

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 
-from twisted_kvs.commands.globs import fixed_bytes
-from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import Forbidden
+
+from .globs import fixed_bytes
+from .replies import RedisError
 
 NAME_BYTES_MAX = 1024
 _OF_EVENTS = (b"__keyspace@", b"__keyevent@")

@@ -1,0 +1,1 @@
+"""Lua scripts as commands of a step; ``lua/`` has the interpreter."""

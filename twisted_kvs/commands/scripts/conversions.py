@@ -1,0 +1,86 @@
+"""
+Turns replies into values of Lua and back, by the rules of Redis.
+
+A value of Lua is a number, bytes, a boolean, None, or a table: a list or a dict.
+``lua/redis.lua`` has brought a script's result into one of the forms read here.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.args import Quota
+from twisted_kvs.commands.replies import (
+    RedisError,
+    Reply,
+    Shape,
+    Shaped,
+    Status,
+    score_text,
+)
+
+_ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
+_VISITS = 4
+"""What it costs to convert, pack and send an item of a script's reply."""
+
+
+def to_lua(reply: Reply, protocol: int) -> object:
+    """Return what ``redis.call`` does, with this version of RESP."""
+    match reply:
+        case bytes() | int():
+            return reply
+        case str():
+            return {b"ok": reply}
+        case RedisError():
+            return {b"err": str(reply)}
+        case float():
+            return {b"double": reply} if protocol == 3 else score_text(reply)
+        case list():
+            return [
+                one if type(one) is bytes else to_lua(one, protocol) for one in reply
+            ]
+        case dict() if protocol == 3:
+            return {b"map": {k: to_lua(one, protocol) for k, one in reply.items()}}
+        case dict():
+            return to_lua([part for pair in reply.items() for part in pair], protocol)
+        case Shaped(shape=Shape.SET, items=items) if protocol == 3:
+            return {b"set": dict.fromkeys(items, True)}
+        case Shaped(shape=Shape.PAIRS, items=items) if protocol == 3:
+            return to_lua([items[at : at + 2] for at in range(0, len(items), 2)], 3)
+        case Shaped(shape=Shape.SET | Shape.PAIRS, items=items):
+            return to_lua(items, protocol)
+    return None if protocol == 3 else False
+
+
+def from_lua(value: object, quota: Quota) -> Reply:
+    """
+    Return the reply for the result of a script.
+
+    :raises TooLarge: if it exceeds the quota.
+    """
+    if value is False:
+        return None
+    if isinstance(value, bytes):
+        quota.spend(len(value))
+        return value
+    if isinstance(value, int):
+        return value
+    if isinstance(value, list):
+        quota.visit(_VISITS * len(value))
+        return [from_lua(item, quota) for item in value]
+    assert isinstance(value, dict), value
+    [(kind, content)] = value.items()
+    if kind == b"double":
+        return float(content)
+    if kind == b"boolean":
+        return Shaped(Shape.BOOLEAN, [int(content)])
+    match kind, from_lua(content, quota):
+        case b"err", bytes(text):
+            return RedisError(text.decode(errors="replace"))
+        case b"ok", bytes(text):
+            return Status(text.translate(_ONE_LINE).decode(errors="replace"))
+        case b"big_number", bytes(text):
+            return Shaped(Shape.BIG_NUMBER, [text.translate(_ONE_LINE)])
+        case b"verbatim_string", [bytes(form), text]:
+            return Shaped(Shape.VERBATIM, [form[:3].ljust(3), text])
+        case _, list(items):
+            return Shaped(Shape.MAP if kind == b"map" else Shape.SET, items)
+    raise AssertionError(f"a script has returned a table of the kind {kind!r}")

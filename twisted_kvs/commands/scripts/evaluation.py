@@ -1,0 +1,91 @@
+"""
+EVAL: a script runs its commands on the keyspace of its step, so it is atomic (R30).
+
+An error that Redis has, too, is the script's to handle, and what it has written stays.
+Any other error ends the whole step, which then writes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.command import Command
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.refusals import REASONS
+from twisted_kvs.commands.replies import RedisError, Reply
+from twisted_kvs.core.errors import BadRequest
+
+from .conversions import from_lua, to_lua
+from .extras import EXTRAS
+from .source import parse_script, script_hash
+
+_NOT_IN_SCRIPTS = frozenset(
+    b"EVAL EVALSHA EVAL_RO EVALSHA_RO SCRIPT MULTI EXEC DISCARD WATCH UNWATCH AUTH "
+    b"HELLO CLIENT CONFIG CLUSTER QUIT RESET WAIT SUBSCRIBE PSUBSCRIBE UNSUBSCRIBE "
+    b"PUNSUBSCRIBE BLPOP BRPOP BRPOPLPUSH BLMOVE BZPOPMIN BZPOPMAX".split()
+)
+"""Redis refuses these, too."""
+_Commands = Mapping[bytes, Command[Keyspace, Reply]]
+
+
+def evaluate(
+    keyspace: Keyspace, args: Args, *, commands: _Commands, may_write: bool
+) -> Reply:
+    """Run a script; it may use keys that it has not declared."""
+    source = args.take()
+    keys, rest = _split(args)
+    script = parse_script(source)
+    may_write = may_write and script.may_write
+
+    def call(words: list[bytes], protocol: int) -> object:
+        reply: Reply
+        try:
+            command = _find(commands, words, may_write=may_write)
+            inner = args.of(command.name, words[1:])
+            reply = command.run(keyspace, inner)
+            args.database = inner.database  # SELECT has changed it.
+        except RedisError as error:
+            reply = error
+        return to_lua(reply, protocol)
+
+    request = script.code, script_hash(source), keys, rest
+    return from_lua(keyspace.run_script(request, call), args.quota)
+
+
+def evaluate_unknown(keyspace: Keyspace, args: Args) -> Reply:
+    """Refuse an EVALSHA; the node that has the client turns a known one into EVAL."""
+    args.take()
+    _split(args)
+    raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
+
+
+def _split(args: Args) -> tuple[list[bytes], list[bytes]]:
+    count, rest = args.integer(), args.rest()
+    if count > len(rest):
+        raise RedisError("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise RedisError("ERR Number of keys can't be negative")
+    return rest[:count], rest[count:]
+
+
+def _find(
+    commands: _Commands, words: list[bytes], *, may_write: bool
+) -> Command[Keyspace, Reply]:
+    name = words[0].upper()
+    if name in _NOT_IN_SCRIPTS:
+        raise RedisError("ERR This Redis command is not allowed from script")
+    command = commands.get(name) or EXTRAS.get(name)
+    if command is None and name in REASONS:
+        raise BadRequest(f"{name.decode()} is not supported: {REASONS[name]}")
+    if command is None:
+        raise RedisError("ERR Unknown Redis command called from script")
+    try:
+        command.check(len(words))
+    except RedisError:
+        raise RedisError(
+            "ERR Wrong number of args calling Redis command from script"
+        ) from None
+    if command.writes and not may_write:
+        raise RedisError("ERR Write commands are not allowed from read-only scripts.")
+    return command

@@ -1,0 +1,85 @@
+"""The commands without keys that scripts can call; clients get those in ``resp/``."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.args import SYNTAX, Args, database_of, integer, wrong_count
+from twisted_kvs.commands.command import Command, by_name
+from twisted_kvs.commands.globs import fixed_bytes, matcher
+from twisted_kvs.commands.keys import type_
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
+from twisted_kvs.core.databases import beginnings, database_and_name
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.requests import Needs
+
+MATCHING_MAX = 20_000_000
+"""Limit for the bytes of the keys times those of their pattern: about 10 ms."""
+
+
+def _ping(keyspace: Keyspace, args: Args) -> Reply:
+    if len(args) > 1:
+        raise wrong_count(args.name)
+    return args.take() if args else Status("PONG")
+
+
+def _echo(keyspace: Keyspace, args: Args) -> Reply:
+    return args.take()
+
+
+def _time(keyspace: Keyspace, args: Args) -> Reply:
+    return [b"%d" % part for part in divmod(keyspace.wall_us, 1_000_000)]
+
+
+def _select(keyspace: Keyspace, args: Args) -> Reply:
+    """Change the database of the script, not that of its client."""
+    args.database = database_of(args.take())
+    return OK
+
+
+def _find(keyspace: Keyspace, database: int, pattern: bytes) -> list[bytes]:
+    matches, prefixes = matcher(pattern), beginnings(database, fixed_bytes(pattern))
+    names = [
+        database_and_name(key)[1] for one in prefixes for key in keyspace.keys(one)
+    ]
+    if sum(map(len, names)) * len(pattern.partition(b"*")[2]) > MATCHING_MAX:
+        raise TooLarge("the pattern is too long for so many keys; nothing was written")
+    return [name for name in names if matches(name)]
+
+
+def _keys(keyspace: Keyspace, args: Args) -> Reply:
+    return [*_find(keyspace, args.database, args.take())]
+
+
+def _scan(keyspace: Keyspace, args: Args) -> Reply:
+    """Return all keys at once, since the replica keeps no cursor."""
+    if args.take() != b"0":
+        raise RedisError("ERR invalid cursor: in a script, SCAN begins with 0")
+    options = args.options({b"MATCH": 1}, {b"COUNT": 1}, {b"TYPE": 1})
+    if integer(options.get(b"COUNT", [b"1"])[0]) < 1:
+        raise RedisError(SYNTAX)
+    found = _find(keyspace, args.database, *options.get(b"MATCH", [b"*"]))
+    for wanted in options.get(b"TYPE", []):
+        kind = wanted.decode("latin-1").lower()
+        found = [
+            key for key in found if type_(keyspace, args.of("type", [key])) == kind
+        ]
+    return [b"0", [*found]]
+
+
+def _publish(keyspace: Keyspace, args: Args) -> Reply:
+    """Return 0: the message leaves after the step, so no subscriber has it yet."""
+    channel, text = args.rest()
+    args.of(args.name, [text]).value()  # It has the limit of a value.
+    keyspace.publish(channel, text)
+    return 0
+
+
+EXTRAS = by_name(
+    Command("ping", -1, _ping),
+    Command("echo", 2, _echo),
+    Command("time", 1, _time),
+    Command("select", 2, _select),
+    Command("keys", 2, _keys),
+    Command("scan", -2, _scan),
+    Command("publish", 3, _publish, needs=Needs.WRITES),
+)

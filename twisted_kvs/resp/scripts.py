@@ -1,0 +1,78 @@
+"""What the node that has the client does for scripts: hashes, and messages."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from twisted.internet.defer import ensureDeferred, gatherResults
+
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.replies import Reply
+from twisted_kvs.commands.scripts.source import SOURCE_BYTES_MAX, script_hash
+from twisted_kvs.commands.table import KEY_COMMANDS
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.recent import Recent
+from twisted_kvs.lua.process import LuaProcess
+from twisted_kvs.node import Node
+
+KEPT_BYTES_MAX = 16 * 2**20
+_ENTRY_BYTES = 300
+_BY_HASH = {"evalsha": b"EVAL", "evalsha_ro": b"EVAL_RO"}
+_NAMES = frozenset({"eval", "eval_ro", "script", *_BY_HASH})
+
+
+class KnownScripts:
+    """The scripts that clients of this node have sent or used lately."""
+
+    def __init__(self, lua: LuaProcess) -> None:
+        self._lua = lua
+        self._sources: Recent[bytes, bytes] = Recent(
+            KEPT_BYTES_MAX, size=lambda _, source: _ENTRY_BYTES + len(source)
+        )
+
+    def add(self, source: bytes) -> bytes:
+        """Keep a script, and return its hash."""
+        name = script_hash(source)
+        if len(source) <= SOURCE_BYTES_MAX:
+            self._sources.put(name, source)
+        return name
+
+    def find(self, name: bytes) -> bytes | None:
+        """Return the script with this hash, if it is still kept."""
+        return self._sources.get(name.lower())
+
+    def clear(self) -> None:
+        self._sources.clear()
+
+    def resolve(self, call: RedisCall) -> RedisCall:
+        """
+        Return a call as any replica can run it: with the script in place of its hash.
+
+        :raises KVSError: if it is about scripts, and they are turned off.
+        """
+        name = call.command.name
+        if name not in _NAMES:
+            return call
+        self._lua.check_enabled()
+        first, *rest = call.words
+        if name in _BY_HASH:
+            if (source := self.find(first)) is not None:
+                command = KEY_COMMANDS[_BY_HASH[name]]
+                return call._replace(command=command, words=[source, *rest])
+        elif name != "script":
+            self.add(first)
+        return call
+
+
+async def publish_all(node: Node, messages: list[Reply], past: Payload) -> None:
+    """Publish what the scripts of a step have left: a channel, its text, and so on."""
+
+    async def publish(channel: Reply, text: Reply) -> None:
+        assert isinstance(channel, bytes) and isinstance(text, bytes)
+        # The script has written, so its client must not get an error (R36).
+        with suppress(KVSError):
+            await node.publishing.publish(channel, text, past)
+
+    pairs = zip(messages[::2], messages[1::2], strict=True)
+    await gatherResults([ensureDeferred(publish(*pair)) for pair in pairs])
