@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import signal
@@ -32,6 +33,7 @@ VALUES = (
 )
 """As JSON text.  Python does not convert the number."""
 HIDDEN = b'"hidden":[{"value":"red"},{"deleted":true}]'
+NAME_FIELDS = {"db", "key", "key_base64"}
 SIBLINGS = b'{"key":"k","value":"blue",%b}\n' % HIDDEN
 
 
@@ -133,6 +135,32 @@ class BackupTests(CommandCase):
         self.kvs("import", "-", text=SIBLINGS)
         self.assertIn(HIDDEN, self.kvs("export"))
         self.assertNotIn(b"hidden", self.kvs("export", "--winners"))
+
+    def test_databases_and_any_names(self) -> None:
+        """A backup keeps equal names apart, with a prefix or only winners, too."""
+        [name] = free_names(1)
+        self.cluster([name], 1)
+        self.environ = {"KVS_NODE": name}
+        names = [
+            {"key": "k"},
+            {"db": 1, "key": "k"},
+            {"db": 2, "key": "k"},
+            {"key_base64": "a/8="},
+            {"key": "k" * 4096},
+            {"key": ""},
+        ]
+        with Client(name) as kvs:
+            lines = [json.dumps({"db": 0, **one, "value": 1}) for one in names]
+            backup.load(kvs, ["\n".join(lines).encode()])
+        for arguments, wanted in (((), names), (("k", "--winners"), names[:-1])):
+            saved = self.kvs("export", *arguments)
+            (self.directory / "saved").write_bytes(saved)
+            found = [
+                {field: line[field] for field in line.keys() & NAME_FIELDS}
+                for line in map(json.loads, saved.splitlines())
+            ]
+            self.assertCountEqual(filter(None, found), wanted)
+            self.assertIn(b"%d keys" % len(wanted), self.kvs("import", "saved"))
 
     def test_lower_limits(self) -> None:
         """Whatever a cluster has stored, another one takes, also through a proxy."""

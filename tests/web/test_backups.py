@@ -17,9 +17,10 @@ from twisted.internet.defer import ensureDeferred
 from tests.resp.redis_case import RedisCase
 from tests.web.fakes import RawClient, Received, match_of
 from twisted_kvs.core.causality import COUNTER_MAX
+from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.hidden import hidden_versions
-from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.core.keys import RESERVED, stored_key
 from twisted_kvs.core.merging.contents import ValueKind, content_of, kind_of, plain_of
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import HIDDEN_MAX, TTL_S_MAX
@@ -53,6 +54,9 @@ FIELDS = JSON_TEXTS.map(b'"value":%b'.__mod__) | st.builds(
     MEDIA_TYPES,
 )
 TEXTS = st.text().map(str.encode) | st.binary()
+DATABASES = st.sampled_from([0, 1, 15])
+ODD = [b"", b"k", b"\0", b"\1k", b"update_view", b"k" * 201, b"\xff" * 4096]
+NAMES = st.sampled_from(ODD) | TEXTS
 SCORES = st.floats(allow_nan=False).map(repr)
 COMMANDS = st.one_of(
     st.tuples(st.just("INCRBY"), st.integers(-(2**63), 2**63 - 1).map(str)),
@@ -79,12 +83,14 @@ MERGING_WRITES = st.tuples(st.just("merging"), COMMANDS, AFTERWARDS)
 
 def contents(writes: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
     """Draw for each key the writes of nodes that do not reach each other."""
-    return st.dictionaries(
-        KEYS.filter(lambda key: key not in RESERVED),
-        st.lists(writes, min_size=1, max_size=3),
-        min_size=1,
-        max_size=3,
-    )
+    plain = st.tuples(KEYS.filter(lambda key: key not in RESERVED), _some(writes))
+    of_redis = writes.filter(lambda write: write[0] in {"redis", "merging"})
+    marked = st.tuples(st.builds(stored_key, DATABASES, NAMES), _some(of_redis))
+    return _some(plain | marked).map(dict)
+
+
+def _some(items: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
+    return st.lists(items, min_size=1, max_size=3)
 
 
 NODES = st.sampled_from([REPLICA, PROXY])
@@ -130,11 +136,11 @@ class BackupCase(RedisCase):
         return text
 
     def exported(self, at: int, query: str = "all=true") -> dict[str, Any]:
-        """Return the lines about keys, by key."""
+        """Return the lines about keys, by key; by more, if that is not all."""
         # Python refuses integers of 5,000 digits.
         read = partial(json.loads, parse_int=Decimal)
         lines = map(read, self.export(at, query).splitlines())
-        return {line["key"]: line for line in lines if line["type"] == "key"}
+        return {_name(line): line for line in lines if line["type"] == "key"}
 
     def stored(self, at: int, keys: Iterable[str]) -> dict[str, object]:
         """Return the versions on a disk, the winner first, of keys with any value."""
@@ -145,6 +151,12 @@ class BackupCase(RedisCase):
             if any(version.value is not None for version in chain):
                 found[key] = [_content(one) for one in (winner(chain), *ranked)]
         return found
+
+
+def _name(line: dict[str, Any]) -> Any:
+    if "db" in line or "key_base64" in line:
+        return line.get("db", 0), line.get("key"), line.get("key_base64")
+    return line["key"]
 
 
 def _content(version: Version | None) -> tuple[bytes | None, int]:
@@ -166,12 +178,16 @@ class LawTests(BackupCase):
     def write(self, at: int, key: str, door: str, *what: Any) -> None:
         """Write a key as a client of this kind does."""
         name, status = quote(key, safe=""), 200
+        database, raw = database_and_name(key)
+        if door in {"redis", "merging"}:
+            redis = self.connect(at)
+            redis.ask("SELECT", str(database))
         if door == "redis":
             time = ("PXAT", str(what[1])) if what[1] else ()
-            self.assertEqual(self.connect(at).ask("SET", key, what[0], *time), "OK")
+            self.assertEqual(redis.ask("SET", raw, what[0], *time), "OK")
         elif door == "merging":
             for command, *words in filter(None, what):
-                reply = self.connect(at).ask(command, key, *words)
+                reply = redis.ask(command, raw, *words)
                 self.assertNotIsInstance(reply, Exception)
         elif door == "delete":
             self.client().put(self.names[at], key, "deleted")
@@ -212,6 +228,11 @@ class LawTests(BackupCase):
     @given(contents(WRITES), NODES, NODES)
     @example({"k": [("json", DEEP, 0), ("json", DEEP, 0), ("delete",)]}, PROXY, PROXY)
     @example({"k": [("delete",), ("redis", b"v", 1_800_000_000_000_000)]}, 0, 0)
+    @example(
+        {stored_key(n, odd): [("redis", b"%d" % n, 0)] for n in (0, 1) for odd in ODD},
+        PROXY,
+        PROXY,
+    )
     def test_export_and_import_restore_everything(
         self, content: dict[str, list[Any]], exports: int, imports: int
     ) -> None:
@@ -386,6 +407,60 @@ class HiddenTests(BackupCase):
         self.assertEqual(list(self.exported(REPLICA)), ["both"])
         with self.assertRaisesRegex(BadRequest, "until all members are updated"):
             self.export(PROXY)
+
+
+class NameTests(BackupCase):
+    """Other databases, and names that are no keys of HTTP."""
+
+    LINES = (
+        b'{"key": "a", "value": 0}\n{"db": 3, "key": "a", "value": 3}\n'
+        b'{"key_base64": "Yf8=", "value": 1}\n{"db": 3, "key": "", "value": 2}\n'
+        b'{"db": 15, "key": "b", "value": 4, "hidden": [{"value": 5}]}\n'
+    )
+
+    def test_lines(self) -> None:
+        """Only a backup has them, with a prefix or without hidden versions, too."""
+        self.begin()
+        self.assertEqual(self.load(PROXY, self.LINES)["written"], 5)
+        with_a = {"a", (3, "a", None), (0, None, "Yf8=")}
+        for at in (REPLICA, PROXY):
+            self.assertEqual(set(self.exported(at, "")), {"a"})
+            self.assertEqual(set(self.exported(at, "all=true&prefix=a")), with_a)
+            self.assertIn("hidden", self.exported(at)[15, "b", None])
+            winners = self.exported(at, "all=true&hidden=false")
+            self.assertEqual(set(winners) - with_a, {(3, "", None), (15, "b", None)})
+            self.assertNotIn("hidden", winners[15, "b", None])
+
+    def test_continue_behind_the_longest_name(self) -> None:
+        """A backup that was interrupted there misses no key, and repeats none."""
+        self.begin()
+        names = [b64encode(b"\xff" * 4095 + bytes([n])).decode() for n in range(9)]
+        lines = [json.dumps({"key_base64": name, "value": 1}) for name in names]
+        self.load(REPLICA, "\n".join(lines).encode())
+        backup = list(map(json.loads, self.export(REPLICA).splitlines()))
+        at = next(n for n, one in enumerate(backup) if one.get("live") is False)
+        query = f"all=true&since={backup[at]['checkpoint']}"
+        rest = [name for _, _, name in self.exported(PROXY, query)]
+        before = [one["key_base64"] for one in backup[1:at]]
+        self.assertEqual(sorted(before + rest), sorted(names))
+
+    def test_bad_names(self) -> None:
+        """Without ``db``, a key is checked as ever."""
+        self.begin()
+        for name, words in (
+            ({"key": "\3a"}, "control characters"),
+            ({"db": 16, "key": "a"}, "<= 15"),
+            ({"db": 1}, "neither key nor key_base64"),
+            ({"key": "a", "key_base64": "YQ=="}, "exclude each other"),
+            ({"db": 0, "key": "a" * 4097}, "the limit is 4096"),
+        ):
+            text = json.dumps({**name, "value": 1}).encode()
+            self.assertIn(words, self.load(REPLICA, text)["msg"])
+
+    def test_while_the_last_release_runs(self) -> None:
+        """A load is refused at once."""
+        self.begin(older=True)
+        self.assertIn("once all members", self.load(PROXY, self.LINES)["msg"])
 
 
 class SizeTests(BackupCase):

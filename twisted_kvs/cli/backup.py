@@ -41,8 +41,8 @@ def export(
     """
     Print a backup of the keys that begin with PREFIX.
 
-    To save it: kvs export > monday.  Without PREFIX, it has all keys.  Clients can go
-    on meanwhile.
+    To save it: kvs export > monday.  Without PREFIX, it has all keys, in all
+    databases.  Clients can go on meanwhile.
     """
     checkpoint = None
     if since is not None:

@@ -26,7 +26,7 @@ from .foreign_files import EXPECTED, HEAD_BYTES, describe
 PIECE_BYTES = 2**17
 _RESET = re.compile(rb'\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
 _OF_FEED = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
-_OF_LOAD = re.compile(rb'\s*\{.*?"key"\s*:')
+_OF_LOAD = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
 _LOOKS_LIVE = re.compile(rb'"live"\s*:\s*true[^{]*\}')
 _ENCODINGS = (
     (rb"\xff\xfe\0\0|\0\0\xfe\xff", "utf-32"),

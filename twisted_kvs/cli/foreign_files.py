@@ -25,7 +25,7 @@ _FOREIGN = (
     (rb"REDIS[0-9]{4}|VALKEY[0-9]{3}", "an RDB file of Redis"),
     (rb"(#[^\n]*\n)?\*[0-9]+\r?\n\$", "an append-only file, or commands, of Redis"),
     (rb"(?i:SELECT [0-9]+\s|SET \S+ )", "a list of Redis commands"),
-    (rb'\{\s*"db"\s*:', "a file of redis-dump"),
+    (rb'\{\s*"db"\s*:[^\n]*"ttl"[^\n]*"type"', "a file of redis-dump"),
     (rb"SQLite format 3\0", "an SQLite database"),
     (rb".{16}\xed\xda\x0c\xed", "a snapshot of etcd"),
     (rb'\{\s*"header"\s*:', "JSON of etcdctl"),

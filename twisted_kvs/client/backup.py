@@ -12,7 +12,7 @@ from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 from .blocking import BlockingConnection, Client, WatchStream
 from .http1 import BadResponse
 from .pool import reason
-from .results import Loaded, Value, encode_fields
+from .results import Loaded, Value, decode_key, encode_fields
 from .session import PAYLOAD_HEADER_BYTES_MAX, Call
 from .watching import ChangeFeed
 
@@ -30,9 +30,10 @@ def export(
     warn: Callable[[str], object] = warnings.warn,
 ) -> Iterator[bytes]:
     """
-    Yield a backup of a prefix, in pieces of whole lines; ``load`` reads them.
+    Yield a backup of a prefix in all databases, in pieces of whole lines.
 
-    The last line is a checkpoint.  If the iterator ends, the backup is complete.
+    ``load`` reads them.  The last line is a checkpoint.  If the iterator ends, the
+    backup is complete.
 
     :param since: a checkpoint: only what has changed after it.
     :param everything: False: only what reads show, without concurrent versions.  Nodes
@@ -45,36 +46,35 @@ def export(
         if "omitted" in fields:
             warn(
                 f"the backup lacks {fields['omitted']} of the concurrent versions of "
-                f"{fields['key']!r}: they are too large together, or too many"
+                f"{decode_key(fields)!r}: they are too large together, or too many"
             )
         return line
 
-    def follow(since: str | None, *, everything: bool) -> ChangeFeed:
+    def follow(more: dict[str, str]) -> ChangeFeed:
         return ChangeFeed(
-            client._session,
-            prefix,
-            since=since,
-            values=True,
-            read=read,
-            everything=everything,
+            client._session, prefix, since=since, values=True, read=read, more=more
         )
 
-    feed = follow(since, everything=everything)
+    more = {"all": "true", "hidden": "" if everything else "false"}
+    feed = follow(more)
     with closing(WatchStream(client._carry_out, client._open)) as stream:
         live = False
         while not live:
             try:
                 changes = stream.run(feed.next())
             except BadRequest as refused:
-                if not everything:
+                if not more:
                     raise
                 # If the request had another fault, this one is refused, too.
-                feed, everything = follow(since, everything=False), False
+                # Other databases exist only when all members are updated.
+                more = {}
+                feed = follow(more)
                 changes = stream.run(feed.next())
-                warn(
-                    "the backup has what reads show, but lacks concurrent versions; "
-                    f"for these, ask a replica of 0.3.0 or later ({refused})"
-                )
+                if everything:
+                    warn(
+                        "the backup has what reads show, but lacks concurrent versions;"
+                        f" for these, ask a replica of 0.3.0 or later ({refused})"
+                    )
             since, live = changes.checkpoint, changes.live
             end = {"checkpoint": changes.checkpoint, "live": live}
             lines = [

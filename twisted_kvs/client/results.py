@@ -164,6 +164,13 @@ def encode_value(value: Value) -> dict[str, Value]:
     return {"value": value}
 
 
+def decode_key(fields: dict[str, Value]) -> str:
+    """Return the name of a key; bytes that are no UTF-8 become lone surrogates."""
+    if "key" in fields:
+        return str(fields["key"])
+    return a2b_base64(fields["key_base64"]).decode(errors="surrogateescape")
+
+
 def decode_value(fields: Mapping[str, Value]) -> Value:
     """Return the value in the state of a key; None if it is deleted."""
     if "base64" in fields:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from twisted_kvs.core.errors import KVSError, Unanswered
@@ -26,7 +26,7 @@ from .errors import NoNodeReached
 from .http1 import BODY_BYTES_MAX, BadResponse, Response
 from .nodes import NodeAddress
 from .pool import CLOSED
-from .results import Changes, Found, Value, decode_json, decode_value
+from .results import Changes, Found, Value, decode_json, decode_key, decode_value
 from .session import (
     ANSWER_S,
     DONE_NOTHING,
@@ -80,7 +80,7 @@ class ChangeFeed:
         since: str | None,
         values: bool,
         read: Callable[[dict[str, Value], bytes], Any] | None = None,
-        everything: bool = False,
+        more: Mapping[str, str] | None = None,
     ) -> None:
         """
         Connect when the first changes are wanted.
@@ -89,7 +89,8 @@ class ChangeFeed:
         :param values: whether values are transferred, too.
         :param read: returns what ``Changes.keys`` has for a key, from the fields of its
             line and the line itself.
-        :param everything: whether to ask for what only a backup needs, too.
+        :param more: parameters of the query, for what only a backup needs.  With
+            them, each name in ``Changes.keys`` follows the number of its database.
         """
         self._found = read or _found
         # Of a line that is passed on, only texts are used, and Python refuses to
@@ -99,7 +100,7 @@ class ChangeFeed:
         self._prefix = optional_text("prefix", prefix)
         self._since = optional_text("since", since)
         self._values = values
-        self._all = "true" if everything else ""
+        self._more = more or {}
         self._begun = False
         """Whether a checkpoint has ever arrived."""
         self._failures = 0
@@ -163,7 +164,7 @@ class ChangeFeed:
         payload = yield from session.join(self._prefix)
         values = "" if self._values else "false"
         query = {"prefix": self._prefix, "since": self._since, "values": values}
-        query["all"] = self._all
+        query.update(self._more)
         given = "&".join(
             f"{name}={quote(text)}" for name, text in query.items() if text
         )
@@ -211,7 +212,8 @@ class ChangeFeed:
                 raise BadResponse("answers, but is not a node of this store")
             kind = fields.get("type")
             if kind == "key":
-                self._keys[fields["key"]] = self._found(fields, line)
+                database = f"{fields.get('db', 0)} " if self._more else ""
+                self._keys[database + decode_key(fields)] = self._found(fields, line)
             elif kind == "reset":
                 self._keys, self._reset = {}, True
             elif kind == "checkpoint":

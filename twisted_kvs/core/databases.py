@@ -8,12 +8,16 @@ marked keys sort before the others.
 
 from __future__ import annotations
 
+import re
+
 DATABASES = 16
 NAME_BYTES_MAX = 4096
 STORED_KEY_MAX = 1 + NAME_BYTES_MAX
 """Characters of any stored key."""
 BEFORE_MARKED, FIRST_PLAIN = "\0", " "
 """Sort before all marked keys, and before no plain one but after all marked ones."""
+CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
+"""All control characters: Unicode's category Cc."""
 _NUL = "\u0100"
 """Stands for the byte 0, at which SQLite would end a text."""
 
@@ -34,6 +38,24 @@ def database_and_name(key: str) -> tuple[int, bytes]:
         return 0, key.encode()
     name = key[1:].replace(_NUL, "\0").encode("latin-1", "replace")
     return ord(key[0]) % DATABASES, name
+
+
+def text_of(name: bytes) -> str | None:
+    """Return a name as text; None unless it is UTF-8 without control characters."""
+    try:
+        text = name.decode()
+    except UnicodeDecodeError:
+        return None
+    return None if CONTROL.search(text) else text
+
+
+def in_words(key: str) -> str:
+    """Return how a message names any stored key, or its beginning."""
+    if not is_marked(key):
+        return repr(key)
+    database, name = database_and_name(key)
+    quoted = repr(text_of(name) or name).removeprefix("b")
+    return f"{quoted} in database {database}"
 
 
 def beginnings(database: int, begins: bytes) -> list[str]:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
-
-from .databases import NAME_BYTES_MAX, marked_key
+from .databases import CONTROL, NAME_BYTES_MAX, marked_key
 from .errors import BadRequest, TooLarge
 
 KEY_CODE_POINTS_MAX = 200
@@ -13,8 +11,6 @@ RESERVED = frozenset(
     {"get_node_details", "get_all_replicas", "update_view", "update-view"}
 )
 """Names that are no keys.  Add none: clients may have a value under any other name."""
-# All control characters: Unicode's category Cc.
-_CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 
 
 def check_key(key: str) -> str:
@@ -26,7 +22,7 @@ def check_key(key: str) -> str:
     """
     if not key:
         raise BadRequest("the key is empty; a key has at least one character")
-    if not key.isprintable() and _CONTROL.search(key):
+    if not key.isprintable() and CONTROL.search(key):
         raise BadRequest("the key contains control characters, which are not allowed")
     if len(key) > KEY_CODE_POINTS_MAX:
         raise TooLarge(

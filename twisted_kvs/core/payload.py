@@ -27,6 +27,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from .causality import COUNTER_MAX, EMPTY, Actor, VersionVector, join, leq
+from .databases import in_words
 from .errors import BadCheckpoint, BadPayload, TooLarge
 from .names import is_actor
 from .recent import Recent
@@ -40,7 +41,8 @@ CACHE_BYTES_MAX = 2**20
 _PAYLOAD_BYTES = 600
 """About what a payload takes in memory, beside its token."""
 
-CHECKPOINT_BYTES_MAX = 16 * 1024
+CHECKPOINT_BYTES_MAX = 40 * 1024
+"""16 KiB for vectors.  A prefix and a key of 4,096 bytes take up to 11 KiB each."""
 _PREFIX = b"v1."
 _CHECKPOINT_PREFIX = b"c1."
 _MAC_BYTES = 12
@@ -203,8 +205,9 @@ class PayloadCodec:
             raise BadCheckpoint(_NOT_A_CHECKPOINT) from None
         if not prefix.startswith(found.prefix):
             raise BadCheckpoint(
-                f"this checkpoint is for keys that begin with {found.prefix!r}, "
-                f"expected one for all keys that begin with {prefix!r}, or none"
+                f"this checkpoint is for keys that begin with {in_words(found.prefix)}, "
+                f"expected one for all keys that begin with {in_words(prefix)}, "
+                "or none"
             )
         return found._replace(prefix=prefix)
 

@@ -180,6 +180,8 @@ class Following(
     all: bool = False
     """Also what ordinary readers are not shown, and a backup needs: hidden versions,
     and the keys of all databases."""
+    hidden: bool = True
+    """False: ``all`` adds no hidden versions."""
     may_reset: bool = False
     """Begin anew if the node lacks what the reader has received; else refuse."""
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0

@@ -12,6 +12,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.keyspace import Lua, Stock
 from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
 from twisted_kvs.core.causality import Dot, Name, covers, join
+from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.hidden import hidden_versions
 from twisted_kvs.core.listing import find_page, join_upto, read_keys
@@ -227,6 +228,7 @@ def _counted(chain: list[Version], won: Version) -> list[Version]:
 def _intact(version: Version) -> bytes | None:
     if version.value == DAMAGED:
         raise ValueDamaged(
-            f"a value is damaged on the disk of this node: that of key {version.key!r}"
+            "a value is damaged on the disk of this node: that of key "
+            + in_words(version.key)
         )
     return version.value

@@ -180,8 +180,8 @@ class Watches:
         """Return the next page, which readers at the same place share."""
         if following.events is not None:
             return self._read_events(feed, following.events)
-        now, begin = self.runtime.now(), feed.place
-        key = feed.prefix, following.values, following.all, _identity(begin)
+        now, begin, hidden = self.runtime.now(), feed.place, following.hidden
+        key = feed.prefix, following.values, following.all, hidden, _identity(begin)
         replica, shared = self.group.replica, self._pages.get(key)
         if (
             shared is not None
@@ -445,7 +445,7 @@ class Watch:
 
 
 def _wants_hidden(following: Following) -> bool:
-    return following.all and following.values
+    return following.all and following.values and following.hidden
 
 
 def _identity(place: Place) -> object:

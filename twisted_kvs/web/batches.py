@@ -10,7 +10,6 @@ import msgspec
 
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
-from twisted_kvs.core.keys import check_key
 from twisted_kvs.core.merging.contents import content_of
 from twisted_kvs.core.merging.draft import ITEMS_MAX
 from twisted_kvs.core.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
@@ -18,6 +17,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX, merges
 
 from . import parsing
 from .kinds import KindName, parse_content
+from .names import Database, key_of
 
 BODY_BYTES_MAX = 16 * 2**20
 """Limit for the body of a batch, whatever the limit of values."""
@@ -32,7 +32,11 @@ STAMP = r"[0-9]{1,13}(?:\.[0-9]{1,6})?"
 class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A key and what it should hold, as clients send it."""
 
-    key: str
+    key: str | msgspec.UnsetType = msgspec.UNSET
+    key_base64: bytes | msgspec.UnsetType = msgspec.UNSET
+    """In place of ``key``: a name of any bytes."""
+    db: Database | msgspec.UnsetType = msgspec.UNSET
+    """The database, 0 by default.  With it, ``key`` may be any text."""
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     """Any JSON value, also null."""
     kind: KindName | msgspec.UnsetType = msgspec.UNSET
@@ -61,20 +65,17 @@ class BatchWrite(KeyWrite, frozen=True):
     """``*``: only if the key has no value."""
 
 
-OPTIONS = frozenset(BatchWrite.__struct_fields__) - {"key"}
+OPTIONS = frozenset(BatchWrite.__struct_fields__) - {"key", "key_base64", "db"}
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
 _LIST = msgspec.json.Decoder(list[msgspec.Raw])
 _WRITE = msgspec.json.Decoder(BatchWrite)
 
 
-def parse_writes(
-    fields: parsing.Fields, *, reserved: Iterable[str], value_bytes_max: int
-) -> tuple[Write, ...]:
+def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write, ...]:
     """
     Return the writes of a batch.
 
     :param fields: of the body.
-    :param reserved: names that are no keys.
     :raises BadRequest: if there are none or too many, a key is there twice, or one of
         them is invalid; the error names the first invalid one.
     """
@@ -101,8 +102,6 @@ def parse_writes(
     for at, item in enumerate(items):
         try:
             write = _parse_write(bytes(item), value_bytes_max)
-            if write.key in reserved:
-                raise BadRequest(f"{write.key} is a reserved name, not a key")
             if write.key in writes:
                 raise BadRequest("this key is in the batch twice")
             room -= count_items(write.value)
@@ -144,7 +143,7 @@ def _parse_write(text: bytes, value_bytes_max: int) -> Write:
     except msgspec.ValidationError as error:
         raise BadRequest(str(error)) from None
     expects = _condition(item)
-    key, value = check_key(item.key), parse_value(item, value_bytes_max)
+    key, value = key_of(item), parse_value(item, value_bytes_max)
     if isinstance(value, msgspec.UnsetType):
         if expects is None:
             raise BadRequest("there is neither value nor deleted: true nor a condition")

@@ -18,6 +18,7 @@ from twisted_kvs.core.results import Entry, Examined, FateName
 from twisted_kvs.core.values import unpack
 
 from .kinds import KindName, show
+from .names import Database, fields_of
 
 _T = TypeVar("_T")
 Optional: TypeAlias = _T | UnsetType
@@ -68,7 +69,12 @@ class ValueFields(TypedDict, total=False):
 class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The state of a key."""
 
-    key: str
+    db: Optional[Database] = UNSET
+    """The database, unless it is 0."""
+    key: Optional[str] = UNSET
+    key_base64: Optional[bytes] = UNSET
+    """In place of ``key``: a name that is no printable text.  Only in answers to
+    requests with ``db`` or ``all=true``."""
     etag: Optional[str] = UNSET
     timestamp: Optional[str] = UNSET
     """Seconds since the epoch, with six decimals."""
@@ -252,9 +258,9 @@ def line_of(entry: Entry) -> KeyState:
 def state_of(entry: Entry, body: type[KeyState] = KeyState) -> KeyState:
     """Return the state of a key."""
     if entry.value is None:
-        return body(key=entry.key, deleted=True)
+        return body(**fields_of(entry.key), deleted=True)
     return body(
-        key=entry.key,
+        **fields_of(entry.key),
         etag=entry.etag,
         timestamp=stamp(entry.ts),
         node_id=entry.node,

@@ -4,7 +4,8 @@ Parse the body of a bulk load: lines, each with a JSON object.
 The lines of ``GET /v1/watch`` are valid here, and so those of a backup.  What they say
 about the write that they come from is ignored.  But a line with an ``etag`` has a value
 that a cluster has stored.  Whatever the limits were there, this cluster takes it, too.
-The same holds for the versions in ``hidden``.
+The same holds for the versions in ``hidden``.  And a line with a ``type`` may have any
+name as its ``key``, as one with ``db`` may.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, UnsupportedBody
-from twisted_kvs.core.keys import RESERVED, check_key
 from twisted_kvs.core.requests import HIDDEN_MAX, Hidden, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from . import parsing
 from .batches import KeyWrite, expiring, parse_value
 from .kinds import KindName
+from .names import key_of
 
 LINES = b"application/x-ndjson"
 LINE_BYTES_MAX = VALUE_BYTES_MAX * 4 // 3 + 128 * 1024
@@ -115,18 +116,16 @@ def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> KeyVersions
         item = _LINE.decode(text)
     except msgspec.ValidationError as error:
         raise BadRequest(str(error)) from None
-    key = check_key(item.key)
-    if key in RESERVED:
-        raise BadRequest(f"{key} is a reserved name, not a key")
-    write = _write_of(item, None if item.etag else value_bytes_max)
+    key = key_of(item, any_name=bool(item.type))
+    write = _write_of(key, item, None if item.etag else value_bytes_max)
     return KeyVersions(write, _hidden_of(item, write) if item.hidden else ())
 
 
-def _write_of(item: KeyWrite, value_bytes_max: int | None) -> Write:
+def _write_of(key: str, item: KeyWrite, value_bytes_max: int | None) -> Write:
     value = parse_value(item, value_bytes_max)
     if isinstance(value, msgspec.UnsetType):
         raise BadRequest("there is neither value nor deleted: true")
-    return expiring(Write(item.key, value), item)
+    return expiring(Write(key, value), item)
 
 
 def _hidden_of(item: BulkLine, won: Write) -> tuple[Hidden, ...]:
@@ -135,7 +134,7 @@ def _hidden_of(item: BulkLine, won: Write) -> tuple[Hidden, ...]:
         try:
             parsing.parse_json(bytes(text), depth_max=None, what="it")
             fields = msgspec.structs.asdict(_HIDDEN.decode(text))
-            write = _write_of(KeyWrite(item.key, **fields), None)
+            write = _write_of(won.key, KeyWrite(**fields), None)
         except (KVSError, msgspec.ValidationError) as error:
             kind = type(error) if isinstance(error, KVSError) else BadRequest
             raise kind(f"hidden[{at}]: {error}") from None

@@ -9,7 +9,6 @@ from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import BadName, BadRequest, InternalError, TooLarge
-from twisted_kvs.core.keys import RESERVED
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, join_payloads
 from twisted_kvs.core.requests import Operation, RequestOptions, Write
@@ -179,7 +178,6 @@ class ClientApi:
         fields = _fields(request, depth_max=batches.DEPTH_MAX, json_only=True)
         writes = batches.parse_writes(
             fields,
-            reserved=RESERVED,
             value_bytes_max=self._settings.value_bytes_max,
         )
         now = self._wall_us()

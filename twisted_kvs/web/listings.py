@@ -71,7 +71,7 @@ def parse_following(query: bytes) -> tuple[Following, bool, str]:
     :raises TooLarge: if the prefix is longer than a key can be.
     """
     fields = parsing.parse_query(
-        query, "prefix", "since", "values", "all", "follow", "causal_payload"
+        query, "prefix", "since", "values", "all", "hidden", "follow", "causal_payload"
     )
     if fields.get("prefix"):
         _check("prefix", fields["prefix"])
@@ -80,6 +80,7 @@ def parse_following(query: bytes) -> tuple[Following, bool, str]:
         since=fields.get("since", ""),
         values=_boolean(fields, "values"),
         all=_boolean(fields, "all", default="false"),
+        hidden=_boolean(fields, "hidden") or fields.get("all") != "true",
     )
     return following, not _boolean(fields, "follow"), fields.get("causal_payload", "")
 

@@ -27,6 +27,7 @@ from twisted.logger import Logger
 from twisted_kvs.commands.keyspace import not_updated
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.causality import actor_name
+from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import (
     BadRequest,
     ConditionFailed,
@@ -331,11 +332,11 @@ class Load:
     ) -> None:
         hidden = {w.key: hidden[w.key] for w in writes if w.key in hidden}
         omitted = 0
-        merging = any(merges(write.value) for write in writes)
-        if hidden or merging:
+        new = any(merges(write.value) or is_marked(write.key) for write in writes)
+        if hidden or new:
             # A new node knows the version of its cluster only then (R29).
             await self._node.forwarder.ready()
-            if merging and self._node.forwarder.version < STEPS_PROTOCOL:
+            if new and self._node.forwarder.version < STEPS_PROTOCOL:
                 # Not 503: the load would try again for a long time.
                 raise BadRequest(str(not_updated()))
             if self._node.forwarder.version < ALL_PROTOCOL:

@@ -83,10 +83,15 @@ PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
         {"type": "string", "format": "kvs-checkpoint"},
         "Only what changed after this checkpoint; `now`: only future changes.",
     ),
+    "hidden": (
+        "query",
+        {"type": "boolean", "default": True},
+        "`false`: with `all`, no concurrent versions.",
+    ),
     "all": (
         "query",
         {"type": "boolean", "default": False},
-        "`true`: also what only a backup needs, such as concurrent versions.",
+        "`true`: also what only a backup needs: other databases, concurrent versions.",
     ),
     "follow": (
         "query",
@@ -296,7 +301,7 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
         ("prefix", "after", "limit", "delimiter", "values", "key"),
     ),
     "GET /v1/watch": RouteFacts(
-        {200: LINES}, ("prefix", "since", "values", "all", "follow")
+        {200: LINES}, ("prefix", "since", "values", "all", "hidden", "follow")
     ),
     "POST /v1/batch": RouteFacts({200: bodies.BatchStored}, bodies={JSON: Batch}),
     "POST /v1/bulk": RouteFacts({200: bodies.Loaded}, bodies={LINES: None}),

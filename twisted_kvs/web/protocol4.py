@@ -67,6 +67,7 @@ from .bodies import (
     VersionState,
 )
 from .kinds import parse_content
+from .names import key_of
 
 _REJECTIONS = {
     error.status: error.code
@@ -263,10 +264,11 @@ def _executed(
 
 
 def _entry(state: KeyState) -> Entry:
+    key = key_of(state, any_name=True)
     if state.deleted:
-        return Entry(state.key)
+        return Entry(key)
     return Entry(
-        state.key,
+        key,
         _value(state),
         _microseconds(state.expires or ""),
         state.etag or "",
