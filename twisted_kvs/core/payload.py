@@ -205,9 +205,9 @@ class PayloadCodec:
             raise BadCheckpoint(_NOT_A_CHECKPOINT) from None
         if not prefix.startswith(found.prefix):
             raise BadCheckpoint(
-                f"this checkpoint is for keys that begin with {in_words(found.prefix)}, "
-                f"expected one for all keys that begin with {in_words(prefix)}, "
-                "or none"
+                "this checkpoint is for keys that begin with "
+                f"{in_words(found.prefix)}, expected one for all keys that begin with "
+                f"{in_words(prefix)}, or none"
             )
         return found._replace(prefix=prefix)
 
