@@ -12,12 +12,12 @@ local function head(length, short, short_end, medium)
 end
 
 local function number(n)
+  if n >= -32 and n < 128 and n % 1 == 0 then return char(n % 256) end
   if n ~= numbers.whole(n) then
     local single = numbers.pack_float(n, 4)
     if numbers.unpack_float(single, 1, 4) == n then return "\202" .. single end
     return "\203" .. numbers.pack_float(n, 8)
   end
-  if n >= -32 and n < 128 then return char(n % 256) end
   local code, size = n < 0 and 0xd0 or 0xcc, 1
   while n >= 256 ^ size or n < -256 ^ size / 2 do code, size = code + 1, size * 2 end
   return char(code) .. pack_integer(n, size)

@@ -13,6 +13,7 @@ import hashlib
 import importlib.util
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -35,13 +36,14 @@ from .worker import HEADER, MEMORY_BYTES, OUT_OF_MEMORY
 
 CPU_S = 0.05
 """Limit for the scripts of a step and their commands; the node does nothing else."""
-WAIT_S = 2.0
+WAIT_S = 2
 """Limit for waiting, if the process gets no CPU time."""
 MESSAGE_BYTES_MAX = 8 * 2**20
 """Limit for a result, or one command; the node needs about 20 ms to pass it on."""
 LOGGED_BYTES_MAX = 1024
 _UNWINDING_S = 0.01
 """For a script that is told to end."""
+_decode = msgpack.Decoder(list[object]).decode
 _TOO_SLOW = f"the script has taken more than {CPU_S * 1000:.0f} ms of CPU time"
 
 
@@ -58,6 +60,11 @@ class _Child:
             raise InternalError("scripts need the package lupa, which is not installed")
         places = Path(__file__).with_name("worker.py"), Path(lupa.origin).parents[1]
         self._socket, theirs = socket.socketpair()
+        # A timeout of Python would double the system calls for each command.
+        for option in socket.SO_RCVTIMEO, socket.SO_SNDTIMEO:
+            self._socket.setsockopt(
+                socket.SOL_SOCKET, option, struct.pack("ll", WAIT_S, 0)
+            )
         with theirs:
             self._process = subprocess.Popen(  # noqa: S603 - no input of clients
                 [sys.executable, "-I", "-S", *map(str, places)],
@@ -80,13 +87,12 @@ class _Child:
     def has_ended(self) -> bool:
         return self._process.poll() is not None
 
-    def ask(self, message: bytes, left_s: float, until: float) -> tuple[bytes, float]:
+    def ask(self, message: bytes, left_s: float) -> tuple[bytes, float]:
         """
         Return the next message of the process, and the CPU time that it has taken.
 
-        :raises OSError: if the process has ended, or does not answer ``until`` then.
+        :raises OSError: if the process has ended, or is silent for ``WAIT_S``.
         """
-        self._socket.settimeout(max(until - time.monotonic(), 0.001))
         self._socket.sendall(HEADER.pack(len(message), left_s) + message)
         received = bytearray()
         self._receive(received, HEADER.size)
@@ -166,7 +172,7 @@ class LuaProcess:
         self._check_time(since_s, until)
         began = time.thread_time()
         while True:
-            answer = self._ask(message, since_s + CPU_S - self.spent_s, until)
+            answer = self._ask(message, since_s + CPU_S - self.spent_s)
             try:
                 match answer:
                     case [b"result", result]:
@@ -178,7 +184,7 @@ class LuaProcess:
             except Exception:
                 # Not by ending the process, since a new one takes long to start.
                 if answer[0] != b"limit":
-                    self._ask(msgpack.encode([]), _UNWINDING_S, until)
+                    self._ask(msgpack.encode([]), _UNWINDING_S)
                 raise
             finally:
                 now = time.thread_time()
@@ -204,22 +210,22 @@ class LuaProcess:
                 return True
         raise AssertionError("the process of scripts has sent an unknown request")
 
-    def _ask(self, message: bytes, left_s: float, until: float) -> list[object]:
+    def _ask(self, message: bytes, left_s: float) -> list[object]:
         assert self._child is not None
         try:
-            answer, took_s = self._child.ask(message, max(left_s, 0.001), until)
+            answer, took_s = self._child.ask(message, max(left_s, 0.001))
         except (OSError, TooLarge) as error:
             self.spent_s += max(left_s, 0)
             status = self._child.end()
             self._start()  # It gets ready while the node goes on.
             raise self._cause(error, status) from None
         self.spent_s += took_s
-        return msgpack.decode(answer, type=list[object])
+        return _decode(answer)
 
     def _cause(self, error: Exception, status: int | None) -> KVSError:
         if isinstance(error, KVSError):
             return error
-        if isinstance(error, TimeoutError):
+        if isinstance(error, BlockingIOError):
             return _starved()
         if status == -signal.SIGPROF:
             return _limit(_TOO_SLOW)

@@ -7,6 +7,8 @@ local modules = ...
 local encode, decode = modules.cmsgpack.encode, modules.cmsgpack.decode
 local SCRIPT, READ_ONLY = "@user_script", "Attempt to modify a readonly table"
 local KEPT_KB = 4096
+-- In place of an answer: the script must end.
+local END = encode({})
 
 local receive, send, out_of_memory, main
 -- Of the script that runs: its globals and libraries, the coroutine that runs, whether
@@ -24,7 +26,7 @@ local function ask(request)
   passed(true)
   send(encode(request))
   local message = receive()
-  ended = message == encode({})
+  ended = message == END
   passed(true)
   return decode(message)[1]
 end
