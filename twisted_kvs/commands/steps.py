@@ -87,7 +87,8 @@ def run_steps(
         outcome: Reply
         try:
             outcome = _run(step, keyspace)
-            more = keyspace.finish(step.value_bytes_max)
+            failed = step.whole and outcome and isinstance(outcome[-1], KVSError)
+            more = {} if failed else keyspace.finish(step.value_bytes_max)
             if edits and len(edits) + sum([k not in edits for k in more]) > WRITES_MAX:
                 break  # Only after a script; the step runs again with the next request.
             edits.update(more)
@@ -124,4 +125,6 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
             replies.append(command.run(keyspace, args))
         except RedisError as error:
             replies.append(error)
+            if step.whole:
+                break
     return replies + keyspace.messages

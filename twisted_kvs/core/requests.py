@@ -218,6 +218,8 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """They run only if these keys have not changed since they had these marks."""
     token: AccessToken | None = None
     """What the client may do; its node has verified that."""
+    whole: bool = False
+    """Whether an error of a command ends the step, which then writes nothing."""
 
 
 class RequestOptions(

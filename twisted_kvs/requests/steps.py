@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.steps import StepPlan
+from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.protocol import STEPS_PROTOCOL
 from twisted_kvs.core.requests import Needs, Operation, RequestOptions, Write
-from twisted_kvs.core.results import Changed, Rejected, Replied
+from twisted_kvs.core.results import Changed, Rejected, Replied, Result
 from twisted_kvs.replication.deciders import Deciders
 
 from .forwarding import Forwarder
@@ -72,22 +76,60 @@ class StepRequests:
         if self._forwarder.version < STEPS_PROTOCOL:
             return await self._optimistic.run(plans, payload, staleness_s, until=until)
         options = RequestOptions(
-            steps=tuple([one.step for one in plans]),
-            decided=way.needs is Needs.DECISION,
-            once=way.needs is Needs.MERGES,
-            ordered=way.ordered and not self._deciders.leads,
-            max_staleness_s=staleness_s,
+            steps=tuple([one.step for one in plans]), max_staleness_s=staleness_s
         )
         keys = tuple(map(Write, dict.fromkeys([k for one in plans for k in one.keys])))
         if len(keys) == 1 and any(one.uses_others for one in plans):
             keys = ()  # Else the replica would wait only for the writes of this key.
-        if way.needs is Needs.READS:
-            result = await self._reads.query(keys, payload, options, deadline=until)
-        else:
-            result = await self._writes.change(
-                Operation.STEPS, keys, payload, options, deadline=until
-            )
+        result = await self._send(keys, way, payload, options, until=until)
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | Changed), result
         return result
+
+    async def run_one(
+        self,
+        plan: StepPlan,
+        conditions: tuple[Write, ...],
+        payload: Payload,
+        options: RequestOptions,
+    ) -> Result:
+        """
+        Run the step of a client that has a payload, and maybe an id, of its own.
+
+        :param conditions: they only check; ``at`` of a rejection names one of them.
+        """
+        until = self._runtime.now() + self._runtime.settings.request_s
+        await self._forwarder.ready()
+        if self._forwarder.version < STEPS_PROTOCOL:
+            raise NotServing(
+                "commands can be sent over HTTP once all members of the cluster run "
+                "0.3.0 or later"
+            )
+        checked = {write.key for write in conditions}
+        others = [Write(key) for key in dict.fromkeys(plan.keys) if key not in checked]
+        way = Way(plan.needs, ordered=plan.needs is not Needs.READS)
+        options = replace(options, steps=(plan.step,))
+        keys = (*conditions, *others)
+        return await self._send(keys, way, payload, options, until=until)
+
+    def _send(
+        self,
+        keys: tuple[Write, ...],
+        way: Way,
+        payload: Payload,
+        options: RequestOptions,
+        *,
+        until: float,
+    ) -> Deferred[Result]:
+        options = replace(
+            options,
+            decided=way.needs is Needs.DECISION,
+            once=way.needs is Needs.MERGES,
+            ordered=way.ordered and not self._deciders.leads,
+        )
+        if way.needs is Needs.READS:
+            return self._reads.query(keys, payload, options, deadline=until)
+        return self._writes.change(
+            Operation.STEPS, keys, payload, options, deadline=until
+        )
