@@ -227,6 +227,21 @@ class WriteTests(AccessCase):
         self.assertEqual(self.batch(bearer("read"), inside).status, 403)
         self.assertEqual(self.node.calls, [])
 
+    def test_commands(self) -> None:
+        """Each command needs its right and its keys, and so does each condition."""
+        incr, get = ["INCR", "cart/n"], ["GET", "cart/n"]
+        both = bearer("read", "write", prefix="cart/")
+        for token, body in (
+            (bearer("read"), {"commands": [get, incr]}),
+            (bearer("write"), {"commands": [get]}),
+            (both, {"commands": [incr, ["SMOVE", "cart/s", "other", "a"]]}),
+            (both, {"commands": [incr], "if_match": {"other": "*"}}),
+        ):
+            text = json.dumps(body)
+            received = self.ask("POST", "/v1/commands", token, text, content_type=JSON)
+            self.assertEqual(received.status, 403)
+        self.assertEqual(self.ask("POST", "/v1/commands", None, "{}").status, 401)
+
     def test_conditions(self) -> None:
         """A condition needs the right to read, because its result reveals the value."""
         put = ("PUT", "/kv-store/cart/7")

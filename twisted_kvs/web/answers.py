@@ -14,7 +14,13 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.causality import Actor, actor_name
-from twisted_kvs.core.errors import KVSError, MethodNotAllowed, NotFound, Unauthorized
+from twisted_kvs.core.errors import (
+    ConditionFailed,
+    KVSError,
+    MethodNotAllowed,
+    NotFound,
+    Unauthorized,
+)
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
@@ -31,6 +37,7 @@ from twisted_kvs.core.results import (
     Listed,
     Read,
     Rejected,
+    Replied,
     Result,
 )
 from twisted_kvs.core.values import from_stored, media_type_of, unpack
@@ -38,7 +45,8 @@ from twisted_kvs.core.versions import etag, etag_of_name
 from twisted_kvs.node import Node
 
 from .api import Answer, Stream
-from .bodies import Listing, stamp, state_of, to_json, versions_of
+from .bodies import Listing, Ran, stamp, state_of, to_json, versions_of
+from .commands import Planned, results_of
 from .feed import LINES, FeedLines
 from .kinds import show
 
@@ -149,6 +157,29 @@ class Answers:
         changing = self._node.writes.change(operation, writes, payload, options)
         return changing.addCallback(self.write, operation, writes, options)
 
+    async def run(
+        self, planned: Planned, payload: Payload, options: RequestOptions
+    ) -> Answer:
+        """Run commands: 200; 412 if a condition fails, 400 if a command does."""
+        result = await self._node.steps.run_one(*planned, payload, options)
+        if isinstance(result, Rejected):
+            if result.code == ConditionFailed.code:
+                key = planned.conditions[result.at or 0].key
+                message = f"{key!r}: {result.message}"
+                result = msgspec.structs.replace(result, message=message, at=None)
+            return self._of_refusal(result, detailed=True)
+        assert isinstance(result, Replied | Changed), result
+        results = results_of(result.replies[0])
+        token = self._tokens.encode(result.payload)
+        if isinstance(results, KVSError):
+            status, body, _, _ = error_answer(results, detailed=True)
+            return Answer(status, body, tuple(self._headers(result, token, alone=True)))
+        headers = self._headers(result, token)
+        if isinstance(result, Changed) and result.executed:
+            headers += self._receipt(result)
+        ran = Ran(results=results, causal_payload=token)
+        return Answer(200, to_json(ran), tuple(headers))
+
     def put(self, key: str, value: bytes, payload: Payload) -> Deferred[Answer]:
         """Write a key: 201 or 200."""
         return self.change(Operation.PUT, (Write(key, value),), payload)
@@ -247,17 +278,19 @@ class Answers:
             fields = b'%b,"writes":[%b]' % (fields, results)
         else:
             headers.append(("KVS-Dot", dot))
-        wanted = self._node.members.replicas_wanted
-        headers.append(("KVS-Acks", f"{change.copies}/{wanted}"))
+        headers += self._receipt(change)
         if operation is Operation.PUT:
             status = done.statuses[0]
             headers.append(("ETag", f'"{etag_of_name(dot)}"'))
             if expires := writes[0].expires_at(done.ts):
                 headers.append((EXPIRES, stamp(expires)))
-        if change.repeated:
-            headers.append(("KVS-Repeated", "true"))
         body = b'{"result":"success",%b}\n' % fields
         return Answer(status, body, tuple(headers))
+
+    def _receipt(self, change: Changed) -> Iterator[tuple[str, str]]:
+        yield "KVS-Acks", f"{change.copies}/{self._node.members.replicas_wanted}"
+        if change.repeated:
+            yield "KVS-Repeated", "true"
 
     def _of_refusal(self, refusal: Rejected, *, detailed: bool) -> Answer:
         token = self._tokens.encode(refusal.payload)

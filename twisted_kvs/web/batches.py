@@ -215,8 +215,13 @@ def _condition(item: BatchWrite) -> tuple[str, ...] | None:
         return ()
     if isinstance(item.if_match, msgspec.UnsetType):
         return None
-    if item.if_match == "*":
+    return parse_expected(item.if_match)
+
+
+def parse_expected(if_match: str) -> tuple[str, ...]:
+    """Return ``Write.expects``; raise ``BadRequest`` if this is no condition."""
+    if if_match == "*":
         return ANY_VALUE
-    if not _ETAG.fullmatch(item.if_match):
+    if not _ETAG.fullmatch(if_match):
         raise BadRequest('if_match must be an ETag without its quotes, or "*"')
-    return (item.if_match,)
+    return (if_match,)

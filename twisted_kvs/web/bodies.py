@@ -7,7 +7,7 @@ most frequent ones as text; clients find all of them in ``GET /v1/openapi.json``
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypeAlias, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, TypeAlias, TypedDict, TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -210,6 +210,14 @@ class BatchStored(Success, frozen=True, kw_only=True):
     causal_payload: str
     timestamp: str | None
     writes: list[WriteResult]
+
+
+class Ran(Success, frozen=True, kw_only=True):
+    """The answer of ``POST /v1/commands``."""
+
+    results: list[Any] | None
+    """Of each command.  Null if the request is repeated, and they were long."""
+    causal_payload: str
 
 
 class Loaded(Success, frozen=True, kw_only=True):

@@ -21,6 +21,7 @@ from .answers import Answers
 from .api import Answer, Stream
 from .bodies import NodeDetails, Replicas, ViewUpdated, to_json
 from .bulk_lines import check_type
+from .commands import parse_commands
 from .conditions import (
     READ_HEADERS,
     parse_condition,
@@ -185,6 +186,24 @@ class ClientApi:
             if 0 < write.expires <= now:
                 raise BadRequest(f"writes[{at}]: expires is in the past", at=at)
         return self._execute(request, Operation.BATCH, writes, fields)
+
+    @app.route("/v1/commands", methods=["POST"])
+    @answers(Kind.BATCH, Right.KNOWN)  # The commands say which rights they need.
+    def commands(self, request: HttpRequest) -> Deferred[Answer]:
+        """Run commands on counters, hashes, sets and other keys, all or nothing."""
+        parse_condition(Operation.STEPS, request.headers)
+        parse_ttl(Operation.STEPS, request.headers)
+        parsing.parse_query(request.query, "causal_payload")
+        fields = _fields(request, json_only=True)
+        planned = parse_commands(
+            fields, request.token, value_bytes_max=self._settings.value_bytes_max
+        )
+        options = structs.replace(
+            parse_options(request.headers),
+            max_staleness_s=parse_staleness(request.headers),
+        )
+        payload = self._payload(request, fields)
+        return ensureDeferred(self._answers.run(planned, payload, options))
 
     @app.route("/v1/bulk", methods=["POST"])
     @answers(Kind.BULK, Right.WRITE, names=lambda _: (), in_pieces=True)

@@ -61,6 +61,8 @@ def parse_ttl(operation: Operation, headers: Mapping[bytes, bytes]) -> int:
     text = headers.get(b"kvs-ttl")
     if text is None:
         return 0
+    if operation is Operation.STEPS:
+        raise BadRequest("only a PUT has a KVS-TTL; send the command EXPIRE")
     if operation is not Operation.PUT:
         raise BadRequest("only a PUT has a KVS-TTL; batches and loads have ttl")
     if not (text.isdigit() and len(text) < 11 and 1 <= int(text) <= TTL_S_MAX):
@@ -94,6 +96,8 @@ def parse_condition(
     """
     if _CONDITIONS.isdisjoint(headers):
         return None
+    if operation is Operation.STEPS:
+        raise BadRequest("commands have if_match and if_none_match in their body")
     if operation is Operation.BATCH:
         raise BadRequest(
             "a batch has its conditions in its writes: if_match and if_none_match"

@@ -24,6 +24,7 @@ from twisted_kvs.metrics import Kind
 
 from . import bodies, parsing
 from .batches import STAMP, BatchWrite
+from .commands import Commands
 from .conditions import COPIES_MAX
 from .health_api import NotReady
 from .kinds import KindName
@@ -304,6 +305,9 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
         {200: LINES}, ("prefix", "since", "values", "all", "hidden", "follow")
     ),
     "POST /v1/batch": RouteFacts({200: bodies.BatchStored}, bodies={JSON: Batch}),
+    "POST /v1/commands": RouteFacts(
+        {200: bodies.Ran}, ("KVS-Max-Staleness",), {JSON: Commands}
+    ),
     "POST /v1/bulk": RouteFacts({200: bodies.Loaded}, bodies={LINES: None}),
     "GET /v1/versions/{key}": RouteFacts({200: bodies.Versions}, ("dot",)),
     "GET /v1/raw/{key}": RouteFacts({200: f"{BINARY} */*", 304: ""}),
@@ -366,6 +370,8 @@ def _schemas() -> dict[str, dict[str, object]]:
         "if_match": {"type": "string", "pattern": "^[!#-~]+$"},
         "if_none_match": STAR,
     }
+    schemas["Bytes"]["properties"]["base64"] = BASE64
+    schemas["Commands"]["properties"]["causal_payload"] = TOKEN
     return schemas
 
 

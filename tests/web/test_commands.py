@@ -1,0 +1,119 @@
+"""``POST /v1/commands``."""
+
+from __future__ import annotations
+
+import json
+
+from tests.web import test_kinds
+from tests.web.fakes import Received
+from tests.web.test_backups import JSON, PROXY, REPLICA
+from twisted_kvs.web.commands import COMMANDS_MAX, WORDS_MAX
+
+INCR = ["INCR", "n"]
+
+
+class CommandTests(test_kinds.KindCase):
+    """Three replicas and a proxy."""
+
+    def post(self, body: object, at: int = PROXY, **headers: str) -> Received:
+        """Send a body, or a list of commands."""
+        fields = {"commands": body} if isinstance(body, list) else body
+        text = json.dumps(fields).encode()
+        return self.http(at, "POST", "/v1/commands", text, content_type=JSON, **headers)
+
+    def test_results(self) -> None:
+        """Arguments and results are texts, numbers, lists, null, or base64."""
+        raw = {"base64": "/w=="}
+        pairs = [
+            (["incrby", "n", 2**62], 2**62),
+            (["INCRBYFLOAT", "f", 0.1], "0.1"),
+            (["HSET", "h", "base64", raw], 1),
+            (["HGETALL", "h"], ["base64", raw]),
+            (["HMGET", "h", "none"], [None]),
+            (["SADD", "s", "é"], 1),
+            (["SMEMBERS", "s"], ["é"]),
+            (["ZADD", "z", 1.5, "a", "inf", "b"], 2),
+            (["ZRANGE", "z", 0, -1, "WITHSCORES"], ["a", 1.5, "b", "inf"]),
+            (["ZMPOP", 1, "none", "MIN"], None),
+            (["SET", "k", "v"], "OK"),
+        ]
+        answer = self.post([command for command, _ in pairs])
+        self.assertEqual(answer.json["results"], [result for _, result in pairs])
+
+    def test_each_number_once(self) -> None:
+        """Without any payload, at whichever node."""
+        found = [self.post([INCR], at % 4).json["results"] for at in range(8)]
+        self.assertEqual(found, [[n] for n in range(1, 9)])
+
+    def test_all_or_nothing(self) -> None:
+        """An error names its command, and the others write nothing."""
+        self.post([INCR])
+        answer = self.post([INCR, ["SADD", "n", "a"], ["SET", "k", "v"]])
+        self.assertEqual((answer.status, answer.json["at"]), (400, 1))
+        self.assertIn("commands[1]: WRONGTYPE", answer.json["msg"])
+        self.assertEqual(self.post([["MGET", "n", "k"]]).json["results"], [["1", None]])
+
+    def test_payload(self) -> None:
+        """A node that lacks what the client has written says so."""
+        self.storm.weather.partition(0b0001)
+        token = self.post([INCR], REPLICA).json["causal_payload"]
+        body = {"commands": [["GET", "n"]], "causal_payload": token}
+        self.assertEqual(self.post(body, 1).headers["kvs-stale"], "true")
+        self.storm.weather.heal()
+        self.cluster.advance(5)
+        self.assertEqual(self.post(body, 1).json["results"], ["1"])
+
+    def test_repeated(self) -> None:
+        """With an Idempotency-Key a request counts once, at whichever node."""
+        first = self.post([INCR], idempotency_key="a", kvs_acks="3")
+        self.assertEqual(first.headers["kvs-acks"], "3/3")
+        for at in range(4):
+            again = self.post([INCR], at, idempotency_key="a")
+            self.assertEqual(again.json["results"], [1])
+            self.assertEqual(again.headers["kvs-repeated"], "true")
+        self.assertEqual(self.post([["DECR", "n"]], idempotency_key="a").status, 422)
+        long = [["SADD", "s", "x" * 300], ["SMEMBERS", "s"]]
+        self.post(long, REPLICA, idempotency_key="b")
+        self.assertIsNone(self.post(long, REPLICA, idempotency_key="b").json["results"])
+
+    def test_conditions(self) -> None:
+        """They may name any keys; a refusal names the key, and has its ETag."""
+        new = {"commands": [INCR], "if_none_match": {"n": "*"}}
+        self.assertEqual(self.post(new).status, 200)
+        refused = self.post(new)
+        self.assertEqual((refused.status, refused.json["msg"][:4]), (412, "'n':"))
+        etag = refused.headers["etag"].strip('"')
+        other = {"commands": [["INCR", "other"], INCR], "if_match": {"n": etag}}
+        self.assertEqual(self.post(other).json["results"], [1, 2])
+        self.assertEqual(self.post(other).status, 412)
+        self.assertEqual(self.post([INCR], if_match=f'"{etag}"').status, 400)
+
+    def test_bad_requests(self) -> None:
+        """The error names the cause."""
+        for body, words in (
+            ({}, "missing required field `commands`"),
+            ([], "length >= 1"),
+            ([[]], "$.commands[0]"),
+            (["INCR n"], "Expected `array`"),
+            ([["INCR", None]], "$.commands[0][1]"),
+            ([["INCR", {"base64": "?"}]], "base64"),
+            ([INCR, ["LPUSH", "k", 1]], "commands[1]: unknown command 'LPUSH'"),
+            ([["WATCH", "k"]], "unknown command"),
+            ([["INCR"]], "wrong number of arguments"),
+            ([["INCR", "update_view"]], "reserved"),
+            ([["INCRBY", "n", "x"]], "commands[0]: value is not an integer"),
+            ([["SADD", "s", "x" * 2**20, "y"]], "the limit is 1048576"),
+            ([["SADD", "s", *range(WORDS_MAX)]], f"the limit is {WORDS_MAX}"),
+            ([INCR] * (COMMANDS_MAX + 1), f"<= {COMMANDS_MAX}"),
+            ({"commands": [INCR], "if_match": {"n": None}}, "Expected `str`"),
+            ({"commands": [INCR], "if": {}}, "unknown field"),
+        ):
+            answer = self.post(body)
+            self.assertIn(answer.status, (400, 413))
+            self.assertIn(words, answer.json["msg"])
+        self.assertEqual(self.exported(REPLICA), {})
+
+    def test_while_the_last_release_runs(self) -> None:
+        """The client is told to finish the update."""
+        self.begin(older=True)
+        self.assertIn("once all members", self.post([INCR]).json["msg"])

@@ -1,0 +1,167 @@
+"""
+``POST /v1/commands``: commands of Redis that use keys, as one step (R30).
+
+As in a batch, all of them are executed or none: an error of one discards the others.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Annotated, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, unpack_reply
+from twisted_kvs.commands.steps import StepPlan, plan
+from twisted_kvs.commands.table import KEY_COMMANDS
+from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
+from twisted_kvs.core.keys import check_key, check_not_reserved
+from twisted_kvs.core.requests import WRITES_MAX, Needs, Write
+from twisted_kvs.core.values import is_readable
+
+from .batches import parse_expected
+from .parsing import Fields
+from .port.client_gate import check_writes
+
+COMMANDS_MAX, WORDS_MAX = 1000, 50_000
+"""With these, a request can write the largest hash."""
+
+
+class Bytes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """An argument or a result that is no text."""
+
+    base64: bytes
+
+
+Word: TypeAlias = str | int | float | Bytes
+
+
+class Commands(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Commands of Redis that use keys: all of them are executed, or none."""
+
+    commands: Annotated[
+        list[Annotated[list[Word], msgspec.Meta(min_length=1)]],
+        msgspec.Meta(min_length=1, max_length=COMMANDS_MAX),
+    ]
+    """Each is a name and its arguments."""
+    if_match: Annotated[dict[str, str], msgspec.Meta(max_length=WRITES_MAX)] = {}
+    """Only if these keys have these ETags; ``*``: any value."""
+    if_none_match: Annotated[
+        dict[str, Literal["*"]], msgspec.Meta(max_length=WRITES_MAX)
+    ] = {}
+    """Only if these keys have no value."""
+    causal_payload: str | None = None
+
+
+class Planned(NamedTuple):
+    """A request with commands, checked."""
+
+    step: StepPlan
+    conditions: tuple[Write, ...]
+
+
+_decode = msgspec.json.Decoder(Commands).decode
+
+
+def parse_commands(
+    fields: Fields, token: AccessToken | None, *, value_bytes_max: int
+) -> Planned:
+    """
+    Return what a request asks for.
+
+    :param fields: of its JSON body.
+    :raises KVSError: if it is invalid or not allowed; ``at`` names a bad command.
+    """
+    try:
+        body = _decode(msgspec.json.encode(fields))
+    except msgspec.ValidationError as error:
+        raise BadRequest(str(error)) from None
+    if (words := sum(map(len, body.commands))) > WORDS_MAX:
+        raise TooLarge(f"the commands have {words} words; the limit is {WORDS_MAX}")
+    calls = []
+    for at, command in enumerate(body.commands):
+        try:
+            calls.append(_call(command, value_bytes_max))
+            calls[-1].allowed(token)
+        except KVSError as error:
+            raise _of_command(at, error) from None
+    conditions = _conditions(body)
+    step, keys, needs = plan(calls, {}, token)
+    if token is not None:
+        for condition in conditions:
+            check_writes(token, [condition])
+    step = msgspec.structs.replace(step, whole=True)
+    needs = Needs.DECISION if conditions else needs
+    return Planned(StepPlan(step, keys, needs), conditions)
+
+
+def _call(words: list[Word], value_bytes_max: int) -> RedisCall:
+    name, *arguments = [
+        word.base64 if isinstance(word, Bytes) else str(word).encode() for word in words
+    ]
+    command = KEY_COMMANDS.get(name.upper())
+    if command is None or command.name == "watch":
+        raise BadRequest(
+            f"unknown command {name[:40].decode(errors='replace')!r}; expected one for "
+            "keys, strings, counters, hashes, sets or sorted sets"
+        )
+    command.check(len(words))
+    return RedisCall(command, arguments, value_bytes_max)
+
+
+def _conditions(body: Commands) -> tuple[Write, ...]:
+    if both := body.if_match.keys() & body.if_none_match.keys():
+        raise BadRequest(f"{min(both)[:200]!r} is in if_match and in if_none_match")
+    expected: Mapping[str, tuple[str, ...]] = {
+        **{key: parse_expected(etag) for key, etag in body.if_match.items()},
+        **dict.fromkeys(body.if_none_match, ()),
+    }
+    return tuple(
+        Write(check_not_reserved(check_key(key)), None, etags, checks_only=True)
+        for key, etags in expected.items()
+    )
+
+
+def _of_command(at: int, error: KVSError) -> KVSError:
+    kind = BadRequest if isinstance(error, RedisError) else type(error)
+    return kind(f"commands[{at}]: {str(error).removeprefix('ERR ')}", at=at)
+
+
+def results_of(packed: bytes) -> list[object] | KVSError | None:
+    """
+    Return the outcome of the step for JSON, or why it has written nothing.
+
+    :returns: None if it is repeated, and its outcome was too long to be kept (R22).
+    """
+    if not packed:
+        return None
+    outcome = unpack_reply(packed)
+    if isinstance(outcome, KVSError):
+        return outcome
+    assert isinstance(outcome, list), outcome
+    if isinstance(outcome[-1], KVSError):
+        return _of_command(len(outcome) - 1, outcome[-1])
+    return list(map(_result, outcome))
+
+
+def _result(reply: Reply) -> object:
+    """Return a reply in the shape that RESP2 has, so an object is always ``Bytes``."""
+    match reply:
+        case bytes():
+            return reply.decode() if is_readable(reply) else Bytes(reply)
+        case float() if math.isinf(reply):
+            return str(reply)
+        case Shaped():
+            return None if reply.shape is Shape.MISSING else _result(reply.items)
+        case dict():
+            return _result([one for pair in reply.items() for one in pair])
+        case list():
+            texts = [one for one in reply if isinstance(one, bytes)]
+            # Most long lists are all text; to check each item takes five times as long.
+            if len(texts) == len(reply) and is_readable(b" ".join(texts)):
+                return list(map(bytes.decode, texts))
+            return list(map(_result, reply))
+    return reply
