@@ -86,6 +86,55 @@ class Promises(SynchronousTestCase):
         self.assertEqual(self.wait(kvs.get("nothing", 5)), 5)
         self.assertIs(self.wait(kvs.read("nothing")), None)
 
+    def test_counters(self) -> None:
+        """Each increment returns the sum; the first time to live stays."""
+        kvs = self.connect()
+        self.assertEqual(self.wait(kvs.incr("n", ttl_s=timedelta(minutes=1))), 1)
+        expires = self.wait(kvs.read("n")).expires
+        self.assertEqual(self.wait(kvs.incr("n", -3, ttl_s=500)), -2)
+        self.assertEqual(self.wait(kvs.incr("n", 0.5)), -1.5)
+        found = self.wait(kvs.read("n"))
+        self.assertEqual((found.kind, found.value), ("counter", -1.5))
+        self.assertTrue(expires and found.expires == expires)
+
+    def test_collections(self) -> None:
+        """Members, fields and scores come back; bytes if they are no text."""
+        kvs, inf = self.connect(), float("inf")
+        for method, arguments, expected in (
+            ("add_members", ("s", "a", "b", 3), 3),
+            ("remove_members", ("s", "b", "c"), 1),
+            ("add_members", ("s",), 0),
+            ("members", ("s",), {"a", "3"}),
+            ("get", ("s",), ["3", "a"]),
+            ("set_fields", ("h", {"f": "v", "raw": b"\xff"}), 2),
+            ("get_field", ("h", "raw"), b"\xff"),
+            ("get", ("h",), {b"f": b"v", b"raw": b"\xff"}),
+            ("delete_fields", ("h", "raw"), 1),
+            ("get_field", ("h", "raw", "default"), "default"),
+            ("incr_field", ("h", "n", 2), 2),
+            ("get", ("h",), {"f": "v", "n": "2"}),
+            ("set_scores", ("z", {"a": inf, "b": 1, "c": 0}), 3),
+            ("incr_score", ("z", "b", 0.5), 1.5),
+            ("delete_scores", ("z", "c"), 1),
+            ("scores", ("z",), {"b": 1.5, "a": inf}),
+            ("get", ("z",), {"b": 1.5, "a": inf}),
+            ("run", (["ZRANK", "z", "a"], ("TYPE", "h")), [1, "hash"]),
+        ):
+            self.assertEqual(self.wait(getattr(kvs, method)(*arguments)), expected)
+
+    def test_a_hash_stays_a_hash(self) -> None:
+        """Neither update nor a call for another kind changes it."""
+        kvs = self.connect()
+        self.wait(kvs.set_fields("h", {"f": "v"}))
+        with self.assertRaisesRegex(BadRequest, "has a hash"):
+            self.wait(kvs.update("h", lambda values: values[0]))
+        with self.assertRaisesRegex(BadRequest, "^WRONGTYPE"):
+            self.wait(kvs.incr("h", ttl_s=5))
+        with self.assertRaisesRegex(BadRequest, "expected a list of words"):
+            self.wait(kvs.run("DEL", "h"))
+        found = self.wait(kvs.read("h"))
+        self.assertEqual((found.kind, found.expires), ("hash", None))
+
     def test_writes(self) -> None:
         """A write returns whether it created the key; a read has the write's ETag."""
         kvs = self.connect()
@@ -95,7 +144,7 @@ class Promises(SynchronousTestCase):
         found = self.wait(kvs.read("k"))
         self.assertEqual(
             found,
-            (2, second.etag, second.timestamp, second.node_id, None, 1, False),
+            (2, second.etag, second.timestamp, second.node_id, None, 1, False, ""),
         )
         acks = self.wait(kvs.put("k", 3, acks=3)).acks
         self.assertEqual(acks, 3)

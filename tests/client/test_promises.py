@@ -13,6 +13,7 @@ from twisted_kvs.client import (
     Client,
     NoReplicaReached,
     TwistedClient,
+    Unanswered,
 )
 
 from .memory import AsyncInMemory, InMemory, MemoryLoop, TwistedInMemory, World
@@ -44,6 +45,19 @@ class _InMemory(promises.Promises):
         # The second node has repeated the answer, so later calls begin with it.
         self.world.lose_answers(second)
         self.assertTrue(self.wait(kvs.delete("old")))
+
+    def test_increments_are_sent_once(self) -> None:
+        """Another node gets one only if the first cannot have it; reads go on."""
+        first, second, third, _ = self.names
+        kvs, reader = self.connect(first, second), self.connect(first, second)
+        for client in (kvs, reader):
+            self.wait(client.get("opens a connection"))
+        self.world.lose_answers(first)
+        with self.assertRaises(Unanswered):
+            self.wait(kvs.incr_field("k", "n"))
+        self.assertEqual(self.wait(reader.get_field("k", "n")), "1")
+        self.kill(third)
+        self.assertEqual(self.wait(self.connect(third, second).incr("other")), 1)
 
     def test_connections_that_nodes_have_closed(self) -> None:
         """A connection that was closed while idle does not delay the next call."""

@@ -50,6 +50,16 @@ def seconds(name: str, given: Any) -> float:
     raise wrong_type(name, given, "a number of seconds, or a timedelta")
 
 
+def whole_seconds(name: str, given: Any) -> int:
+    """Return a time to live.  Rounded down, a value would expire too early."""
+    ttl_s = seconds(name, given)
+    if not 0 < ttl_s < math.inf:
+        raise BadRequest(
+            f"got {ttl_s:g} s as {name}, expected a finite time above 0, or None"
+        )
+    return math.ceil(ttl_s)
+
+
 def whole_number(name: str, given: Any) -> int:
     """Return an ``int``."""
     try:

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from socket import SOCK_STREAM
 from typing import AnyStr, TypeVar, cast
 
 from . import batch as writes
-from . import calls, listing
+from . import calls, listing, merging
 from .arguments import Duration, Text
 from .awaiting import AsyncWatchStream, PendingResponse, all_pages, run
 from .base import _BaseClient
 from .http1 import Response
+from .merging import Word, Words
 from .mirror import Mirror
 from .nodes import NodeAddress
 from .pool import addresses, reason
@@ -91,6 +92,100 @@ class AsyncClient(_BaseClient["AsyncioConnection", asyncio.Semaphore]):
         return writes.AsyncBatch(
             lambda each: self._run(calls.write_batch(self._session, each, acks))
         )
+
+    async def incr(
+        self, key: Text, by: float = 1, *, ttl_s: Duration | None = None, acks: int = 1
+    ) -> Value:
+        """Add to a counter, and return the sum."""
+        steps = merging.incr(self._session, key, (), by, ttl_s=ttl_s, acks=acks)
+        return await self._run(steps)
+
+    async def add_members(
+        self, key: Text, *members: Word, ttl_s: Duration | None = None, acks: int = 1
+    ) -> int:
+        """Add members to a set; return how many are new."""
+        steps = merging.change(
+            self._session, "SADD", key, members, ttl_s=ttl_s, acks=acks
+        )
+        return await self._run(steps)
+
+    async def remove_members(self, key: Text, *members: Word, acks: int = 1) -> int:
+        """Remove members from a set; return how many were there."""
+        steps = merging.change(self._session, "SREM", key, members, acks=acks)
+        return await self._run(steps)
+
+    async def members(self, key: Text) -> set[Value]:
+        """Return the members of a set: ``str``, or ``bytes`` if it is no text."""
+        return await self._run(merging.members(self._session, key))
+
+    async def set_fields(
+        self,
+        key: Text,
+        fields: Mapping[Value, Word],
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
+    ) -> int:
+        """Write fields of a hash; return how many are new."""
+        steps = merging.change(
+            self._session, "HSET", key, fields, ttl_s=ttl_s, acks=acks
+        )
+        return await self._run(steps)
+
+    async def get_field(self, key: Text, field: Word, default: Value = None) -> Value:
+        """Return a field of a hash, or ``default``; ``get`` returns all."""
+        return await self._run(merging.get_field(self._session, key, field, default))
+
+    async def delete_fields(self, key: Text, *fields: Word, acks: int = 1) -> int:
+        """Delete fields of a hash; return how many were there."""
+        steps = merging.change(self._session, "HDEL", key, fields, acks=acks)
+        return await self._run(steps)
+
+    async def incr_field(
+        self,
+        key: Text,
+        field: Word,
+        by: float = 1,
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
+    ) -> Value:
+        """Add to a field of a hash, and return the sum."""
+        steps = merging.incr(self._session, key, (field,), by, ttl_s=ttl_s, acks=acks)
+        return await self._run(steps)
+
+    async def set_scores(
+        self,
+        key: Text,
+        scores: Mapping[Value, float],
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
+    ) -> int:
+        """Write members of a sorted set; return how many are new."""
+        steps = merging.change(
+            self._session, "ZADD", key, scores, ttl_s=ttl_s, acks=acks
+        )
+        return await self._run(steps)
+
+    async def incr_score(
+        self, key: Text, member: Word, by: float = 1, *, acks: int = 1
+    ) -> float:
+        """Add to the score of a member, and return the sum."""
+        return await self._run(merging.incr_score(self._session, key, member, by, acks))
+
+    async def delete_scores(self, key: Text, *members: Word, acks: int = 1) -> int:
+        """Remove members from a sorted set; return how many were there."""
+        steps = merging.change(self._session, "ZREM", key, members, acks=acks)
+        return await self._run(steps)
+
+    async def scores(self, key: Text) -> dict[Value, float]:
+        """Return the members of a sorted set with their scores, the lowest first."""
+        return await self._run(merging.scores(self._session, key))
+
+    async def run(self, *commands: Words, acks: int = 1) -> list[Value]:
+        """Run commands of Redis, all or nothing, and return their results."""
+        return await self._run(merging.run(self._session, commands, acks))
 
     def keys(self, prefix: Text = "", *, delimiter: str = "") -> AsyncIterator[str]:
         """Yield the keys with this prefix; see ``Client.keys``."""

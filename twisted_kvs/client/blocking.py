@@ -6,17 +6,18 @@ import os
 import select
 import socket
 import time
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from threading import BoundedSemaphore, Thread
 from typing import AnyStr, TypeVar
 
 from . import batch as writes
-from . import calls, listing
+from . import calls, listing, merging
 from .arguments import Duration, Text
 from .base import _BaseClient
 from .errors import NoNodeReached
 from .http1 import BadResponse, Response
+from .merging import Word, Words
 from .mirror import Mirror
 from .nodes import NodeAddress
 from .pool import CLOSED, addresses, reason
@@ -121,6 +122,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         :param function: called with a list of all concurrent values, the shown one
             first; empty if there is none.  Returns the new value.
         :raises ConditionFailed: if other clients write all the time.
+        :raises BadRequest: if the key has a counter, a hash, a set or a sorted set.
         """
         steps = update(self._session, key, function, ttl_s=ttl_s, acks=acks)
         return self._run(steps)
@@ -135,6 +137,110 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         return writes.Batch(
             lambda each: self._run(calls.write_batch(self._session, each, acks))
         )
+
+    def incr(
+        self, key: Text, by: float = 1, *, ttl_s: Duration | None = None, acks: int = 1
+    ) -> Value:
+        """
+        Add to a counter, and return the sum.
+
+        Like all changes of values that merge, it is not sent to a second node if the
+        first one does not answer: it raises ``Unanswered``.
+
+        :param ttl_s: the value expires after this time, unless it expires already.
+        :raises BadRequest: if the key has a value of another kind.
+        """
+        steps = merging.incr(self._session, key, (), by, ttl_s=ttl_s, acks=acks)
+        return self._run(steps)
+
+    def add_members(
+        self, key: Text, *members: Word, ttl_s: Duration | None = None, acks: int = 1
+    ) -> int:
+        """Add members to a set; return how many are new."""
+        steps = merging.change(
+            self._session, "SADD", key, members, ttl_s=ttl_s, acks=acks
+        )
+        return self._run(steps)
+
+    def remove_members(self, key: Text, *members: Word, acks: int = 1) -> int:
+        """Remove members from a set; return how many were there."""
+        return self._run(merging.change(self._session, "SREM", key, members, acks=acks))
+
+    def members(self, key: Text) -> set[Value]:
+        """Return the members of a set: ``str``, or ``bytes`` if it is no text."""
+        return self._run(merging.members(self._session, key))
+
+    def set_fields(
+        self,
+        key: Text,
+        fields: Mapping[Value, Word],
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
+    ) -> int:
+        """Write fields of a hash; return how many are new."""
+        steps = merging.change(
+            self._session, "HSET", key, fields, ttl_s=ttl_s, acks=acks
+        )
+        return self._run(steps)
+
+    def get_field(self, key: Text, field: Word, default: Value = None) -> Value:
+        """Return a field of a hash, or ``default``; ``get`` returns all."""
+        return self._run(merging.get_field(self._session, key, field, default))
+
+    def delete_fields(self, key: Text, *fields: Word, acks: int = 1) -> int:
+        """Delete fields of a hash; return how many were there."""
+        return self._run(merging.change(self._session, "HDEL", key, fields, acks=acks))
+
+    def incr_field(
+        self,
+        key: Text,
+        field: Word,
+        by: float = 1,
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
+    ) -> Value:
+        """Add to a field of a hash, and return the sum."""
+        steps = merging.incr(self._session, key, (field,), by, ttl_s=ttl_s, acks=acks)
+        return self._run(steps)
+
+    def set_scores(
+        self,
+        key: Text,
+        scores: Mapping[Value, float],
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
+    ) -> int:
+        """Write members of a sorted set; return how many are new."""
+        steps = merging.change(
+            self._session, "ZADD", key, scores, ttl_s=ttl_s, acks=acks
+        )
+        return self._run(steps)
+
+    def incr_score(
+        self, key: Text, member: Word, by: float = 1, *, acks: int = 1
+    ) -> float:
+        """Add to the score of a member, and return the sum."""
+        return self._run(merging.incr_score(self._session, key, member, by, acks))
+
+    def delete_scores(self, key: Text, *members: Word, acks: int = 1) -> int:
+        """Remove members from a sorted set; return how many were there."""
+        return self._run(merging.change(self._session, "ZREM", key, members, acks=acks))
+
+    def scores(self, key: Text) -> dict[Value, float]:
+        """Return the members of a sorted set with their scores, the lowest first."""
+        return self._run(merging.scores(self._session, key))
+
+    def run(self, *commands: Words, acks: int = 1) -> list[Value]:
+        """
+        Run commands of Redis, all or nothing, and return their results.
+
+        :param commands: each a list such as ``["ZRANK", "scores", "ann"]``.
+        :raises BadRequest: if one fails; ``at`` is its number, from 0.
+        """
+        return self._run(merging.run(self._session, commands, acks))
 
     def keys(self, prefix: Text = "", *, delimiter: str = "") -> Iterator[str]:
         """

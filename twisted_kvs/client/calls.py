@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import math
 import os
 from collections.abc import Mapping, Sequence
 
 from twisted_kvs.core.errors import BadRequest, KVSError, NotFound
 
-from .arguments import Text, seconds, text, whole_number
+from .arguments import Text, text, whole_number, whole_seconds
 from .results import (
     Fate,
     Found,
@@ -20,6 +19,7 @@ from .results import (
     Written,
     decode_value,
     encode_fields,
+    kind_of,
 )
 from .session import Call, Session, Steps, quote
 
@@ -38,7 +38,7 @@ def read(session: Session, key: Text) -> Steps[Found | None]:
     fields, headers = answer.fields, answer.headers
     if "value" not in fields:
         raise BadRequest(f"{key!r} is a reserved name, not a key")
-    value = fields["value"]
+    value = decode_value(fields)
     if headers.get("kvs-encoding") == "base64":
         value = decode_value({"base64": value})
     return Found(
@@ -49,6 +49,7 @@ def read(session: Session, key: Text) -> Steps[Found | None]:
         expires=headers.get("kvs-expires"),
         siblings=int(headers.get("kvs-siblings", 1)),
         stale="kvs-stale" in headers,
+        kind=kind_of(fields),
     )
 
 
@@ -98,7 +99,7 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
     call = Call(
         "POST",
         "/v1/batch",
-        writes=b"[%b]" % texts,
+        members=b'"writes":[%b]' % texts,
         headers=headers,
         prefix=writes[0]["key"],
     )
@@ -136,12 +137,14 @@ def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
                 shown=one["shown"],
                 deleted=one.get("deleted", False),
                 value=decode_value(one),
+                kind=kind_of(one),
             )
             for one in fields["versions"]
         ),
         decided_by=fields["decided_by"],
         etag=fields.get("etag") or "",
         write=write and Fate(write["fate"], tuple(write.get("held_by", ()))),
+        merged=decode_value(fields.get("merged", {})),
     )
 
 
@@ -159,11 +162,5 @@ def _converted(write: Write) -> Write:
     if "if_match" in write:
         fields["if_match"] = text("if_etag", write["if_match"])
     if "ttl" in write:
-        # Nodes take whole seconds.  Rounded down, a value would expire too early.
-        ttl_s = seconds("ttl_s", write["ttl"])
-        if not 0 < ttl_s < math.inf:
-            raise BadRequest(
-                f"got {ttl_s:g} s as ttl_s, expected a finite time above 0, or None"
-            )
-        fields["ttl"] = math.ceil(ttl_s)
+        fields["ttl"] = whole_seconds("ttl_s", write["ttl"])
     return fields

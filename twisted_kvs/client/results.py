@@ -15,6 +15,8 @@ Value: TypeAlias = Any
 encode_json = JSONEncoder(
     ensure_ascii=False, allow_nan=False, separators=(",", ":")
 ).encode
+_BASE64 = "+base64"
+_INFINITE = {float(text): text for text in ("inf", "-inf")}
 
 
 # Named tuples, because importing dataclasses takes as long as all the rest.
@@ -35,6 +37,8 @@ class Found(NamedTuple):
     """Number of concurrent versions; a read shows the latest."""
     stale: bool = False
     """Whether a newer value may exist that this session should see."""
+    kind: str = ""
+    """``counter``, ``hash``, ``set`` or ``zset``; empty for a plain value."""
 
 
 class Written(NamedTuple):
@@ -63,6 +67,8 @@ class Version(NamedTuple):
     deleted: bool
     """Whether it records a delete; its value is None."""
     value: Value
+    kind: str = ""
+    """As in ``Found``."""
 
 
 class Fate(NamedTuple):
@@ -79,10 +85,13 @@ class Versions(NamedTuple):
 
     versions: tuple[Version, ...]
     decided_by: str | None
-    """Why the first one won: ``timestamp`` or ``address``; None if it is alone."""
+    """Why the first one won: ``timestamp`` or ``address``; ``merge`` if reads show
+    several together; None if it is alone."""
     etag: str
     write: Fate | None
     """Of the write that was asked about."""
+    merged: Value = None
+    """What the versions show together, if they merge."""
 
 
 class Changes(NamedTuple):
@@ -156,12 +165,25 @@ def decode_json(
         raise KVSError(f"Python refuses a value in the answer: {why}") from None
 
 
-def encode_value(value: Value) -> dict[str, Value]:
+def to_base64(content: bytes | bytearray | memoryview) -> str:
+    """Return bytes as JSON has them."""
+    return b2a_base64(content, newline=False).decode()
+
+
+def encode_value(value: Value, kind: str = "") -> dict[str, Value]:
     """Return the fields that express a value in a request."""
     if isinstance(value, bytes | bytearray | memoryview):
-        text = b2a_base64(value, newline=False).decode()
-        return {"base64": text, "content_type": "application/octet-stream"}
-    return {"value": value}
+        return {"base64": to_base64(value), "content_type": "application/octet-stream"}
+    if kind == "zset":
+        value = {name: _INFINITE.get(score, score) for name, score in value.items()}
+    if kind in {"hash", "set", "zset"} and isinstance(next(iter(value)), bytes):
+        value, kind = _convert(value, kind, to_base64), kind + _BASE64
+    return {"kind": kind, "value": value} if kind else {"value": value}
+
+
+def kind_of(fields: Mapping[str, Value]) -> str:
+    """Return the kind in the state of a key; empty for a plain value."""
+    return str(fields.get("kind", "")).removesuffix(_BASE64)
 
 
 def decode_key(fields: dict[str, Value]) -> str:
@@ -175,4 +197,21 @@ def decode_value(fields: Mapping[str, Value]) -> Value:
     """Return the value in the state of a key; None if it is deleted."""
     if "base64" in fields:
         return a2b_base64(fields["base64"])
-    return fields.get("value")
+    value, kind = fields.get("value"), kind_of(fields)
+    if kind and kind != fields["kind"]:
+        value = _convert(value, kind, a2b_base64)
+    if kind == "zset":
+        scores = fields["value"].values()
+        numbers = [float(one) if one in _INFINITE.values() else one for one in scores]
+        return dict(zip(value or (), numbers, strict=True))
+    return value
+
+
+def _convert(value: Value, kind: str, convert: Callable[[Value], Value]) -> Value:
+    """Convert all names and contents of a collection."""
+    if kind == "set":
+        return [convert(member) for member in value]
+    return {
+        convert(name): convert(content) if kind == "hash" else content
+        for name, content in value.items()
+    }

@@ -143,18 +143,22 @@ class Call(NamedTuple):
     path: str
     body: bytes | None = None
     """JSON, sent as it is, without the payload."""
-    writes: bytes | None = None
-    """The JSON list of a batch."""
+    members: bytes | None = None
+    """Of a JSON object, without its braces; the payload is added."""
     headers: tuple[str, ...] = ()
     plain: bool = False
     """Whether the answer may lack the field ``result``."""
     prefix: str = ""
     """Of the keys that it is about: there, reads may join payloads."""
+    reads: bool = False
+    """Whether it changes nothing, although it is no GET."""
+    once: bool = False
+    """Whether it is not sent again if it may have been executed."""
 
     @property
     def changes(self) -> bool:
         """Whether this may change something."""
-        return self.method != "GET"
+        return self.method != "GET" and not self.reads
 
 
 class Session:
@@ -275,6 +279,8 @@ class Session:
                 refusal = outcome
             troubles[node.url] = str(outcome)
             self.nodes.failed(node)
+            if doubt is not None and call.once:
+                break
             tries += 1
             if tries % len(self.nodes) == 0:
                 if stale is not None or not self.nodes.answered:
@@ -401,11 +407,8 @@ class Session:
         if self._token is not None:
             lines.append(f"Authorization: Bearer {self._token}")
         body = call.body
-        if call.writes is not None:
-            body = b'{"causal_payload":"%b","writes":%b}' % (
-                payload.encode(),
-                call.writes,
-            )
+        if call.members is not None:
+            body = b'{"causal_payload":"%b",%b}' % (payload.encode(), call.members)
         elif body is None and len(payload) > PAYLOAD_HEADER_BYTES_MAX:
             body = encode_fields({"causal_payload": payload})
         elif body is None and payload:

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Coroutine,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from typing import Any, AnyStr, TypeVar, cast
 
 from twisted.internet.defer import (
@@ -28,11 +35,12 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from . import batch as writes
-from . import calls, listing
+from . import calls, listing, merging
 from .arguments import Duration, Text
 from .awaiting import AsyncWatchStream, PendingResponse, all_pages, run
 from .base import _BaseClient
 from .http1 import Response
+from .merging import Word, Words
 from .mirror import Mirror
 from .nodes import NodeAddress
 from .pool import reason
@@ -138,6 +146,99 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
         return writes.AsyncBatch(
             lambda each: self._run(calls.write_batch(self._session, each, acks))
         )
+
+    def incr(
+        self, key: Text, by: float = 1, *, ttl_s: Duration | None = None, acks: int = 1
+    ) -> Deferred[Value]:
+        """Add to a counter, and return the sum."""
+        steps = merging.incr(self._session, key, (), by, ttl_s=ttl_s, acks=acks)
+        return self._run(steps)
+
+    def add_members(
+        self, key: Text, *members: Word, ttl_s: Duration | None = None, acks: int = 1
+    ) -> Deferred[int]:
+        """Add members to a set; return how many are new."""
+        steps = merging.change(
+            self._session, "SADD", key, members, ttl_s=ttl_s, acks=acks
+        )
+        return self._run(steps)
+
+    def remove_members(self, key: Text, *members: Word, acks: int = 1) -> Deferred[int]:
+        """Remove members from a set; return how many were there."""
+        return self._run(merging.change(self._session, "SREM", key, members, acks=acks))
+
+    def members(self, key: Text) -> Deferred[set[Value]]:
+        """Return the members of a set: ``str``, or ``bytes`` if it is no text."""
+        return self._run(merging.members(self._session, key))
+
+    def set_fields(
+        self,
+        key: Text,
+        fields: Mapping[Value, Word],
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
+    ) -> Deferred[int]:
+        """Write fields of a hash; return how many are new."""
+        steps = merging.change(
+            self._session, "HSET", key, fields, ttl_s=ttl_s, acks=acks
+        )
+        return self._run(steps)
+
+    def get_field(
+        self, key: Text, field: Word, default: Value = None
+    ) -> Deferred[Value]:
+        """Return a field of a hash, or ``default``; ``get`` returns all."""
+        return self._run(merging.get_field(self._session, key, field, default))
+
+    def delete_fields(self, key: Text, *fields: Word, acks: int = 1) -> Deferred[int]:
+        """Delete fields of a hash; return how many were there."""
+        return self._run(merging.change(self._session, "HDEL", key, fields, acks=acks))
+
+    def incr_field(
+        self,
+        key: Text,
+        field: Word,
+        by: float = 1,
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
+    ) -> Deferred[Value]:
+        """Add to a field of a hash, and return the sum."""
+        steps = merging.incr(self._session, key, (field,), by, ttl_s=ttl_s, acks=acks)
+        return self._run(steps)
+
+    def set_scores(
+        self,
+        key: Text,
+        scores: Mapping[Value, float],
+        *,
+        ttl_s: Duration | None = None,
+        acks: int = 1,
+    ) -> Deferred[int]:
+        """Write members of a sorted set; return how many are new."""
+        steps = merging.change(
+            self._session, "ZADD", key, scores, ttl_s=ttl_s, acks=acks
+        )
+        return self._run(steps)
+
+    def incr_score(
+        self, key: Text, member: Word, by: float = 1, *, acks: int = 1
+    ) -> Deferred[float]:
+        """Add to the score of a member, and return the sum."""
+        return self._run(merging.incr_score(self._session, key, member, by, acks))
+
+    def delete_scores(self, key: Text, *members: Word, acks: int = 1) -> Deferred[int]:
+        """Remove members from a sorted set; return how many were there."""
+        return self._run(merging.change(self._session, "ZREM", key, members, acks=acks))
+
+    def scores(self, key: Text) -> Deferred[dict[Value, float]]:
+        """Return the members of a sorted set with their scores, the lowest first."""
+        return self._run(merging.scores(self._session, key))
+
+    def run(self, *commands: Words, acks: int = 1) -> Deferred[list[Value]]:
+        """Run commands of Redis, all or nothing, and return their results."""
+        return self._run(merging.run(self._session, commands, acks))
 
     def keys(self, prefix: Text = "", *, delimiter: str = "") -> AsyncIterator[str]:
         """Yield the keys with this prefix; see ``Client.keys``."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-from twisted_kvs.core.errors import ConditionFailed
+from twisted_kvs.core.errors import BadRequest, ConditionFailed
 
 from . import batch as writes
 from . import calls
@@ -32,11 +32,17 @@ def update(
 
     :returns: the new value.
     :raises ConditionFailed: if it still changes when the session's time is over.
+    :raises BadRequest: if it has a value that merges, which would become plain JSON.
     """
     until = session.now() + session.timeout_s
     while True:
         part, found = yield from _look(session, key, until)
         read = part.payload
+        if kind := next((v.kind for v in found.versions if v.shown and v.kind), ""):
+            raise BadRequest(
+                f"the key has a {kind}, and update would make plain JSON of it; use "
+                f"the calls for a {kind}, or put"
+            )
         value = function([one.value for one in found.versions if not one.deleted])
         # A node that may lack writes checks no condition.
         checks = not part.stale

@@ -26,7 +26,15 @@ from .errors import NoNodeReached
 from .http1 import BODY_BYTES_MAX, BadResponse, Response
 from .nodes import NodeAddress
 from .pool import CLOSED
-from .results import Changes, Found, Value, decode_json, decode_key, decode_value
+from .results import (
+    Changes,
+    Found,
+    Value,
+    decode_json,
+    decode_key,
+    decode_value,
+    kind_of,
+)
 from .session import (
     ANSWER_S,
     DONE_NOTHING,
@@ -245,6 +253,7 @@ def _found(fields: dict[str, Value], line: bytes) -> Found | None:
         expires=fields.get("expires"),
         siblings=fields.get("siblings", 1),
         stale=False,
+        kind=kind_of(fields),
     )
 
 
