@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -42,6 +43,72 @@ class _WithNodes(SynchronousTestCase):
     def settle(self) -> None:
         """Wait until all nodes have the same writes."""
         self.world.wait(lambda: False, 5.0)
+
+
+class MergingTests(_WithNodes):
+    """Counters, sets and hashes."""
+
+    def test_commands(self) -> None:
+        """Each prints its result alone; reads name the kind."""
+        for command, printed in (
+            ("incr n", "1"),
+            ("incr n -3 --ttl 100", "-2"),
+            ("incr n 0.5", "-1.5"),
+            ("incr big 9007199254740993", "9007199254740993"),
+            ("members s --add b --add a --remove c", "removed 0, added 2"),
+            ("members s", "a\nb"),
+            ("field h f v", "created"),
+            ("field h f", "v"),
+            ("field h f --delete", "deleted"),
+            ("incr h 2 --field n", "2"),
+            ("get h", '{"n": "2"}'),
+            ("run zadd z -inf m", "1"),
+            ("run zrange z 0 -1 withscores --json", '["m", "-inf"]'),
+            ("ls --kinds", "big (counter)\nh (hash)\nn (counter)\ns (set)\nz (zset)"),
+        ):
+            self.assertEqual(self.kvs(*command.split()).stdout, f"{printed}\n")
+        self.assertIn("a hash", self.kvs("get", "h").stderr)
+        self.assertEqual(
+            json.loads(self.kvs("get", "--json", "z").stdout)["kind"], "zset"
+        )
+
+    def test_errors(self) -> None:
+        """No value is status 1, a wrong kind or number status 2."""
+        self.kvs("incr", "n")
+        for command in ("members s", "field h f", "field h f --delete", "run get k"):
+            self.kvs(*command.split(), status=1)
+        for command in ("members n", "incr n nan", "run lpush l a", "resolve n 1"):
+            self.kvs(*command.split(), status=2)
+
+    def test_bytes(self) -> None:
+        """They are printed as they are, and in JSON as the API has them."""
+        self.kvs("field", "h", "f", os.fsdecode(b"\xff"))
+        self.assertEqual(self.kvs("field", "h", "f").stdout_bytes, b"\xff\n")
+        state = json.loads(self.kvs("get", "--json", "h").stdout)
+        self.assertEqual(
+            (state["kind"], state["value"]), ("hash+base64", {"Zg==": "/w=="})
+        )
+
+    def test_why(self) -> None:
+        """No version is said to have won if they are joined."""
+        sides = [
+            {"kind": "counter", "value": n, "node_id": n, "shown": True} for n in (2, 3)
+        ]
+        merged = {"kind": "counter", "value": 5}
+        answer = {
+            "decided_by": "merge",
+            "etag": "x",
+            "merged": merged,
+            "versions": sides,
+        }
+        self.assertEqual(
+            explain(answer).splitlines(),
+            [
+                "counter 5: merged from 2 concurrent versions",
+                "  counter 2 (node 2)",
+                "  counter 3 (node 3)",
+            ],
+        )
 
 
 class KeyTests(_WithNodes):

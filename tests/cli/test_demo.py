@@ -245,9 +245,9 @@ class DemoTests(SynchronousTestCase):
 
     def test_things_to_try(self) -> None:
         """The examples fit the number of nodes, and TLS."""
-        self.assertEqual(things_to_try(self.plans[:1], "kvs").count(":8081"), 3)
+        self.assertEqual(things_to_try(self.plans[:1], "kvs").count(":8081"), 5)
         secured = things_to_try(self.plans, "kvs", "my ca.crt")
-        self.assertEqual(secured.count("KVS_CA='my ca.crt' kvs "), 2)
+        self.assertEqual(secured.count("KVS_CA='my ca.crt' kvs "), 4)
         self.assertIn("curl --cacert 'my ca.crt' https:", secured)
         self.assertIn("redis-cli --tls --cacert 'my ca.crt' -p 8085", secured)
         text = welcome(self.plans[:1], 3, page_port=8082, to_try="")

@@ -12,7 +12,7 @@ import click
 from twisted_kvs.client import Client, Value
 from twisted_kvs.client.session import quote
 
-from .asking import NoValue, asks
+from .asking import BadInput, NoValue, asks
 from .exact_json import to_json
 from .terminal import echo
 from .values import ValueCommand, json_option, parse_value, raw_option
@@ -45,7 +45,9 @@ def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
         echo(to_json(answer))
         return
     echo(explain(answer))
-    if len(answer["versions"]) > 1:
+    # Versions that merge need no help, and VALUE would be a plain one.
+    first, *others = answer["versions"] or [{}]
+    if others and "merged" not in answer and "kind" not in first:
         command = f"kvs resolve {shlex.quote(key)} VALUE"
         echo(f"kvs: replace them all with: {command}", err=True)
 
@@ -62,7 +64,13 @@ def resolve(
     """Replace all concurrent versions of KEY by VALUE.  "-" is standard input."""
     given = parse_value(value, raw=raw, from_json=from_json)
     # The write comes after all that this session has read: each of the versions.
-    count = len(client.versions(key).versions)
+    versions = client.versions(key).versions
+    if kind := next((one.kind for one in versions if one.shown and one.kind), ""):
+        raise BadInput(
+            f"{key!r} has a {kind}, and its next change replaces all versions; to "
+            "write a plain value in its place, use: kvs put"
+        )
+    count = len(versions)
     if not count:
         raise NoValue(f"no value for {key!r}")
     written = client.put(key, given)
@@ -82,6 +90,9 @@ def _lines(answer: dict[str, Value]) -> Iterator[str]:
         when = f"{at:%Y-%m-%d %H:%M:%S} UTC (node {first['node_id']})"
         what = "deleted" if first.get("deleted") else f"{_named(first)}: written"
         yield f"{what} {when}; no concurrent write"
+    if "merged" in answer:
+        yield from _merged(answer)
+        others = []
     for other in others:
         later_s = float(first["timestamp"]) - float(other["timestamp"])
         reason = (
@@ -100,6 +111,19 @@ def _lines(answer: dict[str, Value]) -> Iterator[str]:
         yield f"{write['dot']}: {FATES[write['fate']]}{where}"
 
 
+def _merged(answer: dict[str, Value]) -> Iterator[str]:
+    merged, versions = answer["merged"], answer["versions"]
+    what = "no value" if merged.get("deleted") else _named(merged)
+    yield f"{what}: merged from {len(versions)} concurrent versions"
+    for one in versions:
+        lost = "; not part of it" if answer["etag"] and _has_lost(one) else ""
+        yield f"  {_named(one)} (node {one['node_id']}){lost}"
+
+
+def _has_lost(version: dict[str, Value]) -> bool:
+    return not (version["shown"] or version.get("deleted"))
+
+
 def _seconds(seconds: float) -> str:
     return f"{seconds:.2f} s" if seconds >= 0.01 else f"{1000 * seconds:.3f} ms"
 
@@ -112,4 +136,4 @@ def _named(version: dict[str, Value]) -> str:
     text = to_json(version["value"])
     if len(text) > SHOWN_CHARACTERS:
         text = text[:SHOWN_CHARACTERS] + "..."
-    return text
+    return f"{version['kind']} {text}" if "kind" in version else text

@@ -11,7 +11,7 @@ from .demo_plan import HOST
 
 def things_to_try(nodes: Sequence[NodePlan], kvs: str, ca: str | None = None) -> str:
     """
-    Return commands to paste: write at one node, read at others.
+    Return commands to paste: write at one node, read at others, count at two.
 
     :param kvs: how a shell starts the ``kvs`` command.
     :param ca: file that certifies the nodes, if they use TLS.
@@ -26,6 +26,8 @@ def things_to_try(nodes: Sequence[NodePlan], kvs: str, ca: str | None = None) ->
         (
             f"  {kvs} put --node {first.name} greeting hello",
             f"  {kvs} get --node {last.name} greeting",
+            f"  {kvs} incr --node {first.name} visits",
+            f"  {kvs} incr --node {nodes[min(2, len(nodes) - 1)].name} visits",
             f"  curl {option}{scheme}://{second.name}/kv-store/greeting",
             f"  redis-cli {secured}-p {first.redis_port} get greeting",
         )
@@ -68,6 +70,8 @@ def welcome(
             "Try, in another terminal:",
             "",
             to_try,
+            "",
+            "Count on both sides of a cut: after heal, all nodes have the sum.",
             "",
             f"Logs: {nodes[0].log.parent}/*.log",
             "Stop all: Ctrl-C",

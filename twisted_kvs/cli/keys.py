@@ -22,10 +22,10 @@ BATCH_WRITES = 500
 def state(key: str, found: Found) -> dict[str, Value]:
     """Return the state of a key as the API writes it."""
     fields = {"key": key, **found._asdict()}
-    del fields["value"]
+    del fields["value"], fields["kind"]
     if found.expires is None:
         del fields["expires"]
-    return fields | encode_value(found.value)
+    return fields | encode_value(found.value, found.kind)
 
 
 @click.command()
@@ -41,6 +41,11 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     is_bytes = isinstance(value, bytes)
     if as_json:
         value = to_json(state(key, found))
+    elif found.kind:
+        fields = state(key, found)
+        value = to_json(fields["value"])
+        if not raw:
+            echo(f"kvs: this is a {fields['kind']}", err=True)
     elif not isinstance(value, str | bytes):
         value = to_json(value)
     echo(value, nl=as_json or not (raw or is_bytes))
@@ -159,9 +164,20 @@ def _delete_all(client: Client, prefix: str) -> int:
     is_flag=True,
     help="List only keys with several concurrent versions, in folders, too.",
 )
+@click.option(
+    "--kinds",
+    is_flag=True,
+    help="Mark counters, hashes and sets; this reads the values.",
+)
 @asks
 def ls(
-    client: Client, prefix: str, recursive: bool, conflicts: bool, as_json: bool
+    client: Client,
+    prefix: str,
+    *,
+    recursive: bool,
+    conflicts: bool,
+    kinds: bool,
+    as_json: bool,
 ) -> None:
     """
     List the keys that begin with PREFIX.
@@ -169,7 +185,7 @@ def ls(
     Keys with a "/" after PREFIX are shown as folders, which end with "/".  With --json,
     each line is an object with up to 1000 keys.
     """
-    query = f"/v1/keys?values=false&limit=1000&prefix={quote(prefix)}"
+    query = f"/v1/keys?values={json.dumps(kinds)}&limit=1000&prefix={quote(prefix)}"
     if not (recursive or conflicts):
         query += "&delimiter=/"
     after: str | None = ""
@@ -179,8 +195,9 @@ def ls(
         if conflicts:
             page["keys"] = [state for state in page["keys"] if "siblings" in state]
         if as_json:
-            echo(json.dumps(page, ensure_ascii=False))
+            echo(to_json(page))
             continue
         names = [state["key"] for state in page["keys"]] + page["prefixes"]
+        marks = {s["key"]: f" ({s['kind']})" for s in page["keys"] if "kind" in s}
         for name in sorted(names, key=str.encode):
-            echo(name)
+            echo(name + marks.get(name, ""))

@@ -74,6 +74,9 @@ def _as_text(changes: Changes) -> Iterator[str]:
     for key, found in changes.keys.items():
         if found is None:
             yield f"{key} deleted"
+        elif found.kind:
+            fields = state(key, found)
+            yield f"{key} = {fields['kind']} {to_json(fields['value'])}"
         elif isinstance(found.value, bytes):
             yield f"{key} = {len(found.value)} bytes"
         else:
