@@ -100,6 +100,24 @@ class DemoPageTests(BrowserCase):
         self.browser.click_first("#versions button")
         self.shows_not("#versions", "won over")
 
+    def test_counting(self) -> None:
+        """Both sides count, and the sum appears; it cannot be saved as plain JSON."""
+        self.browser.click("Cut node 2 off")
+        self.shows("h1", CUT)
+        for node in (0, 2, 2, 0, 2):
+            self.browser.click(f"Count at node {node}")
+        self.shows(".side", "\u20682")
+        self.shows(".gap + .side", "\u20683")
+        self.browser.click("Heal the network")
+        self.shows("#versions", "merged into counter \u20685")
+        self.shows("#value", "5")
+        self.assertTrue(self.browser.run("return $('edit').hidden"))
+        self.check_page()
+        self.browser.click("New key")
+        self.browser.find("#new-key").send_keys("visits")
+        self.browser.click("Save")
+        self.shows("#entry-message", "This key has a counter")
+
     def test_cut_at_once(self) -> None:
         """A cut shows long before the nodes themselves believe each other dead."""
         self.assertLess(self.browser.run("return ORDER_MS"), AT_ONCE_MS)

@@ -2,6 +2,7 @@
 
 const ORDER_MS = 200;
 const WRITTEN_KEY = "colour";
+const COUNTED_KEY = "visits";
 // Not red or green: these look like a state of the node, and some people see them as one.
 const COLOURS = ["blue", "orange", "purple", "gold", "deeppink"];
 
@@ -67,9 +68,13 @@ function drawDemo(nodes) {
   $("kill").classList.toggle("danger", !isDown);
   $("kill").classList.toggle("main", isDown);
   writers().forEach((node, index) => {
-    const button = $(["one", "other"][index]);
-    button.disabled = node === undefined;
-    if (node !== undefined) say(button.id, `Write at node ${node}`);
+    const side = ["one", "other"][index];
+    const [button, counter] = [$(side), $(`count-${side}`)];
+    button.disabled = counter.disabled = node === undefined;
+    if (node !== undefined) {
+      say(button.id, `Write at node ${node}`);
+      say(counter.id, `Count at node ${node}`);
+    }
     button.classList.toggle("main", !isDown && isCut && !differ);
   });
   $("cut").classList.toggle("main", !isDown && (!isCut || differ));
@@ -77,10 +82,13 @@ function drawDemo(nodes) {
 
 function hintOf(nodes) {
   const isCut = demo.cut.length > 0;
+  const counts = opened?.current?.kind === "counter";
+  if (isCut && doDiffer(nodes) && counts) return "Each side goes on counting. Heal the network, and all nodes will have the sum.";
   if (isCut && doDiffer(nodes)) return "Each side goes on with its own value. Heal the network, and they will agree without your help.";
-  if (isCut) return `${capitalize(listNodes(demo.cut))} cannot reach the others, and needs no permission from them. Write on both sides.`;
+  if (isCut) return `${capitalize(listNodes(demo.cut))} cannot reach the others, and needs no permission from them. Write or count on both sides.`;
   if (demo.running.length < nodes.length) return "Write at the others, then start it again: it gets what it has missed.";
   const [first, second] = opened?.versions ?? [];
+  if (opened?.merged) return `The versions merged into ${opened.current.shownAs.name}: no change is lost, and none counts twice.`;
   if (second) return `${first.shownAs.name} won over ${second.shownAs.name}. Nothing is lost: both are kept until you choose one.`;
   return "A key-value store without a leader: every node takes writes, even when it is cut off. " +
     `Try it: cut node ${target()} off, then write on both sides.`;
@@ -100,6 +108,16 @@ async function writeSide(index) {
   follow(WRITTEN_KEY);
 }
 
+async function countSide(index) {
+  await ask("/v1/commands", {
+    node: writers()[index],
+    method: "POST",
+    headers: { "Content-Type": "application/json" },
+    body: JSON.stringify({ commands: [["INCR", COUNTED_KEY]] }),
+  });
+  follow(COUNTED_KEY);
+}
+
 const BUTTONS = {
   cut: () => order(demo.cut.length ? "heal" : `cut ${target()}`),
   one: () => writeSide(0),
@@ -109,3 +127,7 @@ const BUTTONS = {
 for (const [id, work] of Object.entries(BUTTONS)) {
   $(id).onclick = () => act("order", work, $(id).textContent);
 }
+// Each click counts, also the second one of a double click.
+["count-one", "count-other"].forEach((id, index) => {
+  $(id).onclick = () => act("order", () => countSide(index), Symbol());
+});

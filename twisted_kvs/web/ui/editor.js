@@ -33,8 +33,10 @@ const change = (fields) => act("entry", async () => {
 });
 const keep = ({ shownAs, expires }) => change({ ...shownAs.fields, expires });
 
+const valueOf = ({ etag, current }) => (etag ? current : undefined);
+
 function openEditor(from) {
-  const first = from.versions.find((version) => version.shown);
+  const first = valueOf(from);
   const { kind, text, fields } = first?.shownAs ?? { kind: "text", text: "" };
   // A text field would change these line ends.
   const isJson = kind === "JSON" || text.includes("\r");
@@ -58,9 +60,13 @@ function mustStay() {
 
 // Another client was faster.  What was typed stays, and may replace the newer value.
 async function meetNewer(key) {
-  editing = { ...await fetchVersions(key), text: editing.text };
+  const newer = await fetchVersions(key);
+  const { deleted, shownAs } = valueOf(newer) ?? { deleted: true };
+  if (shownAs?.merges) {
+    throw new Refusal(412, `This key has a ${shownAs.kind}. Delete it before you write a plain value there.`);
+  }
+  editing = { ...newer, text: editing.text };
   drawEntry();
-  const { deleted, shownAs } = editing.versions.find((version) => version.shown) ?? { deleted: true };
   throw new Refusal(412, `Meanwhile this key ${deleted ? "was deleted" : `got the value ${shownAs.name}`}. ` +
     "Save again to replace that with your text, or cancel to keep it.");
 }
@@ -85,7 +91,7 @@ $("editor").onsubmit = (event) => {
         throw new Refusal(0, `This is not JSON: ${error.message}`);
       }
     }
-    const expires = editing.versions.find((version) => version.shown)?.expires;
+    const expires = valueOf(editing)?.expires;
     remember(await write(key, { json: kind === "JSON" ? text : JSON.stringify(text), expires,
       ...condition(editing.etag) }, { payload: editing.causal_payload })
       .catch((error) => (error.status === 412 ? meetNewer(key) : Promise.reject(error))));

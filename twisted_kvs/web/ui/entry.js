@@ -39,13 +39,15 @@ async function fetchVersions(key) {
   const path = `/v1/versions/${encodeURIComponent(key)}`;
   const text = await (await ask(path, { headers: inSession() })).text();
   const state = JSON.parse(text);
-  const exact = parseExactly(text).versions;
+  const exact = parseExactly(text);
   await Promise.all(state.versions.map(async (version, index) => {
-    version.shownAs = describeValue({ ...version, value: exact[index].value });
+    version.shownAs = describeValue({ ...version, value: exact.versions[index].value });
     const { write } = await fetchJson(`${path}?dot=${encodeURIComponent(version.dot)}`);
     version.heldBy = write.held_by.map(Number);
   }));
-  return { key, ...state };
+  // What the key shows: its first version, or what they make together.
+  const current = state.merged ? { ...state.merged, shownAs: describeValue(exact.merged) } : state.versions[0];
+  return { key, current, ...state };
 }
 
 // Shows the key that the address names, unless the editor has text that would be lost.
@@ -62,7 +64,8 @@ function openKey() {
 
 function drawEntry() {
   const versions = (opened?.versions ?? []).slice(0, VERSIONS_SHOWN);
-  const [first, ...others] = versions;
+  const first = opened?.current;
+  const others = opened?.merged ? [] : versions.slice(1);
   const name = editing ? editing.key : opened?.key ?? shownKey();
   $("entry").hidden = !editing && name === null;
   $("close").hidden = place.key === null;
@@ -76,14 +79,17 @@ function drawEntry() {
   say("value", text.slice(0, LETTERS_SHOWN));
   say("about", !first ? "" : (isLong ? `Too long to edit here: these are the first ${
     count(LETTERS_SHOWN, "character")} of ${text.length.toLocaleString("en")}. ` : "") +
+    (first.shownAs.merges ? `A ${first.shownAs.kind}: it merges, and cannot be edited here. ` : "") +
     (first.deleted && first.expires ? `Expired at ${timeOf(first.expires)}`
-      : `${first.deleted ? "Deleted" : "Written"} at ${timeOf(first.timestamp)} by node ${first.node_id}` +
+      : (opened.merged ? `Merged from ${count(opened.versions.length, "version")}`
+        : `${first.deleted ? "Deleted" : "Written"} at ${timeOf(first.timestamp)} by node ${first.node_id}`) +
         (first.expires ? `, expires at ${timeOf(first.expires)}` : "")));
   const hasValue = first !== undefined && !first.deleted;
   $("delete").hidden = !hasValue;
-  $("edit").hidden = isLong || first?.shownAs.kind === "bytes";
+  $("edit").hidden = isLong || first?.shownAs.kind === "bytes" || Boolean(first?.shownAs.merges);
   say("edit", hasValue ? "Edit" : "Write a value");
   show($("versions"), ...others.map((other) => html("p", { class: "reason" }, reason(first, other))),
+    ...(opened?.merged ? [html("p", { class: "reason" }, howMerged(versions))] : []),
     ...(opened?.versions.length > VERSIONS_SHOWN ? [`${VERSIONS_SHOWN} of ${opened.versions.length} versions`] : []),
     // Above the story, which loses a line when a node hands its copy back.
     ...(others.length ? [html("div", { class: "row" },
@@ -102,6 +108,14 @@ function reason(first, other) {
     : `written ${span(first.timestamp - other.timestamp)} later`;
   return `${nameOf(first)} won over ${nameOf(other)}: ${why} ` +
     `(node ${first.node_id}, node ${other.node_id}); neither knew of the other.`;
+}
+
+function howMerged(versions) {
+  const names = (some) => some.map((one) => `${letterOf(one)} (${one.shownAs.name}, node ${one.node_id})`).join(" and ");
+  const lost = versions.filter((one) => opened.etag && !one.shown && !one.deleted);
+  return `${names(versions.filter((one) => !lost.includes(one)))} merged into ${
+    opened.etag ? opened.current.shownAs.name : "no value"}: each change counts once.` +
+    (lost.length ? ` Not part of it: ${names(lost)}.` : "");
 }
 
 // Draws a line for each node: when it wrote, and which versions it has now.

@@ -33,7 +33,7 @@ function drawKeys(page) {
       value: shown?.name,
       href: linkTo({ after: place.after, key }),
       about: siblings ? count(siblings, "version") : timeOf(timestamp),
-      conflict: siblings,
+      conflict: siblings && !shown?.merges,
     })),
   ].sort((one, other) => (one.name < other.name ? -1 : 1));
   const start = place.prefix.lastIndexOf("/") + 1;

@@ -154,7 +154,7 @@ function drawSide(nodes, answers) {
 
 function drawNode({ name, number, answer, isUp, isReplica, state, inDemo }, answers) {
   const isViewed = name === mine.name;
-  const { name: value, colour } = answer?.shown ?? (answer ? DELETED : { name: "ready" });
+  const { name: whole, short: value = whole, colour } = answer?.shown ?? (answer ? DELETED : { name: "ready" });
   const disc = html("span", {
     class: `disc answer${answers.indexOf(answer?.etag) % 3}${colour ? " coloured" : ""}`,
   }, String(number));

@@ -12,7 +12,7 @@ const parseExactly = (text) =>
   JSON.parse(text, (_, value, at) => (typeof value === "number" ? JSON.rawJSON(at.source) : value));
 
 // Describes a value of a JSON answer: how it is shown, and the fields that write it.
-function describeValue({ value, base64, content_type, deleted }) {
+function describeValue({ value, base64, content_type, deleted, kind }) {
   if (deleted) return { kind: "deleted", text: "(deleted)", name: "the delete" };
   if (base64 !== undefined) {
     const bytes = Math.floor((base64.length * 3) / 4) - (base64.match(/=*$/)[0].length);
@@ -22,13 +22,18 @@ function describeValue({ value, base64, content_type, deleted }) {
   const json = JSON.stringify(value);
   // Isolated, so that its direction does not change that of the text around it.
   const described = { name: `\u2068${clip(json)}\u2069`, fields: { json } };
+  if (kind) {
+    const name = `${kind} ${described.name}`;
+    return { kind, merges: true, text: JSON.stringify(value, null, 2), name, short: described.name,
+      fields: { json, kind } };
+  }
   if (typeof value === "string") return { kind: "text", text: value, ...described };
   return { kind: "JSON", text: JSON.stringify(value, null, 2), ...described };
 }
 
-function keepValue(etag, { name, kind, text }) {
+function keepValue(etag, { name, short, kind, text, merges }) {
   const colour = kind === "text" && /^[a-z]{3,20}$/.test(text) && CSS.supports("color", text) ? text : null;
-  values.set(etag, { name, colour });
+  values.set(etag, { name, short, colour, merges });
   if (values.size > VALUES_KEPT) values.delete(values.keys().next().value);
 }
 
