@@ -98,6 +98,8 @@ class CommandTests(test_kinds.KindCase):
             ([["INCR", None]], "$.commands[0][1]"),
             ([["INCR", {"base64": "?"}]], "base64"),
             ([INCR, ["LPUSH", "k", 1]], "commands[1]: unknown command 'LPUSH'"),
+            ([["EVAL", "return 1", 0]], "unknown command"),
+            ([["INCR", {"base64": "/w=="}]], "not valid UTF-8"),
             ([["WATCH", "k"]], "unknown command"),
             ([["INCR"]], "wrong number of arguments"),
             ([["INCR", "update_view"]], "reserved"),

@@ -161,10 +161,11 @@ class Answers:
         self, planned: Planned, payload: Payload, options: RequestOptions
     ) -> Answer:
         """Run commands: 200; 412 if a condition fails, 400 if a command does."""
-        result = await self._node.steps.run_one(*planned, payload, options)
+        step, conditions = planned
+        result = await self._node.steps.run_one(step, conditions, payload, options)
         if isinstance(result, Rejected):
             if result.code == ConditionFailed.code:
-                key = planned.conditions[result.at or 0].key
+                key = conditions[result.at or 0].key
                 message = f"{key!r}: {result.message}"
                 result = msgspec.structs.replace(result, message=message, at=None)
             return self._of_refusal(result, detailed=True)

@@ -12,11 +12,14 @@ from typing import Annotated, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from twisted_kvs.commands.args import quoted
 from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.refusals import REASONS
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, unpack_reply
 from twisted_kvs.commands.steps import StepPlan, plan
-from twisted_kvs.commands.table import KEY_COMMANDS
+from twisted_kvs.commands.table import KEY_COMMANDS, UNNAMED
 from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.databases import database_and_name, is_marked
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from twisted_kvs.core.keys import check_key, check_not_reserved
 from twisted_kvs.core.requests import WRITES_MAX, Needs, Write
@@ -28,6 +31,7 @@ from .port.client_gate import check_writes
 
 COMMANDS_MAX, WORDS_MAX = 1000, 50_000
 """With these, a request can write the largest hash."""
+_EXPECTED = "expected one for keys, strings, counters, hashes, sets or sorted sets"
 
 
 class Bytes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
@@ -89,13 +93,13 @@ def parse_commands(
         except KVSError as error:
             raise _of_command(at, error) from None
     conditions = _conditions(body)
-    step, keys, needs = plan(calls, {}, token)
+    planned = plan(calls, {}, token)
     if token is not None:
         for condition in conditions:
             check_writes(token, [condition])
-    step = msgspec.structs.replace(step, whole=True)
-    needs = Needs.DECISION if conditions else needs
-    return Planned(StepPlan(step, keys, needs), conditions)
+    step = msgspec.structs.replace(planned.step, whole=True)
+    needs = Needs.DECISION if conditions else planned.needs
+    return Planned(planned._replace(step=step, needs=needs), conditions)
 
 
 def _call(words: list[Word], value_bytes_max: int) -> RedisCall:
@@ -103,13 +107,18 @@ def _call(words: list[Word], value_bytes_max: int) -> RedisCall:
         word.base64 if isinstance(word, Bytes) else str(word).encode() for word in words
     ]
     command = KEY_COMMANDS.get(name.upper())
-    if command is None or command.name == "watch":
-        raise BadRequest(
-            f"unknown command {name[:40].decode(errors='replace')!r}; expected one for "
-            "keys, strings, counters, hashes, sets or sorted sets"
-        )
+    if command is None or command.name == "watch" or command.keys is UNNAMED:
+        why = REASONS.get(name.upper(), _EXPECTED)
+        raise BadRequest(f"unknown command {quoted(name)!r}: {why}")
     command.check(len(words))
-    return RedisCall(command, arguments, value_bytes_max)
+    call = RedisCall(command, arguments, value_bytes_max, database=0)
+    for key in filter(is_marked, call.named()):
+        # Only Redis clients can have such a key; one of these says why.
+        try:
+            check_not_reserved(check_key(database_and_name(key)[1].decode()))
+        except UnicodeDecodeError:
+            raise BadRequest("the key is not valid UTF-8") from None
+    return call
 
 
 def _conditions(body: Commands) -> tuple[Write, ...]:
