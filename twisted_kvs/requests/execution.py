@@ -290,9 +290,11 @@ class Execution:
         if request.upto:
             payload = Payload(join(payload.vector, request.upto), payload.lamport)
         replica = self._group.replica
-        return replica.put_together(
+        written = replica.put_together(
             writes, payload, wall_us=wall_us, renewed=renewed, edited=edited
         )
+        self._group.committer.correct(size, [one.version for one in written])
+        return written
 
     def _confirm(
         self,

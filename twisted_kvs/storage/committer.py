@@ -146,6 +146,10 @@ class Committer:
             raise Overloaded("the disk is slow and too many writes wait for it")
         self._expect(value_bytes, writes)
 
+    def correct(self, reserved: int, versions: Sequence[Version]) -> None:
+        """Replace a reservation by the size of the versions; a history adds to it."""
+        self.waiting_bytes += sum([len(v.value or b"") for v in versions]) - reserved
+
     def expect(self, versions: Sequence[Version]) -> None:
         """Reserve room for writes that are not a client's, however many wait."""
         self._expect(sum(len(v.value or b"") for v in versions), len(versions))
