@@ -18,11 +18,9 @@ from .merging.cells import TAG_BYTES
 from .merging.contents import content_of
 from .merging.draft import Draft
 from .merging.state import State, Sweep
+from .settings import Settings
 from .values import DAMAGED
 from .versions import Antichain, doubted, winner
-
-WRITERS_KEPT = 8
-"""A value never folds its latest writers."""
 
 
 def writer_of(actor: Actor) -> bytes:
@@ -40,6 +38,7 @@ class Forgettable(NamedTuple):
     """Later removals are kept for a removed node that may return."""
     ended: Callable[[], Container[bytes]] = tuple
     """Returns the writers that are retired (R20), with all of their writes stable."""
+    writers_kept: int = Settings().writers_kept
 
 
 class Editor:
@@ -48,7 +47,8 @@ class Editor:
     def __init__(self, actor: Callable[[], Actor]) -> None:
         """:param actor: returns one under which the process writes now."""
         self._actor = actor
-        self._stamp = 0
+        self._stamp = 2**32
+        """With lower stamps a packed cell could be as short as a tag."""
         self._known = Forgettable()
         self._doubted: dict[Dot, None] = {}
 
@@ -90,9 +90,9 @@ class Editor:
         history, writer = state.history, writer_of(self._actor())
         # Above all that any node may fold, and else by the clock of this one.  One
         # fast clock would otherwise decide all later conflicts of the value.
-        floor = history.horizon
-        if len(history.seen) > WRITERS_KEPT:
-            floor = max(floor, sorted(history.seen.values())[-WRITERS_KEPT - 1])
+        floor, kept = history.horizon, self._known.writers_kept
+        if len(history.seen) > kept:
+            floor = max(floor, sorted(history.seen.values())[-kept - 1])
         self._stamp = max(wall_us, self._stamp + 1, floor + 1)
         return Draft(state, self._tick, writer, wall_us)
 
@@ -116,10 +116,10 @@ class Editor:
         history, known = state.history, self._known
         if history.sweep:
             return
-        writers = []
-        if len(history.seen) > WRITERS_KEPT:
+        writers, kept = [], known.writers_kept
+        if len(history.seen) > kept:
             ended, until = known.ended(), min(known.passed_us, known.kept_from_us)
-            oldest = sorted(history.seen, key=history.seen.__getitem__)[:-WRITERS_KEPT]
+            oldest = sorted(history.seen, key=history.seen.__getitem__)[:-kept]
             writers = [w for w in oldest if w in ended and history.seen[w] < until]
         if writers or history.removed:
             history.leaving, history.removed = history.removed, {}

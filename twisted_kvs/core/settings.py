@@ -145,6 +145,8 @@ class Settings:
     graves_min: int = 20_000
     """The feed remembers at least so many deletions, and a tenth of the versions, after
     compaction (R26)."""
+    writers_kept: int = 8
+    """A merging value never folds so many of its latest writers (R34)."""
     retire_interval_s: float = 10.0
     """Least time between two generations of retired actors (R20)."""
     compact_held_s: float = 10.0

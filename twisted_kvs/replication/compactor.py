@@ -156,7 +156,8 @@ class Compactor:
         editor, stable_vv = self._group.replica.editor, self.stable
         ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
         kept_from_us = self._kept_from_us()
-        editor.learn(Forgettable(stable_vv, self._passed_us(), kept_from_us, ended))
+        passed_us, kept = self._passed_us(), self._runtime.settings.writers_kept
+        editor.learn(Forgettable(stable_vv, passed_us, kept_from_us, ended, kept))
         if self._holds != (holds := kept_from_us < COUNTER_MAX):
             self._holds, self._done = holds, None
         if dots := editor.take_doubted():

@@ -1,0 +1,271 @@
+"""Laws of the join of merging values (R32), also after they have forgotten (R34)."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import dataclass, field
+from decimal import Decimal
+from functools import reduce
+from typing import NamedTuple
+
+import msgspec
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.core.causality import Actor, VersionVector, join, meet
+from twisted_kvs.core.editor import Editor, Forgettable, writer_of
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.merging.contents import ONLY, ValueKind, content_of
+from twisted_kvs.core.merging.joining import Dated, join_values
+from twisted_kvs.core.merging.state import State
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import Antichain, Version, doubted, maximal, winner
+
+SITES = 3
+_site = st.integers(0, SITES - 1)
+_name = st.sampled_from([b"a", b"a", b"b"])
+_number = st.integers(-(10**6), 10**6).map(lambda n: Decimal(n) / 100)
+_count = st.tuples(st.just("count"), _site, _name, _number)
+HISTORIES = st.lists(
+    st.one_of(
+        _count,
+        st.tuples(st.just("restart"), _site, _name, _number),
+        st.tuples(st.just("put"), _site, _name, _number),
+        st.tuples(st.just("remove"), _site, _name),
+        st.tuples(st.just("delete"), _site),
+        st.tuples(st.just("pull"), _site, _site),
+        st.tuples(st.just("settle"), _site),
+        st.tuples(st.just("calm"), _site),
+    ),
+    min_size=8,
+    max_size=40,
+)
+KINDS = st.sampled_from([ValueKind.COUNTER, ValueKind.HASH, ValueKind.ZSET])
+
+
+class Done(NamedTuple):
+    """A write or an increment."""
+
+    at: int
+    name: bytes
+    number: Decimal
+    counts: bool
+
+
+@dataclass
+class Site:
+    """A replica of one key, and the operations that it knows."""
+
+    actor: Actor
+    chain: Antichain = ()
+    vv: VersionVector = field(default_factory=dict)
+    added: set[Done] = field(default_factory=set)
+    removed: set[Done] = field(default_factory=set)
+
+    def __post_init__(self) -> None:
+        self.editor = Editor(lambda: self.actor)
+
+    def specified(self) -> dict[bytes, Decimal]:
+        """The last write that is left of each name, plus the increments left."""
+        live = sorted(self.added - self.removed)
+        shown = {one.name: one.number for one in live if not one.counts}
+        for one in live:
+            if one.counts:
+                shown[one.name] = shown.get(one.name, 0) + one.number
+        return shown
+
+
+def shown(value: bytes | None) -> dict[bytes, Decimal]:
+    """Return the numbers in a value."""
+    items = content_of(value).items if value else {}
+    return {name: Decimal(text.decode()) for name, text in items.items()}
+
+
+def joined(*values: bytes) -> bytes:
+    """Return the join of values, the first one as the latest."""
+    return join_values([Dated(value, 1, 0) for value in values]).state.pack()
+
+
+class World:
+    """Replicas that change one value, and forget as early as they may."""
+
+    def __init__(self, kind: ValueKind) -> None:
+        self.kind, self.now = kind, 1_700_000_000_000_000
+        self._serial = itertools.count(1)
+        self.sites = [Site(self._actor()) for _ in range(SITES)]
+
+    def _actor(self) -> Actor:
+        return Actor(f"10.0.0.1:8080#{2 * next(self._serial):016x}")
+
+    def run(self, history: list[tuple[object, ...]]) -> World:
+        """Run operations, and compare each state with the specification."""
+        for verb, at, *rest in history:
+            getattr(self, str(verb))(self.sites[int(str(at))], *rest)
+            for site in self.sites:
+                won = winner(site.chain)
+                assert shown(won and won.value) == site.specified()
+                assert not doubted(site.chain)
+        return self
+
+    def values(self) -> list[bytes]:
+        """Return what each replica shows."""
+        won = [winner(site.chain) for site in self.sites]
+        return [one.value for one in won if one and one.value]
+
+    def _write(
+        self, site: Site, name: bytes | None, number: Decimal | None, *, counts: bool
+    ) -> None:
+        self.now += 10
+        name = ONLY if name and self.kind.is_string else name
+        draft = site.editor.begin(site.chain, self.now)
+        if not draft.state.items:
+            draft.state.kind = self.kind
+        if not counts:
+            site.removed |= {one for one in site.added if name in (None, one.name)}
+        if name is None:
+            draft.replace(None, 0)
+        elif number is None:
+            draft.remove([name] if name in draft.state.items else [])
+        else:
+            if counts:
+                draft.count(name, site.specified().get(name, 0) + number)
+            else:
+                draft.put([(name, str(number).encode())])
+            site.added.add(Done(self.now, name, number, counts))
+        dot = site.actor, site.vv.get(site.actor, 0) + 1
+        value, expires = draft.close(), draft.state.expires
+        site.chain = (Version(*dot, "k", value, self.now, dict(site.vv), expires),)
+        site.vv = join(site.vv, dict([dot]))
+
+    def count(self, site: Site, name: bytes, number: Decimal) -> None:
+        self._write(site, name, number, counts=True)
+
+    def put(self, site: Site, name: bytes, number: Decimal) -> None:
+        self._write(site, name, number, counts=False)
+
+    def remove(self, site: Site, name: bytes) -> None:
+        self._write(site, name, None, counts=False)
+
+    def delete(self, site: Site) -> None:
+        self._write(site, None, None, counts=False)
+
+    def restart(self, site: Site, name: bytes, number: Decimal) -> None:
+        """A process counts, and another one takes its place."""
+        self.count(site, name, number)
+        site.actor = self._actor()
+
+    def pull(self, site: Site, at: int) -> None:
+        other = self.sites[at]
+        site.chain = maximal((*site.chain, *other.chain))
+        site.vv = join(site.vv, other.vv)
+        site.added |= other.added
+        site.removed |= other.removed
+
+    def settle(self, site: Site) -> None:
+        """A replica gets the reports of all, and so their writes (R12)."""
+        for at in range(SITES):
+            self.pull(site, at)
+        stable = reduce(meet, [other.vv for other in self.sites])
+        running = [other.actor for other in self.sites]
+        ended = {
+            writer_of(actor)
+            for actor, counter in site.vv.items()
+            if actor not in running and stable.get(actor) == counter
+        }
+        known = Forgettable(stable, self.now, ended=lambda: ended, writers_kept=1)
+        site.editor.learn(known)
+
+    def calm(self, site: Site) -> None:
+        """A replica replaces all siblings, and all learn that this is stable."""
+        self.settle(site)
+        self.count(site, b"a", Decimal(1))
+        for other in self.sites * 2:
+            self.settle(other)
+
+
+class LawTests(SynchronousTestCase):
+    """Values of one type without a time to live."""
+
+    @settings(max_examples=3 * settings().max_examples)
+    @given(KINDS, HISTORIES)
+    def test_operations(self, kind: ValueKind, history: list[tuple[object]]) -> None:
+        """What was added counts exactly once, unless a removal has seen it."""
+        World(kind).run(history)
+
+    @given(KINDS, HISTORIES)
+    def test_commutative(self, kind: ValueKind, history: list[tuple[object]]) -> None:
+        """The order of siblings does not matter."""
+        values = World(kind).run(history).values()
+        for some in itertools.permutations(values) if values else ():
+            self.assertEqual(shown(joined(*some)), shown(joined(*values)))
+
+    @given(KINDS, HISTORIES)
+    def test_idempotent(self, kind: ValueKind, history: list[tuple[object]]) -> None:
+        """A sibling that comes twice, or is part of another one, changes nothing."""
+        for one, other in itertools.permutations(World(kind).run(history).values(), 2):
+            self.assertEqual(shown(joined(one, one)), shown(one))
+            both = joined(one, other)
+            self.assertEqual(shown(joined(both, other)), shown(both))
+
+    @given(KINDS, HISTORIES)
+    def test_associative(self, kind: ValueKind, history: list[tuple[object]]) -> None:
+        """A replica may join two siblings before the third one arrives."""
+        for a, b, c in itertools.permutations(World(kind).run(history).values(), 3):
+            self.assertEqual(shown(joined(joined(a, b), c)), shown(joined(a, b, c)))
+
+    def test_histories_forget(self) -> None:
+        """The laws are tried on values that have folded and swept."""
+        one = Decimal(1)
+        history = [("restart", 0, b"a", one)] * 3 + [("count", 0, b"b", one)]
+        world = World(ValueKind.HASH).run([*history, ("remove", 0, b"b")])
+        world.run([("calm", 0)] * 4)
+        left = State.of(world.values()[0]).history
+        self.assertEqual((len(left.seen), left.removed, left.leaving), (1, {}, {}))
+
+    @given(st.lists(st.tuples(KINDS, HISTORIES), min_size=2, max_size=3), st.randoms())
+    @settings(max_examples=settings().max_examples // 4)
+    def test_all_nodes_agree(self, drawn: list[tuple[ValueKind, list]], rng) -> None:
+        """Siblings of any types, plain ones too, give the same bytes anywhere."""
+        values = [v for kind, ops in drawn for v in World(kind).run(ops).values()]
+        chain = [
+            sibling(at, value, rng.randrange(3))
+            for at, value in enumerate([*values, b'"7"', None][: rng.randint(2, 9)])
+        ]
+        first = winner(tuple(chain))
+        rng.shuffle(chain)
+        second = winner(tuple(chain))
+        self.assertEqual(*[msgspec.msgpack.encode(won) for won in (first, second)])
+
+
+def sibling(number: int, value: bytes | None, ts: int = 1) -> Version:
+    """Return a version that is concurrent with those of other numbers."""
+    return Version(Actor(f"10.0.0.1:8080#{number:016x}"), 1, "k", value, ts, {})
+
+
+class DamageTests(SynchronousTestCase):
+    """One of two siblings cannot be read."""
+
+    def setUp(self) -> None:
+        world = World(ValueKind.HASH).run([("count", 0, b"a", Decimal(1))])
+        [self.value], self.editor = world.values(), world.sites[0].editor
+
+    def chains(self) -> list[Antichain]:
+        cut = [self.value[:end] for end in range(1, len(self.value))]
+        return [
+            (sibling(0, self.value, 2), sibling(2, damaged, ts))
+            for damaged in (DAMAGED, *cut)
+            for ts in (1, 3)
+        ]
+
+    def test_no_part_is_shown(self) -> None:
+        """The other one is not taken for the value, and no command builds on it."""
+        for chain in self.chains():
+            won = winner(chain)
+            self.assertEqual(won and won.value, DAMAGED)
+            self.assertRaises(ValueDamaged, self.editor.begin, chain, 5)
+
+    def test_it_can_be_replaced(self) -> None:
+        """A write or a delete of the whole value repairs the key."""
+        for chain, value in itertools.product(self.chains(), (b'"new"', None)):
+            self.assertEqual(self.editor.replacing(chain, value, 0, 5), (value, 0))

@@ -1,0 +1,173 @@
+"""
+The known ways to get replication wrong, continued: values that merge (R32 to R34).
+
+The last of three replicas is the one that is away.
+"""
+
+from __future__ import annotations
+
+from twisted.logger import capturedLogs, formatEvent
+
+from tests.resp.redis_case import RedisCase
+
+REMOVED_S = 45.0
+"""After this the others no longer wait for a removed member, and have compacted."""
+
+
+class MergingCase(RedisCase):
+    """Three replicas, each of which runs the commands of its own clients."""
+
+    def setUp(self, **tuned: object) -> None:
+        self.weather = self.start(3, k=3, redis_local=True, **tuned).weather
+        self.cluster.advance(1)
+
+    def ask(self, at: int, command: str) -> object:
+        """Send a command on a new connection."""
+        line = self.connect(at)
+        reply = line.ask(*command.split())
+        line.hang_up()
+        return reply
+
+    def cut_off(self) -> None:
+        """Let the last node reach no other one."""
+        self.cluster.advance(0.1)
+        self.weather.partition(0b100)
+        self.cluster.advance(4)
+
+    def remove(self) -> None:
+        self.change_view(0, "remove", self.names[2])
+
+    def take_back(self) -> None:
+        """End the partition, and make the last node a member again."""
+        self.weather.heal()
+        self.weather.regroup()
+        self.cluster.advance(10)
+
+    def restart_and_count(self, times: int) -> None:
+        """Let so many processes of the first node increment."""
+        for _ in range(times):
+            self.weather.restart(0)
+            self.cluster.advance(1)
+            self.assertIsInstance(self.ask(0, "INCR k"), int)
+
+    def let_fold(self) -> None:
+        """Increment twice, after the time that it takes to retire processes."""
+        for _ in range(2):
+            self.cluster.advance(15)
+            self.ask(0, "INCR k")
+
+    def assert_everywhere(self, command: str, expected: object) -> None:
+        """Check what each node has itself."""
+        for at in range(3):
+            line = self.connect(at)
+            line.ask("READONLY")
+            self.assertEqual(line.ask(*command.split()), expected, at)
+
+
+class RemovedNodeTests(MergingCase):
+    """A node changes a value while it is cut off and removed."""
+
+    def delete_meanwhile(self) -> None:
+        self.ask(0, "SADD k old")
+        self.cut_off()
+        self.ask(2, "SADD k new")
+        self.remove()
+        self.ask(0, "DEL k")
+        self.cluster.advance(REMOVED_S)
+
+    def test_a_deleted_set_stays_deleted(self) -> None:
+        """Only the member that the node has added returns with it."""
+        self.delete_meanwhile()
+        self.take_back()
+        self.assert_everywhere("SMEMBERS k", [b"new"])
+
+    def test_it_is_added_long_after_the_partition(self) -> None:
+        """The node has learned of its removal by then."""
+        self.delete_meanwhile()
+        self.weather.heal()
+        self.cluster.advance(REMOVED_S)
+        self.assertTrue(self.node(2).members.removed)
+        self.take_back()
+        self.assert_everywhere("SMEMBERS k", [b"new"])
+
+    def test_the_delete_is_not_kept_for_ever(self) -> None:
+        """A node that never returns costs space for a day."""
+        self.setUp(removed_dial_s=2 * REMOVED_S)
+        self.delete_meanwhile()
+        self.assertEqual(self.cluster.disks[self.names[0]].count(), 1)
+        self.cluster.advance(2 * REMOVED_S)
+        self.assertEqual(self.cluster.disks[self.names[0]].count(), 0)
+
+    def count_meanwhile(self) -> None:
+        self.ask(0, "SET other value")
+        self.cut_off()
+        self.ask(2, "INCRBY k 1000")
+        self.remove()
+        self.restart_and_count(12)
+        self.cluster.advance(REMOVED_S)
+        self.let_fold()
+        self.take_back()
+
+    def test_its_increments_count(self) -> None:
+        """However often the others have restarted."""
+        self.count_meanwhile()
+        self.assert_everywhere("GET k", b"1014")
+
+    def test_increments_behind_the_horizon(self) -> None:
+        """After more than a day they may be ignored, but not silently."""
+        self.setUp(removed_dial_s=10.0)
+        with capturedLogs() as events:
+            self.count_meanwhile()
+        self.assert_everywhere("GET k", b"14")
+        self.assertGreater(self.node(0).compactor.doubted, 0)
+        self.assertIn("may have been ignored", "\n".join(map(formatEvent, events)))
+
+
+class PlainWriteTests(MergingCase):
+    """A node that has no counter writes its key while others count."""
+
+    def count_apart(self) -> None:
+        self.cut_off()
+        self.ask(0, "INCRBY k 2")
+        self.ask(1, "INCRBY k 3")
+        self.cluster.advance(1)
+
+    def test_a_later_set_hides_no_increment(self) -> None:
+        """They are added to its value."""
+        self.count_apart()
+        self.ask(2, "SET k 100")
+        self.take_back()
+        self.assert_everywhere("GET k", b"105")
+
+    def test_a_later_put_hides_no_increment(self) -> None:
+        """The same over HTTP, and over a plain value that the counter began with."""
+        self.ask(0, "SET k 10")
+        self.count_apart()
+        self.client().put(self.names[2], "k", 100)
+        self.take_back()
+        self.assert_everywhere("GET k", b"105")
+
+    def test_a_later_delete_hides_no_increment(self) -> None:
+        """It removes the value that it has seen."""
+        self.ask(0, "SET k 10")
+        self.count_apart()
+        self.ask(2, "DEL k")
+        self.take_back()
+        self.assert_everywhere("GET k", b"5")
+
+
+class GrowthTests(MergingCase):
+    """What a counter stores."""
+
+    def size_after(self, restarts: int) -> int:
+        self.restart_and_count(restarts)
+        self.let_fold()
+        [version] = self.node(0).replica.chains.applied("k")
+        return len(version.value or b"")
+
+    def test_a_counter_does_not_grow_with_restarts(self) -> None:
+        """It names its last eight writers; the others have one share together."""
+        size = self.size_after(12)
+        self.assertIn(size, range(400, 600))
+        self.assertLessEqual(self.size_after(20), size)
+        self.assert_everywhere("GET k", b"36")
