@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_BELOW_HORIZON = " or not leq(durable.horizon, since.done):"
+_BELOW_HORIZON = "not leq(durable.horizon, since.done))"
 
 READS = (
     Mutation(
@@ -26,7 +26,7 @@ READS = (
         "a page shows what is not on disk",
         (
             (
-                "self._steps[pending[at]][0][1]",
+                "self._steps[pending[at]][step][1]",
                 "self._steps[pending[at]][-1][1]",
             ),
         ),
@@ -108,7 +108,7 @@ READS = (
     Mutation(
         "R26",
         "a reader below the horizon continues without a reset",
-        ((_BELOW_HORIZON, ":"),),
+        ((_BELOW_HORIZON, "False)"),),
     ),
     Mutation(
         "R26",
@@ -124,7 +124,7 @@ READS = (
     Mutation(
         "R26",
         "a node that lacks writes continues a feed at once",
-        (("if since is None or self.lacks(vv) or", "if since is None or"),),
+        (("is None\n            or self.lacks(vv)\n", "is None\n"),),
     ),
     Mutation(
         "R26",

@@ -6,6 +6,7 @@ Ways to break the rules for Redis clients: their order, and renewals.
 
 from __future__ import annotations
 
+from tests.simulation.broken_merges import PROXY_REPORTS_CLOCK
 from tests.simulation.mutation import Mutation
 
 _STAYS = "stays = self.readonly and needs is Needs.READS"
@@ -59,7 +60,10 @@ STEPS = (
     ),
     Mutation(
         "R31",
-        "any node may renew a value",
-        (("if not self._stock.may_renew(version):", "if not version:"),),
+        "any node may renew a value, and a proxy reports its clock",
+        (
+            ("if not self._stock.may_renew(version):", "if not version:"),
+            PROXY_REPORTS_CLOCK,
+        ),
     ),
 )

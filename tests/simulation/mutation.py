@@ -16,6 +16,8 @@ class Mutation:
     """Old and new text. The package contains each old text exactly once."""
     is_rare: bool = False
     """Thousands of histories may not show it, so an ordinary test checks the rule."""
+    merging: bool = False
+    """Whether it is tried on the histories of ``kvs simulate --merging``."""
 
     def __str__(self) -> str:
         """Return rule and description."""

@@ -22,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.simulation.broken_merges import MERGES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
 from tests.simulation.broken_steps import STEPS
@@ -29,7 +30,7 @@ from tests.simulation.mutation import Mutation
 from twisted_kvs.simulation.cluster import Died
 from twisted_kvs.simulation.faults import Op
 
-MUTATIONS = (*RULES, *READS, *STEPS)
+MUTATIONS = (*RULES, *READS, *STEPS, *MERGES)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
 NOT_PATCHED = "simulation"
 PROGRAM = """
@@ -37,7 +38,7 @@ import json, sys, twisted_kvs
 assert twisted_kvs.__path__[0] == sys.argv[1], twisted_kvs.__path__
 from twisted_kvs.simulation.runner import first_caught
 seed, limit = int(sys.argv[2]), int(sys.argv[3])
-print(*first_caught(range(seed, seed + limit), json.loads(sys.argv[4])))
+print(*first_caught(range(seed, seed + limit), *json.loads(sys.argv[4])))
 """
 
 
@@ -96,13 +97,17 @@ def check(
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="kvs-mutation-") as directory:
         copy = Path(directory) / "twisted_kvs"
-        shutil.copytree(
-            PACKAGE, copy, ignore=shutil.ignore_patterns("__pycache__", "*.pyc")
-        )
+        # With its bytecode: only the patched files are compiled again.
+        shutil.copytree(PACKAGE, copy)
         for path, text in patched(mutation):
             (copy / path).write_text(text, "utf-8")
         environment = {**os.environ, "PYTHONPATH": directory, "PYTHONHASHSEED": "0"}
-        given = (str(copy), str(seed), str(limit), json.dumps(history))
+        given = (
+            str(copy),
+            str(seed),
+            str(limit),
+            json.dumps([history, mutation.merging]),
+        )
         output = subprocess.run(
             [sys.executable, "-c", PROGRAM, *given],
             env=environment,

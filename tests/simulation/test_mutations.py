@@ -36,7 +36,7 @@ CHECKERS = {
     "divorce": "invariants",
     "funeral": "feed",
 }
-RULES = {f"R{number}" for number in range(1, 32)}
+RULES = {f"R{number}" for number in range(1, 35)}
 
 
 class MutationTests(SynchronousTestCase):

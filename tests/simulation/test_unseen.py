@@ -149,6 +149,8 @@ class ProxyTests(UnseenCase):
         self.cluster.advance(1)
         self.assertEqual(self.versions("basket"), {"red", ""})
         self.assertIsNone(self.client().get(self.names[0], "basket"))
+        # Until the proxy has dropped its writes, it reports only these (R12).
+        self.cluster.advance(self.cluster.settings.demotion_s)
         self.assertEqual(self.kept(), set())
 
     def test_hearing_costs_no_commit(self) -> None:

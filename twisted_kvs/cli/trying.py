@@ -104,6 +104,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
 @click.option("--only", multiple=True, type=_fault_choice, help="Only this fault.")
 @click.option("--without", multiple=True, type=_fault_choice, help="Not this fault.")
 @click.option("--no-faults", is_flag=True, help="Clients alone, in good weather.")
+@click.option(
+    "--merging",
+    is_flag=True,
+    help="Short histories of counters, hashes, sets and sorted sets.",
+)
 @click.option("--faults", "list_faults", is_flag=True, help="List the faults and end.")
 @click.option(
     "--trace",
@@ -140,6 +145,7 @@ def simulate(
         seconds=None if minutes is None else 60 * minutes,
         jobs=jobs,
         faults=_allowed(chosen),
+        merging=bool(chosen["merging"]),
     )
     if trace_file is not None:
         # Now, and not when hours have been spent.

@@ -18,6 +18,7 @@ The checkers know nothing of the faults.  Each has a name, which a violation car
 * ``conditions``: a condition held at the node of its write, and one replica decides.
 * ``order``: one Redis could have given the replies; see ``racing.py``.
 * ``renewals``: a change of the time to live undoes nothing; see ``renewals.py``.
+* ``merging``: counters, hashes and sets show what was done to them; see ``merges.py``.
 * ``feed``: a reader has what its node shows; see ``readers.py``.
 * ``answers``: every live node answers within a second.
 * ``staleness``: no stale mark while nothing is cut and gossip had its time; always a
@@ -43,7 +44,6 @@ from twisted_kvs.core.payload import Payload, PayloadCodec, before
 from twisted_kvs.core.requests import Operation
 from twisted_kvs.core.retiring import NOBODY, Retired, has_marker
 from twisted_kvs.core.state import Commit
-from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
 from twisted_kvs.web.api import Answer
@@ -53,6 +53,7 @@ from .disk import SimulatedDisk
 from .given_up import GivenUp
 from .hidden import check_hidden, is_hidden
 from .invariants import Invariants, minted
+from .merges import Merges
 from .oracle import Oracle, Write, covered, joined, shown_of
 from .queues import check_queues
 from .races import Races
@@ -75,6 +76,7 @@ CHECKERS = (
     "conditions",
     "order",
     "renewals",
+    "merging",
     "feed",
     "answers",
     "staleness",
@@ -125,8 +127,13 @@ class Witness:
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
         self.given_up = GivenUp(cluster, self.oracle, events)
+        self.merges = Merges(cluster, self.oracle, events, self._mint)
         self.stability = Stability(
-            cluster, self.oracle, self._exists, given_up=self.given_up
+            cluster,
+            self.oracle,
+            self._exists,
+            given_up=self.given_up,
+            merges=self.merges,
         )
         self.skewed: set[Name] = set()
         """Nodes whose wall clock was set."""
@@ -149,7 +156,7 @@ class Witness:
         """Of conditional writes, by their values."""
         self._looked_at = 0.0
         self._steps = 0
-        cluster.committing = self._committing
+        cluster.committing, cluster.started = self._committing, self.merges.watch
 
     @property
     def lost(self) -> set[Dot]:
@@ -206,10 +213,9 @@ class Witness:
             again = (
                 self.given_up.is_copy(version) or version.dot in self.oracle.renewals
             )
-            if merges(version.value):
-                earlier = self.oracle.by_key[version.key][:-1]
-                again = again or any(write.ts == version.ts for write in earlier)
-            if not (version.is_seal or again or is_hidden(self.oracle, version)):
+            # Only its commands say whether a merging value is renewed: see ``merges``.
+            old = version.is_seal or again or version.key in self.oracle.merging
+            if not (old or is_hidden(self.oracle, version)):
                 self._check_stamp(version)
         again = again or version.dot in self.renewals.rewritten
         if version.value in self.conditions and not again:
@@ -278,11 +284,10 @@ class Witness:
     def look(self) -> None:
         """Check everything that must hold after every step."""
         self.note()
-        try:
-            for process in self.cluster.processes:
-                self.invariants.check(process.node.replica)
-        except AssertionError as error:
-            raise Violation("invariants", str(error)) from error
+        replicas = [process.node.replica for process in self.cluster.processes]
+        with checking("invariants"):
+            changed = list(filter(self.invariants.check, replicas))
+        self.merges.look(changed)
         if self.exact:
             with checking("stability"):
                 self.stability.look()

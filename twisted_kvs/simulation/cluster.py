@@ -146,6 +146,8 @@ class SimulatedCluster:
         """Called after every step of time."""
         self.committing: Callable[[Name, Commit], None] = lambda name, commit: None
         """Called with every commit of a node when it begins."""
+        self.started: Callable[[Process], None] = lambda process: None
+        """Called with every new process."""
 
     def start(
         self, names: Iterable[Name], *, view: Iterable[Name] | None = None
@@ -236,6 +238,7 @@ class SimulatedCluster:
         beat = self.clock.seconds() + self.rng.random() * 0.5
         process = Process(name, boot_id, node, clock, disk, beat)
         self.processes.append(process)
+        self.started(process)
         return process
 
     def _commit_begins(self, name: Name, commit: Commit) -> None:

@@ -18,6 +18,7 @@ first."""
 
 NODE = range(5)
 KEY = range(3)
+DRAW = range(1000)
 RECRUITS_MAX = 2
 """Nodes that operators add to those."""
 YES_NO = (True, False)
@@ -136,6 +137,8 @@ _ROWS = (
             "hearsay": (NODE, NODE),
             "strand": (NODE,),
             "logout": (NODE, KEY),
+            "split": (NODE, DRAW),
+            "halve": (NODE,),
         },
         (*_MEMBERS, ("partition", 1), ("advance", 4000), ("heal",)),
         lasts=True,
@@ -151,6 +154,7 @@ _ROWS = (
             "handover": (NODE, NODE),
             "blind": (NODE, NODE),
             "leftover": (NODE, KEY),
+            "straggle": (NODE, KEY),
         },
         (*_MEMBERS, ("advance", 5000), ("isolate", 0), ("advance", 4000), ("heal",)),
         lasts=True,
@@ -187,6 +191,7 @@ _ROWS = (
             "restart": (NODE,),
             "start": (NODE,),
             "trip": (NODE, NODE, MESSAGES),
+            "churn": (KEY, (1, 3)),
         },
         (("revive",), ("restart", 0)),
     ),
@@ -199,6 +204,7 @@ _ROWS = (
             "restore": (NODE,),
             "backup": (NODE,),
             "relapse": (NODE, NODE),
+            "revert": (NODE, KEY),
         },
         (
             *_WELL,
@@ -289,6 +295,7 @@ _ROWS = (
             "relic": (NODE, NODE),
             "divorce": (NODE, NODE),
             "revenant": (NODE, NODE),
+            "banish": (NODE, KEY),
         },
         (*_MEMBERS, ("advance", 3000), ("exile", 0, 0)),
     ),

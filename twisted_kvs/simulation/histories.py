@@ -20,13 +20,21 @@ from zope.interface import implementer
 
 from twisted_kvs.core.settings import Settings
 
-from .faults import FAULTS, KEY, NODE, YES_NO, Op, Ops
-from .scene import spell
+from .faults import DRAW, FAULTS, KEY, NODE, YES_NO, Op, Ops
+from .scene import OPERATIONS, spell
 from .storm import Storm
 from .violation import Violation
 
 CLIENT = range(3)
+MERGING: Ops = {
+    "change": (NODE, DRAW),
+    "tally": (DRAW,),
+    "carry": (NODE, NODE, DRAW),
+    "reset": (NODE, KEY),
+}
+"""What the clients of values that merge do."""
 CLIENTS: Ops = {
+    **MERGING,
     "put": (CLIENT, NODE, KEY),
     "lend": (CLIENT, NODE, KEY, (1, 5, 3600)),
     "get": (CLIENT, NODE, KEY),
@@ -41,7 +49,7 @@ CLIENTS: Ops = {
     "gather": (CLIENT, NODE, KEY),
     "roam": (CLIENT, NODE, KEY),
     "hop": (NODE, KEY),
-    "race": (range(1000), KEY, (False, True)),
+    "race": (DRAW, KEY, (False, True)),
     "renew": (KEY,),
     "delete": (CLIENT, NODE, KEY),
     "erase": (CLIENT, KEY),
@@ -67,18 +75,36 @@ SMALL = Settings(
     compact_pause_s=0.001,
     retire_interval_s=0.5,
     graves_min=1,
+    writers_kept=1,
 )
 """Limits so small that runs reach them: deltas in many parts, dropped queues."""
 SPREAD = Settings(spread=True, lost_after_s=3.0)
 """Replicas forward requests, too."""
 LOCAL = Settings(redis_local=True, lost_after_s=3.0)
 """Redis clients stay at their replica."""
+BRISK = Settings(
+    demotion_s=3.5,
+    compact_interval_s=0.4,
+    leaving_s=3.0,
+    lost_after_s=0.7,
+    retire_interval_s=0.5,
+    writers_kept=1,
+)
+"""Nodes drop history as soon as they can."""
 SETTINGS = {
     "ordinary": ORDINARY,
     "small limits": SMALL,
     "spread": SPREAD,
     "local": LOCAL,
+    "brisk": BRISK,
+    "brisk and local": replace(BRISK, redis_local=True),
 }
+_ABOUT_PLAIN_VALUES = frozenset(
+    name
+    for name, method in OPERATIONS.items()
+    if method.__qualname__.startswith(("Stories.", "Returns.", "Renewing."))
+) - {"schism", "downgrade"}
+"""The stories that a history of merging values leaves out: they take long."""
 FAILED_RUNS_MAX = 400
 """Limit for the runs that shrink one history."""
 
@@ -97,6 +123,8 @@ class Plan:
     faults: tuple[str, ...]
     """Faults that must happen."""
     history: tuple[Op, ...]
+    brief: bool = False
+    """See ``Storm.run``."""
 
     def lines(self) -> list[str]:
         """Return the plan as lines for people."""
@@ -111,7 +139,7 @@ class Plan:
         return (
             f"Storm(SETTINGS[{self.settings!r}], seed={self.seed}, nodes={self.nodes}, "
             f"k={self.k}, keys={self.keys}, older={self.older})"
-            f".run({list(self.history)!r})"
+            f".run({list(self.history)!r}{', brief=True' * self.brief})"
         )
 
 
@@ -147,6 +175,50 @@ def draw(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     )
 
 
+def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
+    """
+    Return a short run of values that merge, with up to four kinds of faults.
+
+    A fault that has no effect by itself is not provoked.
+    """
+    rng = random.Random(seed)
+    nodes = rng.choice((2, 2, 3, 3, 3, 3, 4))
+    k = rng.choice((1, 2, 2, 3))
+    faults = _draw_faults(rng, sorted(allowed), k=k, spare=nodes - k)
+    faults = tuple(rng.sample(faults, min(len(faults), 4)))
+    able = _operations(faults, allowed)
+    names = sorted(able.keys() - _ABOUT_PLAIN_VALUES)
+    # The first operation of a fault causes it.
+    chosen = [next(n for n in FAULTS[fault].ops if n in names) for fault in faults]
+    chosen += rng.choices(names, k=rng.randint(1, 3)) if names else ()
+    chosen += rng.choices([*MERGING, "tally", "advance"], k=rng.randint(4, 9))
+    rng.shuffle(chosen)
+    able |= {**MERGING, "advance": ((1, 3, 50, 700, 2500),)}
+    history = [(name, *map(rng.choice, able[name])) for name in ("tally", *chosen)]
+    return Plan(
+        seed=seed,
+        nodes=nodes,
+        k=k,
+        keys=rng.choice((1, 1, 2)),
+        settings=rng.choice(("brisk", "brisk", "brisk and local", "small limits")),
+        older="updates" in faults,
+        faults=(),
+        history=tuple(history),
+        brief=True,
+    )
+
+
+def _operations(
+    faults: Sequence[str], allowed: Collection[str]
+) -> dict[str, tuple[Sequence[object], ...]]:
+    able: dict[str, tuple[Sequence[object], ...]] = {}
+    for fault in faults:
+        able |= FAULTS[fault].ops
+        for other, ops in FAULTS[fault].along.items():
+            able |= ops if other in allowed else {}
+    return able
+
+
 def _draw_faults(
     rng: random.Random, allowed: Sequence[str], *, k: int, spare: int
 ) -> tuple[str, ...]:
@@ -168,11 +240,7 @@ def _draw_faults(
 def _draw_history(
     rng: random.Random, faults: Sequence[str], size: int, allowed: Collection[str]
 ) -> list[Op]:
-    able: dict[str, tuple[Sequence[object], ...]] = dict(CLIENTS)
-    for fault in faults:
-        able |= FAULTS[fault].ops
-        for other, ops in FAULTS[fault].along.items():
-            able |= ops if other in allowed else {}
+    able = {**CLIENTS, **_operations(faults, allowed)}
     names = sorted(able)
     weights = [rng.choice((1, 1, 2, 4)) for _ in names]
     chosen = rng.choices(names, weights, k=size)
@@ -208,7 +276,7 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Storm:
         )
         if observe is not None:
             _watch(storm, observe)
-        storm.run(plan.history, plan.faults)
+        storm.run(plan.history, plan.faults, brief=plan.brief)
     return storm
 
 

@@ -65,9 +65,9 @@ class Invariants:
         """By VV and cuts: all live versions of a replica that had these."""
         self._closed: set[frozenset[Dot]] = set()
 
-    def check(self, replica: Replica) -> None:
+    def check(self, replica: Replica) -> bool:
         """
-        Check one replica, if it has changed.
+        Check one replica, if it has changed; return whether it has.
 
         :raises AssertionError: if an invariant does not hold.
         """
@@ -83,7 +83,7 @@ class Invariants:
                 and clock is replica._clock
                 and floor is replica._floor
             ):
-                return
+                return False
         self._last[replica] = (
             replica._vv,
             replica._clock,
@@ -98,6 +98,7 @@ class Invariants:
         self.demand_closed(replica.durable.clock)
         for actor, counter in replica.durable.vv.items():
             assert replica.applied.vv.get(actor, 0) >= counter or not replica.idle
+        return True
 
     def demand_closed(self, vector: VersionVector) -> None:
         """Check that a vector which was handed out or stored is closed."""

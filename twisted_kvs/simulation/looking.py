@@ -45,8 +45,8 @@ def still_kept(cluster: SimulatedCluster, keys: Iterable[str]) -> str | None:
             stays = node.replica.cuts.known and any(
                 v.value is None and v.expires > cluster.wall_us(node.me) for v in chain
             )
-            deleted = won is not None and won.value is None and not stays
-            if deleted or any(v.past for v in chain):
+            deleted = won is not None and won.is_over(0)
+            if (deleted and not stays) or any(v.past for v in chain):
                 return f"{chain} at {node.me}"
     return None
 

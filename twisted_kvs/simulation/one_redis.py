@@ -83,6 +83,10 @@ class _Keys:
                 if "GET" in options:
                     return value
                 return None if excluded in options else "OK"
+            case "INCR" | "DECR" | "INCRBY", *by:
+                total = int(value or 0) + int(*by or [-1 if name == "DECR" else 1])
+                self._put(key, b"%d" % total, max(life, FOREVER))
+                return total
             case "DEL", *_:
                 return sum(self.run(("GETDEL", one)) is not None for one in words[1:])
         return self._change(words, value, life)

@@ -1,19 +1,18 @@
 """
 The oracle: what should happen, derived from every write that was made.
 
-It uses plain tuples and dicts, and nothing of the core but its types, so that a mistake
-in the core is not repeated here.  The tests compare it with an even simpler definition.
+It uses plain tuples and dicts, and only the formats of the core, so that a mistake in
+the core is not repeated here.  The tests compare it with an even simpler definition.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import astuple, dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import combinations
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.values import merges
-from twisted_kvs.core.versions import Version, winner
 
 
 @dataclass(frozen=True)
@@ -76,13 +75,8 @@ def above(dot: Dot, cuts: VersionVector) -> bool:
 
 
 def shown_of(live: Sequence[Write]) -> Write | None:
-    """Return the winner among live versions; None if that is no value."""
+    """Return the winner among plain versions; None if that is no value."""
     won = max(live, key=lambda w: w.rank, default=None)
-    if won is not None and any(merges(write.value) for write in live):
-        # What a join must show is checked by its operations.
-        both = winner(tuple(Version(*astuple(write)) for write in live))
-        assert both is not None
-        return replace(won, value=both.value, expires=both.expires)
     if won is None or won.value is None:
         return None
     same = [write for write in live if twins(write, won)]
@@ -119,6 +113,9 @@ class Oracle:
         """Those that have not returned."""
         self.renewals: set[Dot] = set()
         """Writes that change only the expiry of a value, as a client asked (R31)."""
+        self.merging: set[str] = set()
+        """Keys that get merging values.  No winner says what these show, but the
+        commands that made them: see ``merges.py``."""
         self.latest_us: Callable[[], int] = lambda: 0
         """Returns the latest time that the wall clock of any node has ever shown."""
 
@@ -144,6 +141,8 @@ class Oracle:
             )
         self.demand_closed(write.past)
         self.writes[write.dot] = write
+        if merges(write.value):
+            self.merging.add(write.key)
         self.by_key.setdefault(write.key, []).append(write)
 
     def demand_closed(self, vector: VersionVector) -> None:

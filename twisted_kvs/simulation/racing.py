@@ -21,6 +21,7 @@ from twisted_kvs.resp.port import RedisPort
 from .checkers import ANSWER_S, SLACK_S
 from .clients import EXCUSED_S, Clients
 from .cluster import Process
+from .merges import RACED_KEYS
 from .one_redis import RaceCall, demand_order
 from .redis_client import RedisLine, RefusedCommand
 from .scene import Scene, operation
@@ -50,7 +51,7 @@ class Racing:
     """The racing Redis clients of a storm; one race at a time."""
 
     def __init__(self, scene: Scene, clients: Clients) -> None:
-        """Use the keys of ``clients``, and two more."""
+        """Use the keys of ``clients``, and some more."""
         self._scene, self._clients = scene, clients
         self._cluster, self._witness = scene.cluster, scene.witness
         self._tick = count().__next__
@@ -68,13 +69,16 @@ class Racing:
         """
         Redis clients at all nodes race for a key or two.
 
+        :param draw: decides the commands; every third one has increments.
         :param apart: they use keys of their own, and the history goes on meanwhile.
         """
         self.finish()
         clients, names = self._clients, self._scene.names
         rng = Random(f"{draw} {clients.serial}")
-        keys = OWN_KEYS if apart else (clients.key(key), OWN_KEYS[0])
-        scripts = Scripts(rng, keys[: rng.randint(1, 2)], self._serial)
+        keys: Sequence[str] = OWN_KEYS if apart else (clients.key(key), OWN_KEYS[0])
+        counts = draw % 3 == 2
+        keys = (RACED_KEYS if counts else keys)[: rng.randint(1, 2)]
+        scripts = Scripts(rng, keys, self._serial, counts=counts)
         if not apart:
             # Plain HTTP writes are not part of the order.
             for session in clients.sessions:
@@ -148,14 +152,18 @@ class Racing:
         if self._calls and not self._connected:
             self._check_order()
 
+    def line(self, process: Process) -> RedisLine:
+        """Return a new connection to a process."""
+        if process.boot_id not in self._ports:
+            state = PortState(self._cluster.settings, process.clock)
+            self._ports[process.boot_id] = RedisPort(process.node, state=state)
+        return RedisLine(self._cluster, self._ports[process.boot_id])
+
     def _connect(self, name: Name, racer: Racer) -> None:
         process = self._scene.main(name)
         if process is None or process.paused_at is not None:
             return
-        if process.boot_id not in self._ports:
-            state = PortState(self._cluster.settings, process.clock)
-            self._ports[process.boot_id] = RedisPort(process.node, state=state)
-        line = RedisLine(self._cluster, self._ports[process.boot_id])
+        line = self.line(process)
         if racer.readonly:
             line.send("READONLY")
             assert line.received() == ["OK"]
@@ -164,7 +172,7 @@ class Racing:
     def _send(self, one: _Connected) -> None:
         for call in one.racer.pipelines[0]:
             for words in filter(renews, call.commands):
-                self._witness.renewals.sent(words, updated=self._is_updated())
+                self._witness.renewals.sent(words, updated=self.is_updated())
         one.since = self._cluster.clock.seconds()
         one.line.write(one.racer.send())
         self._witness.note()
@@ -203,7 +211,7 @@ class Racing:
 
     def _is_contended(self, call: RaceCall) -> bool:
         """Return whether a node reads and then writes, and may lose each time (R30)."""
-        return not is_plain(call) and not self._is_updated()
+        return not is_plain(call) and not self.is_updated()
 
     def may_refuse(self, process: Process, since: float) -> bool:
         """Return whether a disk, a pause, a removal or a stop explains a refusal."""
@@ -214,14 +222,15 @@ class Racing:
             or process.node.running.stopping
         )
 
-    def _is_updated(self) -> bool:
+    def is_updated(self) -> bool:
+        """Return whether all nodes run steps (R30)."""
         nodes = [process.node for process in self._cluster.processes]
         return all(node.protocol.version >= STEPS_PROTOCOL for node in nodes)
 
     def _is_promised(self) -> bool:
         """Return whether the order was promised ever since this race began."""
         cluster = self._cluster
-        if cluster.settings.redis_local or not self._is_updated():
+        if cluster.settings.redis_local or not self.is_updated():
             return False
         views = [node.members for node in cluster.nodes.values()]
         processes = [self._scene.main(name) for name in self._scene.names]

@@ -152,9 +152,9 @@ class Readers:
         received = EMPTY if page.reset or since is None else since.seen
         for key, chain in page.keys:
             version = visible(chain)
-            self._oracle.demand_shown(
-                key, received, None if version is None else version.dot
-            )
+            if key not in self._oracle.merging:
+                shown_dot = None if version is None else version.dot
+                self._oracle.demand_shown(key, received, shown_dot)
             reader.copy.pop(key, None)
             if version is not None:
                 reader.copy[key] = version.value

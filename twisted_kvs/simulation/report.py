@@ -30,6 +30,8 @@ def summary(result: Result) -> list[str]:
         f"{'answers, fresh / stale':<28}"
         f"{events['read fresh'] + events['write fresh']:>14,}"
         f" / {events['read stale'] + events['write stale']:,}",
+        f"{'merging commands / joins':<28}"
+        f"{events['merging command']:>14,} / {events['joins judged']:,}",
         f"{'messages':<28}{totals.messages:>14,}",
         f"{'virtual hours':<28}{totals.virtual_s / 3600:>14.1f}",
         f"{'slowest answer':<28}{slowest_s:>12.3f} s, seed {slowest}",
@@ -71,6 +73,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
 def command(order: Order, seed: int) -> str:
     """Return the command that runs one seed again."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
+    words += ["--merging"] * order.merging
     missing = [name for name in FAULTS if name not in order.faults]
     if not order.faults:
         words.append("--no-faults")

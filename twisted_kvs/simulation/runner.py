@@ -27,7 +27,7 @@ from typing import TypeAlias
 from twisted.logger import globalLogBeginner
 
 from .faults import FAULTS, Op
-from .histories import Plan, checker_of, draw, run, shrink
+from .histories import Plan, checker_of, draw, draw_merging, run, shrink
 from .storm import Storm
 from .violation import Violation
 
@@ -55,7 +55,7 @@ class Totals:
     converged: Longest = (0.0, 0)
     """Longest time until a cluster had converged."""
     planned: Counter[str] = field(default_factory=Counter)
-    """Runs in which each fault was planned; it has happened in all of them."""
+    """Runs in which each fault has happened; of ordinary ones, if it was planned."""
     events: Counter[str] = field(default_factory=Counter)
     trace: int = 0
     """Hash of all messages of all runs."""
@@ -68,7 +68,8 @@ class Totals:
         self.virtual_s += storm.cluster.clock.seconds()
         self.slowest = max(self.slowest, (storm.witness.slowest_s, plan.seed))
         self.converged = max(self.converged, (storm.converged_s, plan.seed))
-        self.planned.update(plan.faults)
+        happened = [name for name, fault in FAULTS.items() if storm.events[fault.event]]
+        self.planned.update(happened if plan.brief else plan.faults)
         self.events.update(storm.events)
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
@@ -104,6 +105,8 @@ class Order:
     seconds: float | None = None
     jobs: int = 1
     faults: tuple[str, ...] = tuple(FAULTS)
+    merging: bool = False
+    """Whether the histories are short ones of values that merge."""
 
 
 @dataclass(slots=True)
@@ -187,7 +190,7 @@ def _batches(order: Order) -> Iterator[range]:
 def _outcomes(order: Order) -> Iterator[tuple[Totals, list[Broken]]]:
     if order.jobs == 1:
         for seeds in _batches(order):
-            yield run_seeds(seeds, order.faults)
+            yield run_seeds(seeds, order)
         return
     context = multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(order.jobs, context, initializer=begin) as pool:
@@ -196,7 +199,7 @@ def _outcomes(order: Order) -> Iterator[tuple[Totals, list[Broken]]]:
         try:
             while True:
                 for seeds in islice(batches, 2 * order.jobs - len(under_way)):
-                    under_way.add(pool.submit(run_seeds, seeds, order.faults))
+                    under_way.add(pool.submit(run_seeds, seeds, order))
                 if not under_way:
                     return
                 done, under_way = wait(under_way, return_when=FIRST_COMPLETED)
@@ -228,13 +231,11 @@ def _settle() -> None:
     gc.freeze()
 
 
-def run_seeds(
-    seeds: Iterable[int], faults: tuple[str, ...]
-) -> tuple[Totals, list[Broken]]:
+def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]:
     """Run histories up to the first one that fails."""
     totals = Totals()
     for seed in seeds:
-        plan = draw(seed, faults)
+        plan = (draw_merging if order.merging else draw)(seed, order.faults)
         try:
             totals.take(plan, run(plan))
         except Exception as error:
@@ -275,17 +276,18 @@ def explain(broken: Broken) -> tuple[Broken, list[str]]:
 
 
 def first_caught(
-    seeds: Iterable[int], history: Sequence[Op] = ()
+    seeds: Iterable[int], history: Sequence[Op] = (), merging: bool = False
 ) -> tuple[int, str] | tuple[int]:
     """
     Return the number of runs up to the first violation, and the checker that found it.
 
     :param history: what every run does, instead of a drawn history.
+    :param merging: as in ``Order``.
     """
     _settle()
     number = 0
     for number, seed in enumerate(seeds, 1):
-        plan = draw(seed)
+        plan = (draw_merging if merging else draw)(seed)
         if history:
             plan = replace(plan, nodes=4, k=2, faults=(), history=tuple(history))
         checker = checker_of(plan)

@@ -58,6 +58,7 @@ class Scene:
         self, settings: Settings | None, *, seed: int, nodes: int, k: int
     ) -> None:
         """Prepare a healthy cluster of ``nodes`` nodes, the first ``k`` as replicas."""
+        self.seed = seed
         self.cluster = SimulatedCluster(seed, k=k, settings=settings, disk_s=DISK_S)
         self.events: Counter[str] = Counter()
         """Counts faults that have really had an effect."""

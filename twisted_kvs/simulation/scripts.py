@@ -20,6 +20,7 @@ DECISIONS = (
     "SET key value XX GET EX life",
     "GETDEL key",
 )
+COUNTS = ("INCR key", "INCR key", "DECR key", "INCRBY key value")
 _COMMANDS = (*READS, *WRITES, *RENEWALS, *DECISIONS)
 
 
@@ -27,12 +28,21 @@ class Scripts:
     """Draws the calls of clients; no value or time to live occurs twice."""
 
     def __init__(
-        self, rng: Random, keys: Sequence[str], serial: Callable[[], int]
+        self,
+        rng: Random,
+        keys: Sequence[str],
+        serial: Callable[[], int],
+        *,
+        counts: bool = False,
     ) -> None:
-        """:param serial: returns a new positive number each time."""
+        """
+        :param serial: returns a new positive number each time.
+        :param counts: whether the clients increment, too.
+        """
         self._rng, self._keys, self._serial = rng, keys, serial
         # An even mixture would overwrite most renewals at once.
         self._weights = [rng.choice((0.1, 1, 1, 4)) for _ in _COMMANDS]
+        self._weights += [4 * counts] * len(COUNTS)
 
     def call(self, form: str) -> RaceCall:
         """Return one command of a form, such as ``SET key value``."""
@@ -66,7 +76,7 @@ class Scripts:
         return pipelines
 
     def _commands(self, count: int) -> tuple[Words, ...]:
-        forms = self._rng.choices(_COMMANDS, self._weights, k=count)
+        forms = self._rng.choices((*_COMMANDS, *COUNTS), self._weights, k=count)
         return tuple(map(self._fill, forms))
 
     def _fill(self, form: str) -> Words:
@@ -96,7 +106,7 @@ def only_reads(call: RaceCall) -> bool:
 
 def renews(words: Words) -> bool:
     """Return whether a command changes only a time to live."""
-    return words[0] in {"EXPIRE", "PERSIST", "GETEX"}
+    return words[0] in {"EXPIRE", "PEXPIRE", "PERSIST", "GETEX"}
 
 
 def is_plain(call: RaceCall) -> bool:

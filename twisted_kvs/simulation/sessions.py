@@ -255,6 +255,7 @@ class ReadChecks:
             first = asking.options.selection.after
             keys = [key for key in self._oracle.by_key if key > first]
             assert list(found) == sorted(found.keys() & set(keys)), answer
+            keys = [key for key in keys if key not in self._oracle.merging]
             self._events["listed"] += 1
         return {
             key: self._writes(found[key], asking.session.payload)

@@ -25,6 +25,7 @@ from twisted_kvs.core.versions import Version
 
 from .cluster import Process, SimulatedCluster
 from .given_up import GivenUp
+from .merges import Merges
 from .oracle import Oracle, Write, covered, joined, shown_of
 
 
@@ -38,6 +39,7 @@ class Stability:
         exists: Callable[[Dot], bool],
         *,
         given_up: GivenUp,
+        merges: Merges,
     ) -> None:
         """
         Watch ``cluster``.
@@ -48,6 +50,7 @@ class Stability:
         self._oracle = oracle
         self._exists = exists
         self._given_up = given_up
+        self._merges = merges
         self._stable_at: dict[int, VersionVector] = {}
         """By boot id: what was stable there at the last check."""
         self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
@@ -75,16 +78,21 @@ class Stability:
             members = process.node.members.view.members or (name,)
             passed_us = min(self._cluster.latest_us.get(m, 0) for m in members)
             objections = [
-                self._objection(live, cuts, passed_us)
+                self._objection(seal, live, cuts, passed_us)
                 for cuts in self._given_up.cuts_at(process)
                 for live in self._oracle.live_under(seal.key, seal.past, [cuts])
             ]
             assert not all(objections), f"{seal} {objections[0]}"
 
-    def _objection(self, live: list[Write], cuts: VersionVector, passed_us: int) -> str:
+    def _objection(
+        self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
+    ) -> str:
         """Return why these versions must not be sealed; empty if they may."""
         won = shown_of(live)
-        if won is not None and not 0 < won.expires <= passed_us:
+        if seal.key in self._oracle.merging:
+            if hides := self._merges.hidden_by(seal, live, cuts, passed_us):
+                return f"hides {hides}"
+        elif won is not None and not 0 < won.expires <= passed_us:
             return f"hides {won}, which has not expired everywhere by {passed_us}"
         for write in live:
             if hidden := self._given_up.hides(write, cuts, passed_us=passed_us):

@@ -29,7 +29,9 @@ from twisted_kvs.web.answers import Answers
 
 from .clients import PATIENCE_S, Clients
 from .cluster import Died
+from .counting import Counting
 from .faults import FAULTS, Fault, Op
+from .forgetting import Forgetting
 from .looking import at_ease, still_kept
 from .oracle import Write
 from .racing import Racing
@@ -90,6 +92,8 @@ class Storm:
         self.stories = Stories(scene, self.clients, self.weather)
         self.returns = Returns(scene, self.clients, self.weather)
         self.renewing = Renewing(scene, self.weather, self.racing)
+        self.counting = Counting(scene, self.clients, self.racing)
+        self.forgetting = Forgetting(scene, self.weather, self.counting)
         self.operations = 0
         self.converged_s = 0.0
         """Time until the cluster had converged after the end of all faults."""
@@ -99,11 +103,14 @@ class Storm:
         self.cluster.start(self.names)
         self.cluster.advance(START_S)
 
-    def run(self, history: Iterable[Op], planned: Iterable[str] = ()) -> Storm:
+    def run(
+        self, history: Iterable[Op], planned: Iterable[str] = (), *, brief: bool = False
+    ) -> Storm:
         """
         Run a history, then end all faults and check that the cluster converges.
 
         :param planned: names of faults that must happen at least once.
+        :param brief: leave out the clients of plain values after the calm.
         :raises Violation: if a promise was broken.
         :raises FaultMissing: if a planned fault did not happen.
         """
@@ -114,7 +121,8 @@ class Storm:
         self.calm()
         # Before new writes hide what readers have missed.
         self.clients.readers.read_all()
-        self._go_on()
+        if not brief:
+            self._go_on()
         self._rest()
         self.clients.readers.read_all()
         self._find_rot()
@@ -127,8 +135,9 @@ class Storm:
         name, *arguments = op
         self.operations += 1
         method = OPERATIONS[str(name)]
-        clients = (self.clients, self.reconnecting, self.racing)
-        parts = (*clients, self.weather, self.stories, self.returns, self.renewing)
+        clients = (self.clients, self.reconnecting, self.racing, self.counting)
+        stories = (self.stories, self.returns, self.renewing, self.forgetting)
+        parts = (*clients, self.weather, *stories)
         part = next(one for one in parts if method in vars(type(one)).values())
         self.clients.healthy = self.clients.healthy and part in clients
         if self.clients.observe is not None:
@@ -172,6 +181,7 @@ class Storm:
         """Check what must hold after every step, and how long clients have waited."""
         self.witness.look()
         self.racing.look()
+        self.counting.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking
@@ -188,6 +198,7 @@ class Storm:
     def calm(self) -> None:
         """End all faults, and check that the cluster converges within ten seconds."""
         self.racing.finish()
+        self.counting.finish()
         self.weather.heal()
         self._count_traffic()
         self.weather.quiet()
@@ -369,12 +380,13 @@ class Storm:
         """
         Check that a cluster at rest compacts its deletes, and shows the same as before.
         """
-        if not self.events["deleted"] and not self.events["sealed"]:
+        merged = self.counting.conclude()
+        if not (merged or self.events["deleted"] or self.events["sealed"]):
             return
         interval_s = self.cluster.settings.compact_interval_s
         for _ in range(REST_BEATS):
             self.cluster.advance(2 * interval_s + 0.6)
-            left = still_kept(self.cluster, self.clients.keys)
+            left = still_kept(self.cluster, [*self.clients.keys, *merged])
             if left is None:
                 break
         self._let_commits_end()

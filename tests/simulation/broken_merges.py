@@ -1,0 +1,103 @@
+"""
+Ways to break the rules for values that merge; they are tried on histories of those.
+
+``python -m tests.simulation.mutations`` prints the checker that notices each.
+"""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+PROXY_REPORTS_CLOCK = (
+    "if not state.holds_all and not vectors.vv:",
+    "if not state.holds_all:",
+)
+
+
+def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
+    return Mutation(rule, says, ((old, new),), merging=True)
+
+
+MERGES = (
+    _broken(
+        "R32",
+        "the latest sibling of a merging value wins",
+        "    if len(ranked) == 1:\n",
+        "    if ranked:\n",
+    ),
+    _broken(
+        "R32",
+        "a join brings back what a sibling has removed",
+        "in own or not history.has_seen(e)",
+        "in own or history",
+    ),
+    _broken(
+        "R32",
+        "a removal wins against a concurrent addition",
+        "in own or not history.has_seen(e)",
+        "in own",
+    ),
+    _broken(
+        "R32",
+        "a removal takes concurrent increments with it",
+        "replace(spent, last=latest.last, total=latest.total)",
+        "spent",
+    ),
+    _broken(
+        "R33",
+        "an increment without an answer is sent to a second replica",
+        "once=way.needs is Needs.MERGES,",
+        "once=False,",
+    ),
+    _broken(
+        "R33",
+        "an increment replaces writes that its node lacks",
+        "derived = bool(renewed or edited)",
+        "derived = bool(renewed)",
+    ),
+    _broken(
+        "R33",
+        "a plain write over a merging value does not say what it removes",
+        "(merges(value) or (chain and has_merging(chain))) and",
+        "merges(value) and",
+    ),
+    _broken(
+        "R34",
+        "removals are forgotten before they are stable",
+        "if not covers(known.stable, sweep.dot):",
+        "if not known:",
+    ),
+    _broken(
+        "R34",
+        "folding drops the increments of a writer",
+        "self.add(minus(share.total, share.spent), share.last, FOLDED)",
+        "self.add(0, share.last, FOLDED)",
+    ),
+    _broken(
+        "R34",
+        "folding does not raise the horizon",
+        "history.horizon = max(history.horizon, *stamps)",
+        "assert stamps",
+    ),
+    _broken(
+        "R34",
+        "nothing is kept for a node that does not know of its removal",
+        "if not self._members.unaware():",
+        "if self._members:",
+    ),
+    _broken(
+        "R11",
+        "siblings that have emptied each other forget their pasts",
+        "awaited = len(chain) > 1 and _is_emptied(winner(chain))",
+        "awaited = False",
+    ),
+    _broken(
+        "R12", "a proxy that stores writes reports its clock", *PROXY_REPORTS_CLOCK
+    ),
+    _broken(
+        "R24",
+        "a list without values does not join siblings",
+        "if not values and len(chain) > 1:",
+        "if not values and len({v.ts for v in chain}) < len(chain):",
+    ),
+)

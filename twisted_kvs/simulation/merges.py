@@ -1,0 +1,277 @@
+"""
+Checks of values that merge (R32 to R34), against the specification in ``ledger.py``.
+
+Whenever a node changes, each value must show exactly the effects of the writes that its
+VV covers.  ``bounds`` has the exceptions; ``docs/guarantees.md`` names each of them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+
+from twisted.internet.defer import Deferred
+
+from twisted_kvs.core.causality import Dot, VersionVector
+from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.results import Result
+from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.requests.request import KeyRequest
+
+from .cluster import Process, SimulatedCluster
+from .ledger import WHOLE, Bounds, Effect, Entry, is_plain, numbers_of
+from .one_redis import Words
+from .oracle import Oracle, Write, above, covered
+from .scripts import renews
+from .violation import Violation, checking
+
+KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
+"""The keys whose commands the ledger knows."""
+RACED_KEYS = "m.r0", "m.r1"
+"""Those that racing clients increment; ``one_redis.py`` knows their commands."""
+_ASTRAY = ("recruited", "restored", "twin", "told of its removal")
+"""After these events a node may have a value whose history the others have dropped."""
+
+
+class Merges:
+    """Sees the commands that nodes execute, and judges what the nodes show."""
+
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        oracle: Oracle,
+        events: Counter[str],
+        mint: Callable[[Version], None],
+    ) -> None:
+        """:param mint: tells the oracle of a version."""
+        self._cluster, self._oracle, self._events = cluster, oracle, events
+        self._mint = mint
+        oracle.merging.update(KEYS, RACED_KEYS)
+        self._entries: dict[Dot, Entry] = {}
+        self._stable: dict[Process, VersionVector] = {}
+        self._settled: set[Entry] = set()
+        """The entries that have been stable at any node."""
+        self._judged: set[tuple[object, ...]] = set()
+        self.executions: dict[Words, list[tuple[Process, Write]]] = {}
+        """The versions that each command has gone into."""
+
+    def watch(self, process: Process) -> None:
+        """See the requests that a process executes; its versions do not name them."""
+        execution = process.node.writes._execution
+        vars(execution)["execute"] = partial(self._execute, process, execution.execute)
+
+    def _execute(
+        self,
+        process: Process,
+        execute: Callable[[KeyRequest], Deferred[Result]],
+        request: KeyRequest,
+    ) -> Deferred[Result]:
+        replica = process.node.replica
+        keys = [key for key in request.keys if key in KEYS or key in RACED_KEYS]
+        before = {key: replica.chains.applied(key) for key in keys}
+        if not before:
+            return execute(request)
+        result = execute(request)
+        try:
+            for version in replica.uncommitted():
+                self._mint(version)
+            for key, chain in before.items():
+                for version in replica.chains.applied(key):
+                    if all(version.dot != old.dot for old in chain):
+                        with checking("merging"):
+                            self._made(process, version, chain, _commands(request, key))
+        except Violation as violation:
+            # Not raised here: the node would answer its client with it.
+            self._cluster.deaths.append(violation)
+        return result
+
+    def _made(
+        self, process: Process, version: Version, chain: Antichain, run: list[Words]
+    ) -> None:
+        """Record a version that commands have made of a chain."""
+        write, now = (
+            self._oracle.writes[version.dot],
+            self._cluster.wall_us(process.name),
+        )
+        kept = any(map(renews, run)) and write.ts in [old.ts for old in chain]
+        assert kept or write.ts == now, f"{write} was made at {now}"
+        if write.key not in KEYS:
+            return
+        entry = Entry(write)
+        for old in chain:
+            entry.take(self._entry(old.dot))
+        replica, had = process.node.replica, set(entry.added)
+        known = self._known(write.key, replica.applied.vv, but=write)
+        must, may = self.bounds(known, replica.cuts.known, chain)
+        entry.unsure |= (had & may) - must
+        shown = visible(chain)
+        if shown is not None and 0 < shown.expires <= now:
+            entry.remove()
+        for words in run:
+            entry.run(words)
+            self.executions.setdefault(words, []).append((process, write))
+        if all(words[0] in WHOLE or renews(words) for words in run):
+            # It also replaces what its client knows and its node lacks.
+            for other in self._known(write.key, write.past, but=write):
+                if other not in known or above(other.write.dot, replica.cuts.known):
+                    entry.unsure |= other.added - had
+        lives = [now + 1000 * int(words[2]) for words in run if renews(words)]
+        lives += [0, EMPTIED, shown.expires if shown else 0]
+        assert write.value is None or write.expires in lives, f"{write}: not {lives}"
+        self._add(entry)
+        self._events["merged"] += len(chain) > 1
+
+    def _add(self, entry: Entry) -> None:
+        entry.missed |= {e for e in self._settled if e.write.key == entry.write.key}
+        self._entries[entry.write.dot] = entry
+
+    def _entry(self, dot: Dot) -> Entry:
+        """Return the entry of a version; no command has made a seal or a copy (R28)."""
+        if dot not in self._entries:
+            write = self._oracle.writes[dot]
+            entry, writes = Entry(write), self._oracle.by_key[write.key]
+            for old in writes[: writes.index(write)]:
+                same = (old.value, old.ts) == (write.value, write.ts)
+                if same and write.ts >= 0 and covered(old, write.past):
+                    entry.take(self._entry(old.dot))
+            if write.ts < 0:
+                sealed = self._oracle.live(write.key, write.past)
+                for old in sealed if any(map(self._has_expired, sealed)) else ():
+                    entry.unsure |= self._entry(old.dot).live
+            self._add(entry)
+        return self._entries[dot]
+
+    def _has_expired(self, version: Version | Write) -> bool:
+        return EMPTIED < version.expires <= self._oracle.latest_us()
+
+    def _known(
+        self, key: str, vector: VersionVector, *, but: Write | None = None
+    ) -> list[Entry]:
+        writes = self._oracle.by_key.get(key, ())
+        return [
+            self._entry(w.dot) for w in writes if covered(w, vector) and w is not but
+        ]
+
+    def bounds(
+        self,
+        known: Sequence[Entry],
+        cuts: VersionVector,
+        siblings: Sequence[Version | Write] = (),
+    ) -> Bounds:
+        """Return what a node must and may show that covers these entries."""
+        kept = [entry for entry in known if not above(entry.write.dot, cuts)]
+        live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
+        for entry in known:
+            unsure |= entry.unsure
+            if entry in kept:
+                live |= entry.added
+                removed |= entry.removed
+            elif entry.write.ts < 0:
+                # A seal that was given up takes effect with a full join (R28).
+                for sealed in self._known(entry.write.key, entry.write.past):
+                    unsure |= sealed.added
+        if len(siblings) > 1:
+            # A join may take a sibling that has expired for deleted.
+            for one in filter(self._has_expired, siblings):
+                unsure |= self._entry(one.dot).live
+        for lost, back in (self._outranked(kept), self._too_late(kept)):
+            unsure |= lost | back
+            removed -= back
+        return Bounds(live - removed - unsure, live - removed)
+
+    def _outranked(self, known: Sequence[Entry]) -> tuple[set[Effect], set[Effect]]:
+        """Return the plain values that timestamps may hide, and may show again (R5)."""
+        lost, back = set[Effect](), set[Effect]()
+        plain = [entry for entry in known if is_plain(entry.write)]
+        values = {e for entry in plain for e in entry.added if is_plain(e.origin)}
+        for entry in plain:
+            for effect in values - entry.live:
+                if effect.origin.ts <= entry.write.ts:
+                    lost.add(effect)
+                elif effect in entry.removed:
+                    back.add(effect)
+        return lost, back
+
+    def _too_late(self, known: Sequence[Entry]) -> tuple[set[Effect], set[Effect]]:
+        """Return what may be ignored, and come back, when history was dropped (R34)."""
+        lost, back = set[Effect](), set[Effect]()
+        astray = any(map(self._events.get, _ASTRAY))
+        if not (astray or self._cluster.set_back):
+            return lost, back
+        for entry in known:
+            missed = entry.missed.intersection(known)
+            for other in missed if astray else ():
+                back |= entry.live & other.removed
+            writers = {other.write.actor for other in missed}
+            if len(writers) > self._cluster.settings.writers_kept:
+                lost |= {e for e in entry.added if e.origin is entry.write}
+                back |= {e for o in missed for e in o.live & entry.removed}
+        return lost, back
+
+    def look(self, changed: Iterable[Replica]) -> None:
+        """Check the replicas that have changed in this step."""
+        if not self._entries:
+            return
+        for process in self._cluster.processes:
+            self._events["told of its removal"] += process.node.members.removed
+            stable = process.node.replica.editor._known.stable
+            if stable != self._stable.get(process):
+                self._stable[process] = stable
+                self._settle(process, stable)
+        with checking("merging"):
+            for replica in changed:
+                for key in KEYS:
+                    self._judge(replica, key)
+
+    def _settle(self, process: Process, stable: VersionVector) -> None:
+        """Note which writes a node lacks when it may drop the history of others."""
+        state = process.node.replica.applied
+        for key in KEYS if stable else ():
+            settled = self._known(key, stable)
+            self._settled.update(settled)
+            for write in self._oracle.by_key.get(key, ()):
+                if not covered(write, state.vv) or above(write.dot, state.cuts):
+                    self._entry(write.dot).missed.update(settled)
+
+    def _judge(self, replica: Replica, key: str) -> None:
+        state, chain = replica.applied, replica.chains.applied(key)
+        known = self._known(key, state.vv)
+        seen = (*[v.dot for v in chain], frozenset(state.cuts.items()), *known)
+        if not known or seen in self._judged:
+            return
+        self._judged.add(seen)
+        shown = visible(chain)
+        try:
+            self.bounds(known, state.cuts, chain).demand(
+                numbers_of(shown and shown.value),
+                clocks_agree=not self._cluster.skew_us,
+            )
+        except AssertionError as error:
+            raise AssertionError(f"{key} at {replica.name}: {error}") from None
+        lives = [0, *[version.expires for version in chain]]
+        assert not shown or shown.expires in lives, f"{shown} expires not at {lives}"
+        self._events["joins judged"] += len(chain) > 1
+
+    def hidden_by(
+        self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
+    ) -> list[Dot]:
+        """Return the writes that must still be shown, of those that a seal replaces."""
+        if seal.key not in KEYS or any(EMPTIED < w.expires <= passed_us for w in live):
+            return []
+        must = self.bounds(self._known(seal.key, seal.past), cuts, live).must
+        return sorted(effect.origin.dot for effect in must)
+
+
+def _commands(request: KeyRequest, key: str) -> list[Words]:
+    """Return the commands of a request that name a key; an HTTP write counts as one."""
+    if not request.options.steps:
+        value = next(write.value for write in request.writes if write.key == key)
+        return [("SET", key, value.strip(b'"').decode()) if value else ("DEL", key)]
+    return [
+        (name.decode().upper(), *[word.decode() for word in words])
+        for step in request.options.steps
+        for name, words, *_ in step.commands
+        if key.encode() in words
+    ]
