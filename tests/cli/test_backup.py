@@ -111,7 +111,7 @@ class FileTests(SynchronousTestCase):
         ):
             with self.subTest(words), self.assertRaises(BadRequest) as caught:
                 read_backup(self.save(content))
-            self.assertRegex(str(caught.exception), f"{words}.*kvs import -")
+            self.assertRegex(str(caught.exception), f"{words}.*kvs import")
 
     def test_beginning_of_standard_input(self) -> None:
         """Lines of a backup are taken for nothing else; UTF-16 is named."""

@@ -141,7 +141,7 @@ class BackupTests(CommandCase):
         [name] = free_names(1)
         self.cluster([name], 1)
         self.environ = {"KVS_NODE": name}
-        names = [
+        names: list[dict[str, object]] = [
             {"key": "k"},
             {"db": 1, "key": "k"},
             {"db": 2, "key": "k"},

@@ -135,7 +135,7 @@ class BackupCase(RedisCase):
             text += piece
         return text
 
-    def exported(self, at: int, query: str = "all=true") -> dict[str, Any]:
+    def exported(self, at: int, query: str = "all=true") -> dict[Any, Any]:
         """Return the lines about keys, by key; by more, if that is not all."""
         # Python refuses integers of 5,000 digits.
         read = partial(json.loads, parse_int=Decimal)

@@ -61,6 +61,12 @@ class Refused(click.ClickException):
     exit_code = 4
 
 
+class Incomplete(click.ClickException):
+    """An import has left something out."""
+
+    exit_code = 5
+
+
 class GivenPath(click.Path):
     """A path as nodes read theirs: without quotes that no shell has removed."""
 

@@ -5,20 +5,40 @@ from __future__ import annotations
 import json
 import select
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
+from functools import partial
 from io import BufferedReader
-from typing import cast
+from itertools import chain
+from typing import TypeAlias, cast
 
 import click
 
 from twisted_kvs.client import Client, KVSError, backup
+from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest
 
-from .asking import asks
-from .backup_files import PIECE_BYTES, Backup, choose, pieces_of, place_of, read_backup
-from .foreign_files import HEAD_BYTES, describe
+from .asking import Incomplete, asks
+from .backup_files import (
+    PIECE_BYTES,
+    Backup,
+    choose,
+    content_of,
+    head_of,
+    in_utf_8,
+    pieces_of,
+    place_of,
+    read_backup,
+)
+from .foreign_exports import read_export
+from .foreign_files import HEAD_BYTES, describe, is_export
+from .moving import Move, Outcome
+from .redis_connection import RedisLink, parse_url
+from .redis_format import as_commands
+from .redis_source import read_redis
 from .terminal import echo
+
+_Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
 
 
 @click.command()
@@ -34,9 +54,22 @@ from .terminal import echo
     is_flag=True,
     help="Only what reads show, without concurrent versions; 0.2.0 can import that.",
 )
+@click.option(
+    "--format",
+    "form",
+    type=click.Choice(["lines", "resp"]),
+    default="lines",
+    help="resp: no backup, but commands for redis-cli --pipe.",
+)
 @asks
 def export(
-    client: Client, prefix: str, since: str | None, winners: bool, as_json: bool
+    client: Client,
+    prefix: str,
+    *,
+    since: str | None,
+    winners: bool,
+    form: str,
+    as_json: bool,
 ) -> None:
     """
     Print a backup of the keys that begin with PREFIX.
@@ -44,6 +77,8 @@ def export(
     To save it: kvs export > monday.  Without PREFIX, it has all keys, in all
     databases.  Clients can go on meanwhile.
     """
+    if form == "resp" and since is not None:
+        raise click.UsageError("--since and --format resp exclude each other")
     checkpoint = None
     if since is not None:
         before = read_backup(since)
@@ -57,55 +92,122 @@ def export(
         # Not live: if no node answers, this line alone must be no complete backup.
         line = {"type": "checkpoint", "checkpoint": checkpoint, "live": False}
         click.echo(json.dumps(line).encode())
-    for piece in backup.export(
-        client, prefix, since=checkpoint, everything=not winners, warn=_warn
-    ):
+    everything = form == "lines" and not winners
+    pieces = backup.export(
+        client, prefix, since=checkpoint, everything=everything, warn=_warn
+    )
+    for piece in as_commands(pieces) if form == "resp" else pieces:
         echo(piece, nl=False)
 
 
 @click.command("import")
-@click.argument(
-    "files",
-    nargs=-1,
-    required=True,
-    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
-)
+@click.argument("sources", metavar="FILE...|URL", nargs=-1, required=True)
 @click.option("--keep", is_flag=True, help="Leave keys alone that have a value.")
+@click.option(
+    "--redis-ca",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False),
+    help="Certificates to trust for rediss:// instead of the system's.",
+)
 @asks
-def import_(client: Client, files: Sequence[str], keep: bool, as_json: bool) -> None:
+def import_(
+    client: Client,
+    sources: Sequence[str],
+    keep: bool,
+    redis_ca: str | None,
+    as_json: bool,
+) -> None:
     """
-    Write what is in backups, from the oldest FILE to the newest.
+    Write what is in backups, or in another store.
 
-    Begins with the last FILE that has all keys.  If one is incomplete or missing,
-    nothing is written.  Other keys of the cluster stay as they are.
+    Name backups from the oldest FILE to the newest.  Begins with the last one that has
+    all keys.  If one is incomplete or missing, nothing is written.  Other keys of the
+    cluster stay as they are.
 
     "-" stands for standard input, whose lines are written as they arrive:
     kvs watch --json | kvs import --node HOST:PORT -
+
+    FILE may also be the JSON of "consul kv export" or "etcdctl get -w json".  A URL
+    names a running Redis, Valkey or KeyDB:
+    redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS.
     """
-    backups: Sequence[Backup] = ()
-    head = bytearray()
-    if "-" not in files:
-        backups = choose([read_backup(path) for path in files])
+    load = partial(backup.load, client, only_new=keep, warn=_warn)
+    first, is_url = sources[0], any("://" in source for source in sources)
+    if len(sources) > 1 and (is_url or "-" in sources):
+        raise click.UsageError("standard input or a URL cannot be combined with files")
+    if is_url:
+        with closing(RedisLink(parse_url(first), ca=redis_ca)) as redis:
+            _move(load, read_redis(redis), as_json=as_json)
+    elif first == "-":
+        pieces = arriving(cast(BufferedReader, sys.stdin.buffer))
+        head = _first_lines(pieces)
+        pieces = chain([head], pieces)
+        if is_export(in_utf_8(head)):
+            _move(load, read_export("standard input", pieces), as_json=as_json)
+        else:
+            _print(_restore(load, pieces, head=head), as_json=as_json)
+    elif len(sources) == 1 and is_export(head_of(_file(first))):
+        _move(load, read_export(first, content_of(first)), as_json=as_json)
+    else:
+        backups = choose([read_backup(_file(path)) for path in sources])
         if not backups[0].lines_before:
             _warn(f"{backups[0].path} has only changes")
-        pieces = pieces_of(backups)
-    elif len(files) > 1:
-        raise click.UsageError("standard input cannot be combined with files")
-    else:
-        pieces = _noting(arriving(cast(BufferedReader, sys.stdin.buffer)), head)
+        _print(_restore(load, pieces_of(backups), backups), as_json=as_json)
+
+
+def _file(path: str) -> str:
+    """Return a path; raise a usage error unless it names a file that can be read."""
+    click.Path(exists=True, dir_okay=False)(path, ctx=click.get_current_context())
+    return path
+
+
+def _restore(
+    load: _Load,
+    pieces: Iterable[bytes],
+    backups: Sequence[Backup] = (),
+    *,
+    head: bytes = b"",
+) -> Loaded:
+    """Load lines; an error names the file and the line in it."""
     try:
-        loaded = backup.load(client, pieces, only_new=keep, warn=_warn)
+        return load(pieces)
     except KVSError as error:
         if error.at is None:
             raise
-        if error.at == 1 and (fault := describe(bytes(head))):
+        if error.at == 1 and (fault := describe(head[:HEAD_BYTES])):
             raise BadRequest(f"standard input {fault}") from None
         path, number = place_of(backups, error.at)
-        # The node counts the lines that were sent to it.
-        reason = str(error).removeprefix(f"line {error.at}: ")
         raise type(error)(
-            f"{path}, line {number} is not imported, nor what follows it: {reason}"
+            f"{path}, line {number} is not imported, nor what follows it: "
+            f"{_reason(error)}"
         ) from None
+
+
+def _move(load: _Load, outcomes: Iterable[Outcome], *, as_json: bool) -> None:
+    """Load the keys of another store."""
+    move = Move(_warn)
+    try:
+        loaded = load(move.pieces(outcomes))
+    except KVSError as error:
+        if error.at is None:
+            raise
+        raise type(error)(f"the import has ended early: {_reason(error)}") from None
+    if move.error:
+        raise type(move.error)(
+            f"{move.error}; the import has ended after {loaded.written} keys"
+        )
+    counts = {"written": loaded.written, "left_out": move.left_out}
+    click.echo(json.dumps(counts) if as_json else f"{loaded.written} keys written")
+    if not move.complete:
+        raise Incomplete(f"the import is incomplete; keys left out: {move.left_out}")
+
+
+def _reason(error: KVSError) -> str:
+    # The node counts the lines that were sent to it.
+    return str(error).removeprefix(f"line {error.at}: ")
+
+
+def _print(loaded: Loaded, *, as_json: bool) -> None:
     shown = f"{loaded.written} keys written or deleted"
     click.echo(json.dumps(loaded._asdict()) if as_json else shown)
 
@@ -114,11 +216,14 @@ def _warn(message: str) -> None:
     echo(f"kvs: {message}", err=True)
 
 
-def _noting(pieces: Iterator[bytes], head: bytearray) -> Iterator[bytes]:
-    """Yield pieces, and keep their beginning in ``head``."""
+def _first_lines(pieces: Iterator[bytes]) -> bytes:
+    """Return the first pieces, as many as tell what they are."""
+    head = b""
     for piece in pieces:
-        head += piece[: HEAD_BYTES - len(head)]
-        yield piece
+        head += piece
+        if b"}" in piece or len(head) >= HEAD_BYTES:
+            break
+    return head
 
 
 def arriving(file: BufferedReader) -> Iterator[bytes]:

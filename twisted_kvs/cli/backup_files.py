@@ -13,6 +13,7 @@ import json
 import re
 import zlib
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from io import BufferedReader, TextIOWrapper
 from itertools import islice, pairwise
 from typing import NamedTuple
@@ -62,8 +63,21 @@ def read_backup(path: str) -> Backup:
 
     :raises BadRequest: if it is no complete backup; the message says what it is.
     """
-    try:
+    with _unpacking(path):
         return _examine(path)
+
+
+def content_of(path: str) -> Iterator[bytes]:
+    """Yield the bytes of any file, unpacked; raise ``BadRequest`` if that fails."""
+    with _unpacking(path), _open(path) as file:
+        while piece := file.read(PIECE_BYTES):
+            yield piece
+
+
+@contextmanager
+def _unpacking(path: str) -> Iterator[None]:
+    try:
+        yield
     except (EOFError, gzip.BadGzipFile, zlib.error) as error:
         raise BadRequest(f"{path} is damaged, or its end is missing: {error}") from None
 
@@ -79,7 +93,7 @@ def _examine(path: str) -> Backup:
             if len(line) < 100 and _RESET.fullmatch(line):
                 before = count
     except _Unreadable as error:
-        fault = "" if _OF_FEED.match(first) else describe(_head(path))
+        fault = "" if _OF_FEED.match(first) else describe(head_of(path))
         raise BadRequest(f"{path} {fault or error}") from None
     checkpoint, live = _checkpoint(last)
     if not live:
@@ -98,7 +112,7 @@ def _fault(path: str, first: bytes, last: bytes, *, has_reset: bool) -> str:
             return "is incomplete: its end is missing; export again, or use another"
         text = last.decode().strip()[:60]
         return f"ends with {text!r}, but a backup ends with a checkpoint"
-    if fault := describe(_head(path)):
+    if fault := describe(head_of(path)):
         return fault
     if _OF_LOAD.match(first):
         return (
@@ -115,7 +129,7 @@ class _Unreadable(Exception):
 def _lines(path: str) -> Iterator[bytes]:
     """Yield the lines of a file in UTF-8, each with a line feed."""
     with _open(path) as file:
-        encoding = _encoding(file.peek(4))
+        encoding = encoding_of(file.peek(4))
         # Bytes that cannot be decoded become surrogates, which name their line below.
         errors = "surrogateescape" if encoding == "utf-8" else "surrogatepass"
         with TextIOWrapper(file, encoding, errors) as text:
@@ -135,15 +149,20 @@ def _lines(path: str) -> Iterator[bytes]:
                 ) from None
 
 
-def _head(path: str) -> bytes:
+def head_of(path: str) -> bytes:
     """Return the beginning of a file; text is in UTF-8."""
-    with _open(path) as file:
-        head = file.read(HEAD_BYTES)
-    encoding = _encoding(head)
+    with _unpacking(path), _open(path) as file:
+        return in_utf_8(file.read(HEAD_BYTES))
+
+
+def in_utf_8(head: bytes) -> bytes:
+    """Return the beginning of a text in UTF-8."""
+    encoding = encoding_of(head)
     return head if encoding == "utf-8" else head.decode(encoding, "replace").encode()
 
 
-def _encoding(head: bytes) -> str:
+def encoding_of(head: bytes) -> str:
+    """Return the encoding of a text that begins so."""
     return next((name for mark, name in _ENCODINGS if re.match(mark, head)), "utf-8")
 
 

@@ -8,7 +8,8 @@ from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 HEAD_BYTES = 4096
 """So much of its beginning tells what a file is."""
 EXPECTED = (
-    "expected a file that kvs export has written. To load other data, convert it to "
+    "expected a file of kvs export, consul kv export or etcdctl get -w json. To load "
+    "other data, convert it to "
     'lines like {"key": "colour", "value": "green"}, and pipe these into: kvs import -'
 )
 
@@ -21,15 +22,26 @@ _PACKED = (
     (rb"7z\xbc\xaf", "7-Zip"),
     (rb".{257}ustar", "tar"),
 )
+_EXPORT = re.compile(
+    rb'\{\s*"(header|count|kvs)"\s*:|\[\s*(\]\s*\Z|\{.*"(?i:flags)"\s*:)', re.DOTALL
+)
+_START_REDIS = "start a Redis with it, and run: kvs import redis://HOST"
+_OF_STORES = (
+    (rb"REDIS[0-9]{4}|VALKEY[0-9]{3}", f"an RDB file of Redis; {_START_REDIS}"),
+    (
+        rb"(#[^\n]*\n)?\*[0-9]+\r?\n\$",
+        f"an append-only file, or commands, of Redis; {_START_REDIS}",
+    ),
+    (
+        rb".{16}\xed\xda\x0c\xed",
+        'a snapshot of etcd; restore it, and run: etcdctl get --prefix "" -w json | '
+        "kvs import -",
+    ),
+)
 _FOREIGN = (
-    (rb"REDIS[0-9]{4}|VALKEY[0-9]{3}", "an RDB file of Redis"),
-    (rb"(#[^\n]*\n)?\*[0-9]+\r?\n\$", "an append-only file, or commands, of Redis"),
     (rb"(?i:SELECT [0-9]+\s|SET \S+ )", "a list of Redis commands"),
     (rb'\{\s*"db"\s*:[^\n]*"ttl"[^\n]*"type"', "a file of redis-dump"),
     (rb"SQLite format 3\0", "an SQLite database"),
-    (rb".{16}\xed\xda\x0c\xed", "a snapshot of etcd"),
-    (rb'\{\s*"header"\s*:', "JSON of etcdctl"),
-    (rb'\[\s*\{[^}]*"(?i:flags)"\s*:', "JSON of Consul"),
     (rb'\{\s*"result"\s*:', "an answer of a node"),
     (rb"\[", "a JSON array"),
     (rb"\{\s*?\n", "JSON that is indented over several lines"),
@@ -37,6 +49,11 @@ _FOREIGN = (
     (rb".*[\x00-\x08\x0e-\x1a]", "a binary file"),
     (rb"[^{\n][^\n]*[,;\t][^\n]*\n[^\n]*[,;\t]", "a table, such as CSV"),
 )
+
+
+def is_export(head: bytes) -> bool:
+    """Return whether a text in UTF-8 begins like an export of Consul or etcd."""
+    return bool(_EXPORT.match(head.removeprefix(BOM_UTF8).lstrip()))
 
 
 def describe(head: bytes) -> str:
@@ -50,6 +67,11 @@ def describe(head: bytes) -> str:
     for pattern, program in _PACKED:
         if re.match(pattern, head, re.DOTALL):
             return f"is packed by {program}; unpack it"
+    if is_export(head):
+        return "is an export of Consul or etcd; give it alone to kvs import"
+    for pattern, words in _OF_STORES:
+        if re.match(pattern, head, re.DOTALL):
+            return f"is {words}"
     for pattern, kind in _FOREIGN:
         if re.match(pattern, head.removeprefix(BOM_UTF8).lstrip(), re.DOTALL):
             return f"is {kind}; {EXPECTED}"

@@ -1,0 +1,113 @@
+"""``kvs import redis://`` with servers that fail, or are no Redis."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from threading import Thread
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.cli import redis_connection
+from twisted_kvs.cli.moving import Move
+from twisted_kvs.cli.redis_connection import RedisLink, parse_url
+from twisted_kvs.cli.redis_source import read_redis
+from twisted_kvs.core.errors import BadRequest, KVSError
+
+
+def bulk(content: bytes) -> bytes:
+    """Return a reply."""
+    return b"$%d\r\n%b\r\n" % (len(content), content)
+
+
+UNTIL_VALUES = (
+    bulk(b"# Keyspace\r\ndb0:keys=2\r\n")
+    + b"+OK\r\n*2\r\n%b*2\r\n%b%b" % (bulk(b"0"), bulk(b"a"), bulk(b"b"))
+    + b"+set\r\n+string\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:2\r\n:1\r\n"
+    + b"+OK\r\n%b*4\r\n" % (b"+QUEUED\r\n" * 4)
+)
+SET = b":-1\r\n*2\r\n%b%b" % (bulk(b"x"), bulk(b"y"))
+STRING = b":-1\r\n" + bulk(b"v")
+
+
+class SourceTests(SynchronousTestCase):
+    """A server sends these bytes, whatever it is asked."""
+
+    def run_with(self, replies: bytes, *, stalls: bool = False) -> tuple[int, str]:
+        """Return how many keys would be written, and all messages."""
+        listener = socket.create_server(("127.0.0.1", 0))
+        self.addCleanup(listener.close)
+
+        def serve() -> None:
+            with listener.accept()[0] as client, contextlib.suppress(OSError):
+                client.sendall(replies)
+                if not stalls:
+                    client.shutdown(socket.SHUT_WR)
+                while client.recv(4096):
+                    pass
+
+        server = Thread(target=serve)
+        server.start()
+        self.addCleanup(server.join)
+        url = parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}")
+        said: list[str] = []
+        move = Move(said.append)
+        with contextlib.closing(RedisLink(url, ca=None)) as redis:
+            try:
+                lines = b"".join(move.pieces(read_redis(redis))).splitlines()
+            except KVSError as error:
+                return 0, str(error)
+        return len(lines), " ".join([*said, str(move.error or "")])
+
+    def test_dies_anywhere(self) -> None:
+        """Only keys that have arrived completely are written, and it is an error."""
+        replies = UNTIL_VALUES + SET + STRING
+        self.assertEqual(self.run_with(replies), (2, ""))
+        for size in range(len(replies)):
+            written, said = self.run_with(replies[:size])
+            self.assertEqual(written, int(size >= len(UNTIL_VALUES + SET)))
+            self.assertIn("has closed the connection", said)
+
+    def test_stalls(self) -> None:
+        """The import does not wait for ever."""
+        self.patch(redis_connection, "SILENT_S", 0.05)
+        self.assertIn("has not answered", self.run_with(b"", stalls=True)[1])
+
+    def test_changes_meanwhile(self) -> None:
+        """A key that is gone is skipped; one of another type is named."""
+        gone = b":-2\r\n*0\r\n:-1\r\n-WRONGTYPE no\r\n"
+        said = "left out 'b' in database 0: WRONGTYPE no "
+        self.assertEqual(self.run_with(UNTIL_VALUES + gone), (0, said))
+
+    def test_huge_reply(self) -> None:
+        """It is not kept, and the next key follows."""
+        self.patch(redis_connection, "REPLY_BYTES_MAX", 1000)
+        huge = b":-1\r\n*2\r\n%b%b" % (bulk(b"x" * 200_000), bulk(b"y"))
+        written, said = self.run_with(UNTIL_VALUES + huge + STRING)
+        self.assertEqual(written, 1)
+        self.assertIn("'a' in database 0: the value has more than", said)
+
+    def test_other_servers(self) -> None:
+        """The message says what the server is."""
+        for replies, words in (
+            (b"HTTP/1.1 400 Bad Request\r\n\r\n", "is no Redis"),
+            (b"J\0\0\0\x0a8.0.36", "is no Redis"),
+            (b"+OK POP3 ready\r\n", "is no Redis"),
+            (b"*1\r\n" * 5000, "is no Redis"),
+            (bulk(b"cluster_enabled:1"), "Redis Cluster"),
+            (bulk(b"redis_mode:sentinel"), "is a Sentinel"),
+            (bulk(b"loading:1"), "is loading"),
+            (bulk(b"# Keyspace\ndb0:keys=1") + b"+OK\r\n:1\r\n", "not answer as Redis"),
+        ):
+            self.assertIn(words, self.run_with(replies, stalls=True)[1])
+
+    def test_urls(self) -> None:
+        """They are those of redis-cli; no error shows the password."""
+        self.assertEqual(
+            parse_url("rediss://ann:a%2Fb@[::1]:7/3"),
+            ("::1", 7, True, [b"ann", b"a/b"], 3),
+        )
+        self.assertEqual(parse_url("redis://:pw@h/"), ("h", 6379, False, [b"pw"], None))
+        for bad in ("redis://:secret/x@h", "redis://", "http://h", "redis://h/?db=1"):
+            error = self.assertRaises(BadRequest, parse_url, bad)
+            self.assertNotIn("secret", str(error))

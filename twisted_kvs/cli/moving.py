@@ -1,0 +1,94 @@
+"""
+Writes the keys of another store as a bulk load, and names what it leaves out.
+
+Invariant: a key is one line, so it is written completely or not at all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple, TypeAlias
+
+from twisted_kvs.core.causality import COUNTER_MAX
+from twisted_kvs.core.databases import NAME_BYTES_MAX, in_words, marked_key
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.results import Entry
+from twisted_kvs.web.bodies import KeyLine, state_of, to_json
+
+from .backup_files import PIECE_BYTES
+
+_SHOWN_BYTES = 200
+"""Of a name that is too long."""
+_OUTCOMES_MAX = 500
+"""A piece ends after so many, since a node gives up a load that sends nothing."""
+
+
+class Moved(NamedTuple):
+    """A key of another store."""
+
+    database: int
+    name: bytes
+    value: bytes
+    """As it is stored here."""
+    expires: int = 0
+    """Microseconds since the epoch; 0: never."""
+
+
+class LeftOut(NamedTuple):
+    """What cannot be stored here."""
+
+    what: str
+    why: str
+    keys: int = 1
+
+    @classmethod
+    def key(cls, database: int, name: bytes, why: str) -> LeftOut:
+        """Return it for one key."""
+        if len(name) > NAME_BYTES_MAX:
+            name = name[:_SHOWN_BYTES] + b"..."
+        return cls(in_words(marked_key(database, name)), why)
+
+
+Outcome: TypeAlias = Moved | LeftOut
+
+
+class Move:
+    """One import; its attributes are complete when ``pieces`` has ended."""
+
+    def __init__(self, warn: Callable[[str], object]) -> None:
+        self._warn = warn
+        self.complete = True
+        """Whether nothing was left out."""
+        self.left_out = 0
+        """Keys."""
+        self.error: KVSError | None = None
+        """Why the source has ended early."""
+
+    def pieces(self, outcomes: Iterable[Outcome]) -> Iterator[bytes]:
+        """Yield whole lines.  They end in good order also if the source fails."""
+        piece = bytearray()
+        try:
+            for number, outcome in enumerate(outcomes, 1):
+                piece += self._line(outcome)
+                if len(piece) >= PIECE_BYTES or number % _OUTCOMES_MAX == 0:
+                    yield bytes(piece) or b"\n"
+                    piece.clear()
+        except KVSError as error:
+            self.error = error
+        yield bytes(piece)
+
+    def _line(self, outcome: Outcome) -> bytes:
+        if isinstance(outcome, Moved):
+            database, name, value, expires = outcome
+            try:
+                key = stored_key(database, name)
+            except KVSError as error:
+                return self._line(LeftOut.key(database, name, str(error)))
+            # With an ETag, as in a backup: KVS_VALUE_BYTES_MAX does not end the load.
+            entry = Entry(key, value, min(expires, COUNTER_MAX), "moved")
+            return to_json(state_of(entry, KeyLine))
+        self._warn(f"left out {outcome.what}: {outcome.why}")
+        self.complete = False
+        self.left_out += outcome.keys
+        return b""
