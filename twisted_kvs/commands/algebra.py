@@ -8,16 +8,15 @@ import operator
 from collections.abc import Callable, Mapping, Sequence
 
 from twisted_kvs.core.merging.contents import Content, Items
-from twisted_kvs.core.merging.numbers import spell_score
 
 from .args import NO_INTEGER, SYNTAX, Args, integer
-from .floats import score
-from .items import listed, with_contents
+from .floats import doubles, score
+from .items import listed
 from .keyspace import Keyspace
-from .ranges import ranked
-from .replies import RedisError, Reply
+from .ranges import in_order
+from .replies import RedisError, Reply, Shape, Shaped
 from .sets import SET, members
-from .zsets import ZSET
+from .zsets import ZSET, spelled
 
 _AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
     b"SUM": operator.add,
@@ -66,9 +65,12 @@ def store_sets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
 
 
 def _limit(args: Args) -> float:
-    options = args.options({b"LIMIT": 1})
-    limit = integer(options[b"LIMIT"][0], _NEGATIVE_LIMIT) if options else 0
-    if limit < 0:
+    options = args.options({b"LIMIT": 1}, checks={b"LIMIT": _limit_of})
+    return _limit_of(*options.get(b"LIMIT", [b"0"]))
+
+
+def _limit_of(raw: bytes) -> float:
+    if (limit := integer(raw, _NEGATIVE_LIMIT)) < 0:
         raise RedisError(_NEGATIVE_LIMIT)
     return limit or math.inf
 
@@ -101,7 +103,7 @@ def zintercard(keyspace: Keyspace, args: Args) -> Reply:
 
 def _scored(
     keyspace: Keyspace, args: Args, how: Combination, *, stores: bool
-) -> tuple[Items, bool]:
+) -> tuple[dict[bytes, float], bool]:
     """Return the combined sorted set, and whether its scores are wanted."""
     sources, weighs = _sources(keyspace, args), how is not Combination.DIFF
     weights, aggregate, scored = [1.0] * len(sources), _AGGREGATES[b"SUM"], False
@@ -118,33 +120,40 @@ def _scored(
             scored = True
         else:
             raise RedisError(SYNTAX)
-    names = set(_combine(args, how, sources))
+    names, unites = set(_combine(args, how, sources)), how is Combination.UNION
     scores: dict[bytes, float] = {}
     # The smallest first, as Redis does: the order changes the last digits of a sum.
     weighted = sorted(zip(sources, weights, strict=True), key=lambda one: len(one[0]))
-    for source, weight in weighted:
-        args.quota.visit(len(source))
-        for name in filter(names.__contains__, source):
-            new = _a_number(float(source[name] or 1) * weight)
-            old = scores.get(name)
-            scores[name] = new if old is None else _a_number(aggregate(old, new))
-    return dict(zip(scores, map(spell_score, scores.values()), strict=True)), scored
-
-
-def _a_number(number: float) -> float:
-    return 0.0 if math.isnan(number) else number
+    for source, weight in weighted if weighs else [(sources[0], 1.0)]:
+        args.quota.visit(len(source) // 2)
+        numbers = doubles([text or b"1" for text in source.values()])
+        for name, number in zip(source, numbers, strict=True):
+            if name in names:
+                new, old = number * weight, scores.get(name)
+                # Infinity times 0 is 0; as in Redis, not yet within an intersection.
+                if old is not None:
+                    new = aggregate(old, 0.0 if unites and math.isnan(new) else new)
+                scores[name] = 0.0 if math.isnan(new) else new
+    return scores, scored
 
 
 def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     """Return the members of several sorted sets, with combined scores."""
-    items, scored = _scored(keyspace, args, how, stores=False)
-    names = ranked(args, items)
-    return with_contents(args, items, names, ZSET) if scored else listed(args, names)
+    scores, scored = _scored(keyspace, args, how, stores=False)
+    args.quota.visit(len(scores) * (1 + scored))
+    names = in_order(list(scores), list(scores.values()))
+    flat = listed(args, names)
+    if not scored:
+        return flat
+    flat *= 2
+    flat[::2], flat[1::2] = names, map(scores.__getitem__, names)
+    return Shaped(Shape.PAIRS, flat)
 
 
 def store_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     """Write them to a key."""
     target = args.key()
-    items, _ = _scored(keyspace, args, how, stores=True)
-    keyspace.replace(target, Content(ZSET, items))
-    return len(items)
+    scores, _ = _scored(keyspace, args, how, stores=True)
+    args.quota.visit(len(scores))
+    keyspace.replace(target, Content(ZSET, spelled(scores)))
+    return len(scores)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import TooLarge
@@ -15,6 +15,7 @@ from .replies import RedisError
 SYNTAX = "ERR syntax error"
 INTEGERS = range(-(2**63), 2**63)
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+_CURSOR = re.compile(rb"(?:[-+]?[0-9]{1,20})?")
 NO_INTEGER = "ERR value is not an integer or out of range"
 QUOTA_BYTES = 2 * VALUE_BYTES_MAX
 VISITS_MAX = 80_000
@@ -119,7 +120,10 @@ class Args:
         return [self.key() for _ in range(count)]
 
     def options(
-        self, *groups: Mapping[bytes, int], unknown: str = SYNTAX
+        self,
+        *groups: Mapping[bytes, int],
+        unknown: str = SYNTAX,
+        checks: Mapping[bytes, Callable[[bytes], object]] | None = None,
     ) -> dict[bytes, list[bytes]]:
         """
         Return all that is left as options, in upper case, with their arguments.
@@ -128,6 +132,7 @@ class Args:
 
         :param groups: options that exclude each other, and how many arguments follow.
         :param unknown: the error for any other word, which takes the place of ``{}``.
+        :param checks: for the arguments of some options, each time that they come.
         """
         found: dict[bytes, list[bytes]] = {}
         while self:
@@ -139,6 +144,8 @@ class Args:
             if any(other in found for other in group if other != name):
                 raise RedisError(SYNTAX)
             found[name] = [self.take() for _ in range(group[name])]
+            if checks and name in checks:
+                checks[name](*found[name])
         return found
 
 
@@ -162,10 +169,17 @@ def integer(raw: bytes, error: str = NO_INTEGER) -> int:
 
 
 def cursor_of(raw: bytes) -> int:
-    """Return the cursor of a scan."""
-    if not (raw.isdigit() and len(raw) <= 20):
+    """Return the cursor of a scan; clients with signed numbers send negative ones."""
+    if not _CURSOR.fullmatch(raw) or abs(int(raw or 0)) >= 2**64:
         raise RedisError("ERR invalid cursor")
-    return int(raw)
+    return int(raw or 0) % 2**64
+
+
+def scan_count(raw: bytes) -> int:
+    """Return the COUNT of a scan."""
+    if (count := integer(raw)) < 1:
+        raise RedisError(SYNTAX)
+    return count
 
 
 def quoted(raw: bytes) -> str:

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Collection
+from contextlib import suppress
 from decimal import Decimal
+
+import msgspec
 
 from twisted_kvs.core.merging.numbers import EXACT, Number, parse, plus
 
@@ -14,15 +18,42 @@ NO_FLOAT = "ERR value is not a valid float"
 _INFINITY = re.compile(rb"[-+]?inf(?:inity)?", re.IGNORECASE).fullmatch
 _LONG_DOUBLE_MAX = Decimal("1.1897e4932")
 _PLACES = Decimal("1e-17")
+_USUAL = re.compile(rb"[-0-9.,]*").fullmatch
+_USUAL_BYTES_MAX = 100
+"""So short a number without an exponent is within the range of a double."""
+# Ten times as fast as ``float`` for a score with all of its digits.
+_from_json = msgspec.json.Decoder(list[float]).decode
+
+
+def doubles(texts: Collection[bytes]) -> list[float]:
+    """Return stored scores as numbers."""
+    try:
+        return _from_json(b"[%b]" % b",".join(texts))
+    except msgspec.DecodeError:  # JSON has no infinity.
+        return list(map(float, texts))
+
+
+def scores(words: list[bytes]) -> list[float]:
+    """Return what ``score`` does for each argument, but maybe 0 for -0."""
+    joined = b",".join(words)
+    if _USUAL(joined) and max(map(len, words)) <= _USUAL_BYTES_MAX:
+        with suppress(msgspec.DecodeError):
+            if len(found := _from_json(b"[%b]" % joined)) == len(words):
+                return found
+    return list(map(score, words))
+
+
+def double(raw: bytes, error: str) -> float:
+    """Return the double that is nearest to a number."""
+    if parse(raw) is None and not _INFINITY(raw):
+        raise RedisError(error)
+    return float(raw)
 
 
 def score(raw: bytes, error: str = NO_FLOAT) -> float:
-    """Return a double, which may be infinite if it says so."""
-    number = parse(raw)
-    if number is None and not _INFINITY(raw):
-        raise RedisError(error)
-    found = float(raw)
-    if number and (math.isinf(found) or not found):
+    """Return a double, which is infinite or 0 only if it says so."""
+    found = double(raw, error)
+    if (math.isinf(found) or not found) and parse(raw):
         raise RedisError(error)
     return found
 

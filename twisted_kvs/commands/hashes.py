@@ -19,7 +19,7 @@ def hset(keyspace: Keyspace, args: Args) -> Reply:
         raise wrong_count(args.name)
     draft = keyspace.draft(key, HASH)
     before = len(draft.state.items)
-    draft.put(zip(words[::2], words[1::2], strict=True))
+    keyspace.fill(draft, dict(zip(words[::2], words[1::2], strict=True)))
     return len(draft.state.items) - before
 
 
@@ -48,6 +48,7 @@ def hget(keyspace: Keyspace, args: Args) -> Reply:
 def hmget(keyspace: Keyspace, args: Args) -> Reply:
     """Return several fields."""
     items = keyspace.items(args.key(), HASH)
+    args.quota.visit(len(args))
     contents = [items.get(name) for name in args.rest()]
     args.quota.spend(sum(map(len, filter(None, contents))))
     return [*contents]

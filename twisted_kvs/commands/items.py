@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import filterfalse
+from typing import cast
 
 from twisted_kvs.core.merging.contents import Items, ValueKind
 from twisted_kvs.core.merging.draft import ITEMS_MAX
 
-from .args import SYNTAX, Args, cursor_of, integer
+from .args import INTEGERS, SYNTAX, Args, cursor_of, scan_count
+from .floats import doubles
 from .globs import matcher
 from .keyspace import Keyspace
 from .replies import RedisError, Reply, Shape, Shaped, score_text
 
+_OUT_OF_RANGE = "ERR value is out of range"
 _COMPARED_PER_VISIT = 200
 """A pattern compares at most each of its bytes with each byte of a name."""
 
@@ -30,8 +34,11 @@ def with_contents(
     flat = listed(args, names) * 2
     contents = [items[name] for name in names]
     flat[::2] = names
-    is_scored = kind is ValueKind.ZSET
-    flat[1::2] = map(float, contents) if is_scored else listed(args, contents)
+    if kind is ValueKind.ZSET:
+        args.quota.visit(len(names))
+        flat[1::2] = doubles(contents)
+    else:
+        flat[1::2] = listed(args, contents)
     return Shaped(Shape.PAIRS, flat)
 
 
@@ -49,6 +56,7 @@ def contains(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
 def remove(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     """Remove fields or members, and return how many there were."""
     draft = keyspace.draft(args.key(), kind)
+    args.quota.visit(len(args))
     names = [name for name in dict.fromkeys(args.rest()) if name in draft.state.items]
     draft.remove(names)
     return len(names)
@@ -60,9 +68,7 @@ def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     items = keyspace.items(key, kind)
     if not items:
         return [b"0", []]
-    options = args.options({b"MATCH": 1}, {b"COUNT": 1})
-    if b"COUNT" in options and integer(options[b"COUNT"][0]) < 1:
-        raise RedisError(SYNTAX)
+    options = args.options({b"MATCH": 1}, {b"COUNT": 1}, checks={b"COUNT": scan_count})
     names = list(items)
     if b"MATCH" in options:
         (pattern,) = options[b"MATCH"]
@@ -73,7 +79,19 @@ def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     if kind is ValueKind.SET:
         return [b"0", listed(args, names)]
     flat = with_contents(args, items, names, kind).items
-    return [b"0", [score_text(one) if isinstance(one, float) else one for one in flat]]
+    if kind is ValueKind.ZSET:
+        flat[1::2] = map(score_text, cast("list[float]", flat[1::2]))
+    return [b"0", flat]
+
+
+def sample(
+    keyspace: Keyspace, args: Args, names: list[bytes], count: int
+) -> list[bytes]:
+    """Return so many different names, or all."""
+    drawn = max(min(count, len(names) - count), 0)
+    args.quota.visit(2 * drawn)
+    chosen = keyspace.rng.sample(names, drawn)
+    return chosen if drawn == count else [*filterfalse(set(chosen).__contains__, names)]
 
 
 def pick(keyspace: Keyspace, args: Args, *, kind: ValueKind, option: bytes) -> Reply:
@@ -90,15 +108,21 @@ def pick(keyspace: Keyspace, args: Args, *, kind: ValueKind, option: bytes) -> R
     if not option and len(args) > 1:
         raise RedisError(SYNTAX)
     count, rest = args.integer(), [word.upper() for word in args.rest()]
+    if count == INTEGERS.start:
+        most = INTEGERS[-1]
+        raise RedisError(f"{_OUT_OF_RANGE}, value must between {-most} and {most}")
     if rest not in ([], [option]):
         raise RedisError(SYNTAX)
-    if count < -ITEMS_MAX or (rest and count >= 2**62):
-        raise RedisError(f"ERR value is out of range; the least count is {-ITEMS_MAX}")
+    if rest and count >= 2**62:
+        raise RedisError(_OUT_OF_RANGE)
+    if count < -ITEMS_MAX:
+        raise RedisError(f"{_OUT_OF_RANGE}; the least count is {-ITEMS_MAX}")
     items = keyspace.items(key, kind)
     names = list(items)
     args.quota.visit(len(names) // 16)
     if names and count < 0:
+        args.quota.visit(-count // 2)
         names = keyspace.rng.choices(names, k=-count)
-    elif 0 <= count < len(names):
-        names = keyspace.rng.sample(names, count)
+    elif names:
+        names = sample(keyspace, args, names, count)
     return with_contents(args, items, names, kind) if rest else listed(args, names)

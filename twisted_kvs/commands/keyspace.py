@@ -37,6 +37,8 @@ _ABSENT = "-"
 """Begins the mark of a key without a value."""
 _UNPACKED_SHARE = 4
 """To decode or encode so many items takes as long as to visit one."""
+_COUNTED_VISITS = 8
+"""To overwrite an item that was counted takes so many more."""
 
 
 class Held(NamedTuple):
@@ -203,8 +205,9 @@ class Keyspace:
     def replace(self, key: str, content: Content, expires: int = 0) -> None:
         """Replace the value of a key by a merging one; without items, delete it."""
         if content.items:
-            self.used.visit(len(content.items))
-            self._open(key).replace(content, expires)
+            draft = self._open(key)
+            self._count_writes(draft, content.items)
+            draft.replace(content, expires)
         else:
             self.delete(key)
 
@@ -337,6 +340,15 @@ class Keyspace:
         if not exists:
             draft.state.kind = kind
         return draft
+
+    def fill(self, draft: Draft, items: Items) -> None:
+        """Write fields or members."""
+        self._count_writes(draft, items)
+        draft.put(items.items())
+
+    def _count_writes(self, draft: Draft, items: Items) -> None:
+        counted = len(items) - sum(map(draft.state.is_simple, items))
+        self.used.visit(len(items) + _COUNTED_VISITS * counted)
 
     def _is(self, key: str, kind: ValueKind) -> bool:
         found = self.kind(key)

@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import enum
-from bisect import bisect_left, bisect_right
 from collections.abc import Callable
-from typing import TypeAlias
+from functools import partial
+from itertools import compress
+from operator import and_, ge, gt, le, lt
+from typing import Any, TypeAlias
 
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.merging.contents import Content, Items
 
 from .args import SYNTAX, Args, integer
-from .floats import score
+from .floats import double, doubles
 from .items import listed, with_contents
 from .keyspace import Keyspace
 from .replies import RedisError, Reply, Shape, Shaped
 from .zsets import ZSET
 
-Chooser: TypeAlias = Callable[[Items, list[bytes]], list[bytes]]
-"""Returns the members in a range, given all of them in their order."""
+_NO_BOUND = "ERR min or max is not a float"
+Chooser: TypeAlias = Callable[[Args, Items], list[bytes]]
+"""Returns the members in a range; in their order only if its ends are places."""
+Test: TypeAlias = Callable[[Any], bool]
+"""Whether a score or a name is on the inner side of one end of a range."""
 
 
 class By(enum.Enum):
@@ -32,41 +37,60 @@ class By(enum.Enum):
 def ranked(args: Args, items: Items) -> list[bytes]:
     """Return all members, by score and then by name."""
     args.quota.visit(len(items))
-    scores = dict(zip(items, map(float, items.values()), strict=True))
+    return in_order(list(items), doubles(items.values()))
+
+
+def in_order(names: list[bytes], scores: list[float]) -> list[bytes]:
+    """Return members by their scores, and then by name."""
     # Two sorts with plain keys take half the time of one with pairs.
-    return sorted(sorted(items), key=scores.__getitem__)
+    places = list(range(len(names)))
+    if len(set(scores)) < len(scores):
+        places.sort(key=names.__getitem__)
+    places.sort(key=scores.__getitem__)
+    return list(map(names.__getitem__, places))
 
 
 def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Chooser:
     """Return the range between two ends; a reversed one names the higher end first."""
-    order = -1 if reverse else 1
     if by is By.PLACE:
         ends = integer(low), integer(high)
 
-        def by_place(items: Items, names: list[bytes]) -> list[bytes]:
-            first, last = [at + len(names) if at < 0 else at for at in ends]
-            return names[::order][max(first, 0) : max(last + 1, 0)]
+        def by_place(args: Args, items: Items) -> list[bytes]:
+            first, last = [at + len(items) if at < 0 else at for at in ends]
+            names = ranked(args, items)[:: -1 if reverse else 1]
+            return names[max(first, 0) : max(last + 1, 0)]
 
         return by_place
-    low, high = (low, high)[::order]
-    find = _score_place if by is By.SCORE else _name_place
-    first, last = find(low, upper=False), find(high, upper=True)
-    return lambda items, names: names[first(items, names) : last(items, names)][::order]
+    low, high = (high, low) if reverse else (low, high)
+    bound = _score_bound if by is By.SCORE else _name_bound
+    above, below = bound(low, upper=False), bound(high, upper=True)
+
+    def between(args: Args, items: Items) -> list[bytes]:
+        args.quota.visit(len(items) // 4)
+        keys = doubles(items.values()) if by is By.SCORE else items
+        return list(compress(items, map(and_, map(above, keys), map(below, keys))))
+
+    return between
 
 
-def _score_place(end: bytes, *, upper: bool) -> Callable[[Items, list[bytes]], int]:
-    bound = score(end.removeprefix(b"(") or b"0", "ERR min or max is not a float")
-    bisect = bisect_left if end.startswith(b"(") == upper else bisect_right
-    return lambda items, names: bisect(names, bound, key=lambda n: float(items[n]))
+def _test(end: bytes, bound: float | bytes, *, upper: bool) -> Test:
+    if end.startswith(b"("):
+        return partial(gt if upper else lt, bound)
+    return partial(ge if upper else le, bound)
 
 
-def _name_place(end: bytes, *, upper: bool) -> Callable[[Items, list[bytes]], int]:
+def _score_bound(end: bytes, *, upper: bool) -> Test:
+    bound = double((end.removeprefix(b"(") or b"0").lstrip(), _NO_BOUND)
+    return _test(end, bound, upper=upper)
+
+
+def _name_bound(end: bytes, *, upper: bool) -> Test:
     if end in {b"-", b"+"}:
-        return lambda items, names: 0 if end == b"-" else len(names)
+        is_open = (end == b"+") == upper
+        return lambda name: is_open
     if not end.startswith((b"(", b"[")):
         raise RedisError("ERR min or max not valid string range item")
-    bisect = bisect_left if end.startswith(b"(") == upper else bisect_right
-    return lambda items, names: bisect(names, end[1:])
+    return _test(end, end[1:], upper=upper)
 
 
 def _select(
@@ -103,8 +127,11 @@ def _select(
         )
     choose = _chooser(by, low, high, reverse=bool(reverse))
     items = keyspace.items(key, ZSET)
-    names = choose(items, ranked(args, items))
+    names = choose(args, items)
     if by is not By.PLACE:
+        args.quota.visit(len(names) * 3 // 4)
+        names = in_order(names, doubles([items[name] for name in names]))
+        names = names[::-1] if reverse else names
         names = [] if skip < 0 else names[skip:][: None if count < 0 else count]
     return items, names, scored
 
@@ -128,15 +155,15 @@ def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
 def zcount(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     """Return how many members are in a range."""
     key, choose = args.key(), _chooser(by, args.take(), args.take())
-    items = keyspace.items(key, ZSET)
-    return len(choose(items, ranked(args, items)))
+    return len(choose(args, keyspace.items(key, ZSET)))
 
 
 def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     """Remove the members in a range."""
     key, choose = args.key(), _chooser(by, args.take(), args.take())
     draft = keyspace.draft(key, ZSET)
-    names = choose(draft.state.items, ranked(args, draft.state.items))
+    names = choose(args, draft.state.items)
+    args.quota.visit(len(names))
     draft.remove(names)
     return len(names)
 
@@ -145,6 +172,7 @@ def _pop(keyspace: Keyspace, args: Args, key: str, count: int, order: int) -> Sh
     draft = keyspace.draft(key, ZSET)
     names = ranked(args, draft.state.items)[::order][:count]
     reply = with_contents(args, draft.state.items, names, ZSET)
+    args.quota.visit(len(names) // 2)
     draft.remove(names)
     return reply
 
@@ -172,6 +200,7 @@ def zmpop(keyspace: Keyspace, args: Args) -> Reply:
     for key in keys:
         if keyspace.has(key):
             flat = _pop(keyspace, args, key, count, -1 if end == b"MAX" else 1).items
+            args.quota.visit(2 * len(flat))
             return [
                 database_and_name(key)[1],
                 [flat[at : at + 2] for at in range(0, len(flat), 2)],

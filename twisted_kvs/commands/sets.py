@@ -7,7 +7,7 @@ from collections.abc import Collection
 from twisted_kvs.core.merging.contents import ValueKind
 
 from .args import SYNTAX, Args
-from .items import listed
+from .items import listed, sample
 from .keyspace import Keyspace
 from .replies import RedisError, Reply, Shape, Shaped
 
@@ -23,7 +23,7 @@ def sadd(keyspace: Keyspace, args: Args) -> Reply:
     """Add members, and return how many are new."""
     draft = keyspace.draft(args.key(), SET)
     before = len(draft.state.items)
-    draft.put([(name, b"") for name in args.rest()])
+    keyspace.fill(draft, dict.fromkeys(args.rest(), b""))
     return len(draft.state.items) - before
 
 
@@ -35,6 +35,7 @@ def smembers(keyspace: Keyspace, args: Args) -> Reply:
 def smismember(keyspace: Keyspace, args: Args) -> Reply:
     """Return which members are there."""
     items = keyspace.items(args.key(), SET)
+    args.quota.visit(len(args))
     return [int(name in items) for name in args.rest()]
 
 
@@ -47,7 +48,7 @@ def spop(keyspace: Keyspace, args: Args) -> Reply:
     draft = keyspace.draft(key, SET)
     names = list(draft.state.items)
     args.quota.visit(len(names) // 16)
-    names = keyspace.rng.sample(names, min(1 if count is None else count, len(names)))
+    names = sample(keyspace, args, names, 1 if count is None else count)
     draft.remove(names)
     reply = members(args, names)
     return reply if count is not None else names[0] if names else None

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from decimal import Decimal
 
-from twisted_kvs.core.merging.contents import ValueKind
+from twisted_kvs.core.merging.contents import Items, ValueKind
 from twisted_kvs.core.merging.draft import Draft
 from twisted_kvs.core.merging.numbers import spell_score
 
 from .args import SYNTAX, Args
-from .floats import score
+from .floats import doubles, score, scores
 from .keyspace import Keyspace
 from .replies import RedisError, Reply
 
@@ -24,21 +25,38 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
     at = next((at for at, w in enumerate(words) if w.upper() not in _FLAGS), len(words))
     flags, words = {word.upper() for word in words[:at]}, words[at:]
     _check(flags, words)
-    scores = [score(raw) for raw in words[::2]]
-    draft = keyspace.draft(key, ZSET)
     if b"INCR" in flags:
-        return _increment(draft, words[1], scores[0], flags)
-    written: dict[bytes, bytes] = {}
-    counted = 0
-    for name, new in zip(words[1::2], scores, strict=True):
-        found = written.get(name) or draft.state.items.get(name)
-        old = None if found is None else float(found)
-        if not flags or _allows(flags, old, new):
-            written[name] = found if found and new == old else spell_score(new)
-            counted += old is None or (b"CH" in flags and new != old)
+        amount = score(words[0])
+        return _increment(keyspace.draft(key, ZSET), words[1], amount, flags)
+    given = zip(words[1::2], scores(words[::2]), strict=True)
+    draft = keyspace.draft(key, ZSET)
+    args.quota.visit(len(words) // 2 * (2 if flags else 1))
+    before = len(draft.state.items)
+    written, changed = _allowed(draft, given, flags) if flags else (dict(given), 0)
     if written:
-        draft.put(written.items())
-    return counted
+        keyspace.fill(draft, spelled(written))
+    return changed if b"CH" in flags else len(draft.state.items) - before
+
+
+def _allowed(
+    draft: Draft, given: Iterable[tuple[bytes, float]], flags: set[bytes]
+) -> tuple[dict[bytes, float], int]:
+    """Return the scores that meet the conditions, and how many of them are changes."""
+    written: dict[bytes, float] = {}
+    changed, items = 0, draft.state.items
+    for name, new in given:
+        old = written.get(name)
+        if old is None and name in items:
+            old = float(items[name])
+        if _allows(flags, old, new):
+            written[name] = new
+            changed += new != old
+    return written, changed
+
+
+def spelled(members: dict[bytes, float]) -> Items:
+    """Return scores as they are stored; Redis, too, stores -0 as 0."""
+    return {name: spell_score(number or 0.0) for name, number in members.items()}
 
 
 def _check(flags: set[bytes], words: list[bytes]) -> None:
@@ -89,6 +107,7 @@ def zincrby(keyspace: Keyspace, args: Args) -> Reply:
 def zmscore(keyspace: Keyspace, args: Args) -> list[Reply]:
     """Return several scores."""
     items = keyspace.items(args.key(), ZSET)
+    args.quota.visit(len(args))
     return [float(items[name]) if name in items else None for name in args.rest()]
 
 
@@ -104,5 +123,5 @@ def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
         return None
     args.quota.visit(len(items) // 2)
     own = float(items[name]), name
-    place = sum(map(own.__gt__, zip(map(float, items.values()), items, strict=True)))
+    place = sum(map(own.__gt__, zip(doubles(items.values()), items, strict=True)))
     return len(items) - 1 - place if reverse else place

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from twisted_kvs.commands.replies import (
     Encoded,
     NoArray,
@@ -40,8 +42,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
         case str():
             return b"+%b\r\n" % reply.encode()
         case float():
-            text = score_text(reply)
-            return b",%b\r\n" % text if protocol == 3 else encode(text, protocol)
+            return _score(reply, protocol)
         case Shaped():
             return _shaped(reply.shape, reply.items, protocol)
         case Verbatim(text):
@@ -60,10 +61,11 @@ def encode(reply: Reply, protocol: int) -> bytes:
         case KVSError():
             return encode_error(reply)
         case dict():
-            parts = [part for pair in reply.items() for part in pair]
-            if protocol == 3:
-                return _many(b"%", len(reply), parts, protocol)
-            return _many(b"*", len(parts), parts, protocol)
+            mark, count = (
+                (b"%", len(reply)) if protocol == 3 else (b"*", 2 * len(reply))
+            )
+            names, values = _each(reply, protocol), _each(reply.values(), protocol)
+            return _paired(b"%b%d\r\n" % (mark, count), b"", names, values)
         case list():
             return _many(b"*", len(reply), reply, protocol)
 
@@ -82,21 +84,37 @@ def _shaped(shape: Shape, items: list[Reply], protocol: int) -> bytes:
             return encode(items[-1], protocol)
         case Shape.MAP, _ if protocol == 3:
             return _many(b"%", len(items) // 2, items, protocol)
-    if protocol == 2 or shape is Shape.SET:
+    if shape is Shape.SET:
         return _many(b"*" if protocol == 2 else b"~", len(items), items, protocol)
-    parts = _each(items, protocol)
-    parts[::2] = [b"*2\r\n" + part for part in parts[::2]]
-    return b"*%d\r\n%b" % (len(items) // 2, b"".join(parts))
+    firsts, seconds = _each(items[::2], protocol), _each(items[1::2], protocol)
+    if protocol == 2:
+        return _paired(b"*%d\r\n" % len(items), b"", firsts, seconds)
+    return _paired(b"*%d\r\n" % len(firsts), b"*2\r\n", firsts, seconds)
 
 
-def _each(items: list[Reply], protocol: int) -> list[bytes]:
-    # Nearly all items of a long list are texts, and a call takes longer than they do.
+def _paired(
+    head: bytes, before: bytes, firsts: list[bytes], seconds: list[bytes]
+) -> bytes:
+    parts = [before] * (3 * len(firsts))
+    parts[1::3], parts[2::3] = firsts, seconds
+    return head + b"".join(parts)
+
+
+def _each(items: Iterable[Reply], protocol: int) -> list[bytes]:
+    # Long lists have texts or scores, and ``encode`` takes longer to find their case.
     return [
         b"$%d\r\n%b\r\n" % (len(item), item)
         if type(item) is bytes
+        else _score(item, protocol)
+        if type(item) is float
         else encode(item, protocol)
         for item in items
     ]
+
+
+def _score(score: float, protocol: int) -> bytes:
+    text = score_text(score)
+    return b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text)
 
 
 def _many(mark: bytes, count: int, items: list[Reply], protocol: int) -> bytes:
