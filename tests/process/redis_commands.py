@@ -5,6 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import TypeAlias
 
+from . import redis_families as families
+
 Words: TypeAlias = list[bytes]
 
 ALL_KEYS = "a|b|c|ab|a*|[b]|a-c|\\|\u00e9"
@@ -14,7 +16,7 @@ APART_S = 10_000
 """Times to live differ by this, so that the duration of a test changes no reply."""
 
 # A word in lower case stands for one of the choices of that name.  "x?" may be left
-# out, and "x*" comes up to three times.
+# out, and "x*" comes up to three times.  ";" begins another command.
 _FORMS = (
     *["SET key value set-option*"] * 6,
     *["GET key", "MGET key key*", "MSET pair pair*", "DEL key key*"] * 2,
@@ -52,11 +54,22 @@ _FORMS = (
     "HELLO protocol? hello-option?",
     "NONSENSE key*",
 )
+_ON_ANY_VALUE = (
+    *["DEL key", "EXPIRE key seconds condition?", "SET key digits set-option?"] * 2,
+    *["RENAME key key", "COPY key key REPLACE?", "TTL key"] * 2,
+    "RENAMENX key key",
+    "PERSIST key",
+    "PEXPIREAT key 1",
+    "TYPE key",
+    "MGET key key",
+    "SCAN 0 COUNT 1000 TYPE kind",
+)
 _LISTINGS = (
     *["KEYS pattern"] * 4,
     "SCAN 0 COUNT 1000 scan-option*",
-    "DBSIZE",
-    "RANDOMKEY",
+    # Redis counts an expired key until it is used.
+    "EXISTS keys ; DBSIZE",
+    "EXISTS keys ; RANDOMKEY",
     "FLUSHDB flush-option*",
     "FLUSHALL flush-option?",
 )
@@ -79,9 +92,11 @@ _CHOICES = {
     "time": "EX seconds|PX ms|EXAT at|PXAT at-ms",
     "condition": "NX|XX|GT|LT",
     "copy-option": "REPLACE|DB 0",
-    "scan-option": "MATCH pattern|TYPE STRING|TYPE HASH",
+    "scan-option": "MATCH pattern|TYPE kind",
+    "kind": "STRING|HASH|SET|ZSET|LIST",
     "flush-option": "SYNC|ASYNC",
     "hello-option": "SETNAME user|AUTH user value",
+    **families.CHOICES,
 }
 _LITERALS = {
     "key": f"a|b|a|b|{ALL_KEYS}",
@@ -93,8 +108,10 @@ _LITERALS = {
     "protocol": "2|3|2|3|4",
     "channel": "__keyspace@0__:silent|__keyspace@0__:silent*",
     "user": "default|other",
+    **families.LITERALS,
 }
 _NUMBERS = ("place", "at", "at-ms", "seconds", "ms", "database", "protocol")
+_ALL = {"keys": ALL_KEYS, "members": f"{families.MEMBERS}|MORE"}
 
 
 class Commands:
@@ -103,13 +120,26 @@ class Commands:
     def __init__(self, rng: Random) -> None:
         self._rng = rng
         self._seconds = rng.sample(range(APART_S, 1000 * APART_S, APART_S), 999)
+        self._family = rng.choice([(), (), *families.FAMILIES])
+        """Most of its commands are of one family, so that they meet."""
 
-    def draw(self) -> Words:
-        """Return any command."""
+    def draw(self) -> list[Words]:
+        """Return any command, or two that belong together."""
         rng = self._rng
-        (forms,) = rng.choices([_FORMS, _LISTINGS, _RARE, _SUBCOMMANDS], [40, 6, 2, 2])
-        words = self.fill(rng.choice(forms))
-        if forms is _SUBCOMMANDS:
+        groups = [_FORMS, _LISTINGS, _RARE, _SUBCOMMANDS, families.OF_ANY_KIND]
+        weights = [40, 6, 2, 2, 3]
+        if self._family:
+            groups += [self._family, _ON_ANY_VALUE]
+            weights = [10, 1, 1, 0, 4, 70, 20]
+        (forms,) = rng.choices(groups, weights)
+        first, *others = map(self.fill, rng.choice(forms).split(";"))
+        if others:
+            return [first, [first[1] if w.upper() == b"SAME" else w for w in others[0]]]
+        return [first if forms is _SUBCOMMANDS else self._spoil(first)]
+
+    def _spoil(self, words: Words) -> Words:
+        rng = self._rng
+        if words[0] == b"SPOP":
             return words
         if rng.random() < 0.04:
             words = words[:-1] or words
@@ -129,7 +159,11 @@ class Commands:
 
     def _part(self, name: str) -> Words:
         rng = self._rng
-        if name in _NUMBERS and rng.random() < 0.15:
+        if name in _ALL:
+            return _ALL[name].encode(errors="surrogateescape").split(b"|")
+        if name == "key" and self._family:
+            text = rng.choice("aaabbc")
+        elif name in _NUMBERS + families.NUMBERS and rng.random() < 0.12:
             edges = [] if name == "database" else [_EDGES]
             text = rng.choice(rng.choice([_BAD, *edges]).split("|"))
         elif name in {"seconds", "ms"}:

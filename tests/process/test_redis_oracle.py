@@ -1,12 +1,14 @@
 """
 Random commands get the same replies from our nodes as from a real Redis.
 
-``KVS_ORACLE_SEED`` chooses other histories.  ``_comparable`` leaves out only what
-``docs/redis.md`` names as a difference, or what differs between two runs of Redis.
+``KVS_ORACLE_SEED`` chooses other histories, and ``KVS_ORACLE_HISTORIES`` how many.
+``_comparable`` leaves out only what ``docs/redis.md`` names as a difference, or what
+differs between two runs of Redis.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 from collections.abc import Iterator
@@ -17,12 +19,15 @@ from typing import Any
 from twisted_kvs.simulation.redis_client import encode_command
 
 from .harness import free_names
-from .redis_commands import ALL_KEYS, APART_S, FAR_S, Commands, Words
+from .redis_commands import APART_S, FAR_S, Commands, Words
 from .redis_servers import REPLY_S, SEED, Address, RedisServersCase
 
-HISTORIES, STEPS = 100, 40
+HISTORIES, STEPS = int(os.environ.get("KVS_ORACLE_HISTORIES", "100")), 30
 _PER_SECOND = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
 _NOT_IN_MULTI = b"WAIT", b"SUBSCRIBE", b"PSUBSCRIBE"
+_REWRITE = b"SADD", b"ZADD", b"ZINCRBY", b"SPOP"
+"""They write a member that is there already, and WATCH notices that."""
+_LAST = "GET {}", "HGETALL {}", "SMEMBERS {}", "ZRANGE {} 0 -1 WITHSCORES", "TTL {}"
 OK = "+", b"OK"
 
 
@@ -39,9 +44,13 @@ class Line:
         self._file.close()
         self._socket.close()
 
-    def ask(self, words: Words, *, inline: bool = False) -> Any:
-        """Return what is comparable of the reply to a command."""
-        self._socket.sendall(_typed(words) if inline else encode_command(*words))
+    def ask(self, pipeline: list[Words], *, inline: bool = False) -> list[Any]:
+        """Send commands at once; return what is comparable of their replies."""
+        sent = [_typed(one) if inline else encode_command(*one) for one in pipeline]
+        self._socket.sendall(b"".join(sent))
+        return [self._reply_to(words) for words in pipeline]
+
+    def _reply_to(self, words: Words) -> Any:
         reply = self._read()
         name, queued = words[0].upper(), self.queued
         if queued is None:
@@ -59,7 +68,7 @@ class Line:
         line = self._file.readline()
         assert line, "the connection was closed"
         mark, text = chr(line[0]), line[1:-2]
-        if mark in "+-_" or (mark != ":" and text == b"-1"):
+        if mark in "+-_," or (mark != ":" and text == b"-1"):
             return mark, text
         if mark == ":":
             return mark, int(text)
@@ -96,15 +105,36 @@ def _comparable(words: Words, reply: tuple[str, Any]) -> Any:
             return mark
         case b"CLIENT" if words[1].upper() != b"GETNAME":
             return mark
-        case b"KEYS":
-            return mark, sorted(content)
-        case b"SCAN":
-            return mark, content[0], sorted(content[1][1])
         case b"RANDOMKEY":
             return mark, content in {b"-1", b""}
         case b"HELLO":
             # Without the version of the server, and the number of the client.
             return mark, content[:3], content[4:7], content[8:]
+    return _unordered(name, words, reply)
+
+
+def _unordered(name: bytes, words: Words, reply: tuple[str, Any]) -> Any:
+    """Leave out the order where Redis defines none, and which members were drawn."""
+    mark, content = reply
+    match name:
+        case b"KEYS" | b"HKEYS" | b"HVALS" | b"SMEMBERS":
+            return mark, sorted(content)
+        case b"SUNION" | b"SINTER" | b"SDIFF":
+            return mark, sorted(content)
+        case b"HGETALL":
+            return mark, sorted(zip(content[::2], content[1::2], strict=True))
+        case b"SCAN" | b"SSCAN":
+            return mark, content[0], sorted(content[1][1])
+        case b"HSCAN" | b"ZSCAN":
+            return mark, content[0], _unordered(b"HGETALL", words, content[1])
+        case b"SPOP" | b"SRANDMEMBER" | b"HRANDFIELD" | b"ZRANDMEMBER":
+            if len(words) == 2:
+                return mark, content == b"-1"
+            if int(words[2]) < 100:
+                names = content[:: 2 if words[3:] else 1]
+                distinct = int(words[2]) < 0 or len(set(map(str, names))) == len(names)
+                return mark, [one[0] for one in content], distinct
+            return mark, sorted(content)
     return reply
 
 
@@ -126,32 +156,37 @@ class About:
         return f"about {self.seconds} s"
 
 
-def history(rng: Random) -> Iterator[tuple[int, Words]]:
-    """Yield commands, each with the one of two clients that sends it."""
+def history(rng: Random) -> Iterator[tuple[int, list[Words]]]:
+    """Yield pipelines, each with the one of two clients that sends it."""
     commands = Commands(rng)
-    yield 0, [b"FLUSHALL"]
+
+    def draw(most: int) -> list[Words]:
+        return [one for _ in range(rng.randint(0, most)) for one in commands.draw()]
+
+    yield 0, [[b"FLUSHALL"]]
     for client in (0, 1):
-        yield client, commands.fill("HELLO protocol")
+        yield client, [commands.fill("HELLO protocol")]
     for _ in range(STEPS):
         client, chance = rng.randrange(2), rng.random()
-        if chance < 0.82:
+        if chance < 0.7:
             yield client, commands.draw()
+        elif chance < 0.83:
+            yield client, draw(16)
         elif chance < 0.85:
             kind = rng.choice(["", "P"])
-            yield client, commands.fill(f"{kind}SUBSCRIBE channel")
+            yield client, [commands.fill(f"{kind}SUBSCRIBE channel")]
             yield client, commands.draw()
-            yield client, commands.fill("PING value?")
-            yield client, commands.fill(f"{kind}UNSUBSCRIBE")
+            yield client, [commands.fill("PING value?")]
+            yield client, [commands.fill(f"{kind}UNSUBSCRIBE")]
         else:
-            for _ in range(rng.randrange(3)):
-                yield client, commands.fill("WATCH key key*")
-            for _ in range(rng.randrange(4)):
-                yield 1 - client, commands.draw()
-            yield client, [b"MULTI"]
-            for _ in range(rng.randrange(6)):
-                is_watch = rng.random() < 0.05
-                yield client, [b"WATCH", b"a"] if is_watch else commands.draw()
-            yield client, [b"EXEC" if rng.random() < 0.9 else b"DISCARD"]
+            yield client, [commands.fill("WATCH key key*")] * rng.randrange(2)
+            yield 1 - client, [one for one in draw(3) if one[0].upper() not in _REWRITE]
+            queued = draw(8) + [[b"WATCH", b"a"]] * (rng.random() < 0.1)
+            end = b"EXEC" if rng.random() < 0.9 else b"DISCARD"
+            whole = [[b"MULTI"], *queued, [end]]
+            for pipeline in [whole] if rng.random() < 0.7 else [[w] for w in whole]:
+                yield client, pipeline
+    yield 0, [form.format(key).encode().split() for key in "abc" for form in _LAST]
 
 
 class OracleTests(RedisServersCase):
@@ -173,19 +208,20 @@ class OracleTests(RedisServersCase):
         rng, told = Random(seed), [f"KVS_ORACLE_SEED={seed}"]
         with ExitStack() as stack:
             lines = [stack.enter_context(closing(Line(one))) for one in addresses]
-            for client, words in history(rng):
-                name = words[0].upper()
-                if lines[client].queued is not None and name in _NOT_IN_MULTI:
-                    continue
-                if name in {b"DBSIZE", b"RANDOMKEY"}:
-                    # Redis counts an expired key until it is used.
-                    for line in lines[client::2]:
-                        line.ask([b"EXISTS", *ALL_KEYS.encode().split(b"|")])
+            for client, drawn in history(rng):
+                may_wait = lines[client].queued is None and len(drawn) == 1
+                pipeline = [
+                    words
+                    for words in drawn
+                    if may_wait or words[0].upper() not in _NOT_IN_MULTI
+                ]
                 inline = rng.random() < 0.1
-                expected, found = (
-                    line.ask(words, inline=inline) for line in lines[client::2]
-                )
-                told.append(f"client {client}: {words} {found}")
-                if found != expected:
-                    return ["\n".join([*told, f"but Redis says {expected}"])]
+                replies = [
+                    line.ask(pipeline, inline=inline) for line in lines[client::2]
+                ]
+                told.append(f"client {client}:")
+                for words, expected, found in zip(pipeline, *replies, strict=True):
+                    told.append(f"    {words} {found}")
+                    if found != expected:
+                        return ["\n".join([*told, f"but Redis says {expected}"])]
         return []

@@ -1,0 +1,138 @@
+"""The forms of the commands for values that merge; ``redis_commands`` fills them."""
+
+from __future__ import annotations
+
+MEMBERS = "|a|b|c|10|\udcff\r\n"
+
+OF_ANY_KIND = (
+    "INCR key",
+    "HSET key member digits",
+    "SADD key member member",
+    "ZADD key 0 member",
+)
+"""They bring values of other kinds into each history."""
+_COUNTERS = (
+    *["INCR key", "DECR key", "INCRBY key amount", "DECRBY key amount"] * 2,
+    "SET key amount set-option?",
+    "GET key",
+)
+# Only fractions that a long double holds exactly, and no large numbers beside them.
+_FRACTIONS = (
+    *["INCRBYFLOAT key fraction", "HINCRBYFLOAT key member fraction"] * 3,
+    "SET key fraction set-option?",
+    "HSET key member fraction",
+    "HINCRBY key member digits",
+    "DECRBY key digits",
+    "GET key",
+    "HGETALL key",
+)
+_HASHES = (
+    *["HSET key field field*", "HINCRBY key member amount"] * 3,
+    *["HDEL key member member*", "HGETALL key"] * 2,
+    "HMSET key field field*",
+    "HSETNX key field",
+    "HGET key member",
+    "HMGET key member member*",
+    "HKEYS key",
+    "HVALS key",
+    "HSTRLEN key member",
+    "HLEN key",
+    "HEXISTS key member",
+    "HSCAN key cursor item-option*",
+    "HRANDFIELD key",
+    "HRANDFIELD key picks WITHVALUES?",
+)
+_SETS = (
+    *["SADD key member member*"] * 5,
+    *["SREM key member member*", "SMOVE key key member", "SMEMBERS key"] * 2,
+    # Each server pops other members, so the next command makes the sets equal again.
+    "SPOP key picks? ; SADD SAME members",
+    "SPOP key 100",
+    "SISMEMBER key member",
+    "SMISMEMBER key member member*",
+    "SCARD key",
+    "SSCAN key 0 item-option* COUNT 100",
+    "SRANDMEMBER key picks?",
+    "SINTERCARD sources card-option*",
+    *[f"S{how} key key*" for how in ("UNION", "INTER", "DIFF")],
+    *[f"S{how}STORE key key key*" for how in ("UNION", "INTER", "DIFF")],
+)
+_SORTED_SETS = (
+    *["ZADD key scored scored*", "ZADD key zadd-option* scored scored?"] * 4,
+    *["ZINCRBY key score member", "ZRANGE key 0 -1 WITHSCORES"] * 3,
+    "ZADD key zadd-option? INCR scored",
+    "ZREM key member member*",
+    "ZREMRANGEBYRANK key place place",
+    "ZREMRANGEBYSCORE key bound bound",
+    "ZPOPMIN key picks?",
+    "ZPOPMAX key picks?",
+    "ZMPOP sources end pop-option*",
+    "ZSCORE key member",
+    "ZMSCORE key member member*",
+    "ZRANK key member",
+    "ZREVRANK key member",
+    "ZCARD key",
+    "ZSCAN key cursor item-option*",
+    "ZRANDMEMBER key",
+    "ZRANDMEMBER key picks WITHSCORES?",
+    "ZCOUNT key bound bound",
+    "ZRANGE key place place range-option*",
+    "ZRANGE key bound bound BYSCORE range-option*",
+    "ZRANGESTORE key key place place range-option?",
+    "ZRANGESTORE key key bound bound BYSCORE range-option*",
+    "ZREVRANGE key place place range-option?",
+    "ZRANGEBYSCORE key bound bound range-option*",
+    "ZREVRANGEBYSCORE key bound bound range-option*",
+)
+_COMBINED = (
+    *["ZADD key scored scored scored*"] * 5,
+    "ZINCRBY key score member",
+    "SADD key member member*",
+    "ZRANGE key 0 -1 WITHSCORES",
+    "ZINTERCARD sources card-option*",
+    *[
+        f"Z{how}{target} {sources} join-option*"
+        for how in ("UNION", "INTER", "DIFF")
+        for target in ("", "STORE key")
+        for sources in ("sources", "weighted")
+    ],
+)
+# Redis defines ranges of names only if all scores are equal.
+_BY_NAME = (
+    *["ZADD key 0 member 0 member 0 member"] * 3,
+    "ZLEXCOUNT key name name",
+    "ZREMRANGEBYLEX key name name",
+    "ZRANGE key name name BYLEX range-option*",
+    "ZRANGESTORE key key name name BYLEX range-option*",
+    "ZRANGEBYLEX key name name range-option*",
+    "ZREVRANGEBYLEX key name name range-option*",
+)
+FAMILIES = _COUNTERS, _FRACTIONS, _HASHES, _SETS, _SORTED_SETS, _COMBINED, _BY_NAME
+
+CHOICES = {
+    "field": "member value|member amount",
+    "scored": "score member",
+    "sources": "1 key|2 key key|2 key key|3 key key key|picks key key",
+    "weighted": "2 key key WEIGHTS score score|3 key key key WEIGHTS score score score",
+    "item-option": "MATCH pattern|COUNT picks|TYPE SET",
+    "card-option": "LIMIT picks",
+    "pop-option": "COUNT picks",
+    "end": "MIN|MAX|MIN|MAX|SUM",
+    "zadd-option": "NX|XX|GT|LT|CH|CH|INCR",
+    "range-option": "REV|WITHSCORES|LIMIT place place|LIMIT digits digits|BYSCORE",
+    "join-option": "WITHSCORES|WITHSCORES|AGGREGATE end|WEIGHTS score",
+}
+_ODD = "inf|-inf|+Infinity|nan|x|| 1|1 |1e|."
+_SCORES = "0|1|1|2|3|-1|1.5|0.1|-2.7e-3|1e3|+2|.5|010|-0|1e15|1.7e308|5e-324"
+LITERALS = {
+    "member": MEMBERS,
+    "digits": "0|1|2|3",
+    "amount": "0|1|2|-3|10|4611686018427387904|-9223372036854775807",
+    "fraction": "|".join([*["0|1|-1|0.5|-.25|1.50|3.|+2|1e3|5E-1|010|-0"] * 3, _ODD]),
+    "score": "|".join([*[_SCORES] * 4, "inf|-inf|1e400|1e-400", _ODD]),
+    "bound": "|".join([*["-inf|+inf|0|1|(1|2|(3|(0.1|(inf"] * 6, "(|[1|1e400", _ODD]),
+    "name": "-|+|-|+|[a|(a|[b|(b|[c|(c|[|(|[1|a||+a",
+    "picks": "0|1|1|2|3|100|-1|-3",
+    "cursor": "0|0|0|0|0|0|0|0|7|x|-1|+0||18446744073709551616",
+}
+NUMBERS = "amount", "picks"
