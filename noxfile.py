@@ -26,6 +26,7 @@ GATE = (
     "tests.process.test_clients.PromiseTests",
     "tests.process.test_cluster.RequestsTests.test_causal_reads",
     "tests.process.test_command",
+    "tests.process.test_counting.CountingTests.test_some",
     "tests.process.test_health.HealthcheckTests",
     "tests.process.test_health.StopTests.test_told_twice",
     "tests.process.test_moving",

@@ -168,7 +168,7 @@ class NodeProcess:
         """Where its store is, by default."""
         self._process: subprocess.Popen[bytes] | None = None
 
-    def start(self) -> None:
+    def start(self, stdin: int = subprocess.DEVNULL) -> None:
         """Start it and return at once."""
         assert self._process is None, f"{self.name} runs"
         with self.log.open("ab") as log, self.place.inside():
@@ -176,7 +176,7 @@ class NodeProcess:
                 [*self.place.prefix, sys.executable, *self.command, "kvs"],
                 cwd=self.directory,
                 env=clean_environment(self.settings),
-                stdin=subprocess.DEVNULL,
+                stdin=stdin,
                 stdout=log,
                 stderr=subprocess.STDOUT,
             )

@@ -7,9 +7,10 @@ import shutil
 import socket
 import subprocess
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
-from .harness import ProcessCase, start_all, wait_serving, wait_until
+from .harness import TWISTD, ProcessCase, start_all, wait_serving, wait_until
 
 SEED = int(os.environ.get("KVS_ORACLE_SEED", "0"))
 REPLY_S = 60.0
@@ -41,6 +42,16 @@ class RedisServersCase(ProcessCase):
 
     def start_nodes(self, names: list[str]) -> list[Address]:
         """Start a cluster, and return its ports for Redis clients."""
+        ports = self.prepare_nodes(names)
+        start_all(self.nodes)
+        for name in names[:3]:
+            wait_serving(name)
+        return ports
+
+    def prepare_nodes(
+        self, names: list[str], *, command: Sequence[str] = TWISTD
+    ) -> list[Address]:
+        """Do that without starting the nodes."""
         ports = []
         # These tests compare replies.  A disk that stalls would give "UNKNOWN".
         place = tempfile.mkdtemp(dir=IN_MEMORY if IN_MEMORY.is_dir() else None)
@@ -51,9 +62,11 @@ class RedisServersCase(ProcessCase):
             listen = f"tcp:{int(port) + 50}:interface={host}"
             view, data = ",".join(names), f"{place}/{host}"
             self.node(
-                name, K="3", VIEW=view, KVS_REDIS_LISTEN=listen, KVS_DATA_DIR=data
+                name,
+                command=command,
+                K="3",
+                VIEW=view,
+                KVS_REDIS_LISTEN=listen,
+                KVS_DATA_DIR=data,
             )
-        start_all(self.nodes)
-        for name in names[:3]:
-            wait_serving(name)
         return ports
