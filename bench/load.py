@@ -53,6 +53,8 @@ class Order:
     """One of ``KINDS``."""
     path: str = "/"
     """Of the kind PATH."""
+    command: str = ""
+    """Of the kind "Redis command"; it may have {key}, its last {digit} and {value}."""
     keys: int = 10_000
     value_bytes: int = 100
     payload: str = ""
@@ -114,6 +116,11 @@ class Kind(NamedTuple):
     reader: Callable[[], Reader] = AnswerReader
 
 
+def _command(order: Order, key: str, value: str) -> bytes:
+    words = order.command.format(key=key, value=value, digit=key[-1])
+    return redis_request(*words.split())
+
+
 KINDS = {
     "PATH": Kind(lambda order, key, value: get_request(order.path)),
     "GET": Kind(lambda order, key, value: get_request(key_path(key), order.payload)),
@@ -128,6 +135,7 @@ KINDS = {
     "Redis PUT": Kind(
         lambda _, key, value: redis_request("SET", key, value), RedisReader
     ),
+    "Redis command": Kind(_command, RedisReader),
 }
 
 
