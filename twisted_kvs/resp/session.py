@@ -5,14 +5,17 @@ They see what any of them has seen or written, also when another node answers.  
 that keep a pool of connections need that.
 
 Steps that go to another node in the same turn of the reactor share one request (R30).
+So do those that change merging values.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import TypeAlias
 
 from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twisted_kvs.commands.replies import Reply, unpack_reply
@@ -23,6 +26,7 @@ from twisted_kvs.core.outcomes import Frontier
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.requests import (
     WRITES_MAX,
+    Needs,
     Operation,
     RequestOptions,
     Selection,
@@ -35,6 +39,8 @@ from twisted_kvs.requests.steps import Way
 
 SHARED_BYTES_MAX = 256 * 1024
 """Limit for the arguments of steps that share a request."""
+LONG_REPLY_BYTES = 128 * 1024
+"""Longer replies are encoded in a turn of their own."""
 
 
 @dataclass(slots=True)
@@ -61,6 +67,9 @@ class Bundle:
         return cls([plan], len(plan.keys), size)
 
 
+_Leaving: TypeAlias = tuple[Bundle, list[Deferred[list[Reply] | None]]]
+
+
 class RedisSession:
     """Reads and writes for the clients of one port."""
 
@@ -72,7 +81,7 @@ class RedisSession:
         """Covers what steps have written for them, at whichever node."""
         self._covering: Frontier | None = None
         """A durable state that covers ``past``."""
-        self._leaving: dict[Way, tuple[Bundle, list[Deferred[list[Reply]]]]] = {}
+        self._leaving: dict[Way, _Leaving] = {}
         """What is sent at the end of this turn, and the clients that wait for it."""
 
     def answers_alone(self) -> bool:
@@ -114,14 +123,21 @@ class RedisSession:
 
         :returns: the outcome of each one that has run; see ``run_steps``.
         """
-        if self._node.steps.travel(way):
+        # Steps that change one merging value decode it once, and make one version.
+        while way.needs is Needs.MERGES or self._node.steps.travel(way):
             outcomes = await self._share(bundle, way)
+            if outcomes is None:
+                break
             if outcomes:
                 return outcomes
         return await self._send(bundle.plans, way)
 
-    def _share(self, bundle: Bundle, way: Way) -> Deferred[list[Reply]]:
-        """Return the outcomes; none if the steps of other clients have left no room."""
+    def _share(self, bundle: Bundle, way: Way) -> Deferred[list[Reply] | None]:
+        """
+        Return the outcomes; empty if the steps of other clients have left no room.
+
+        None: they must run alone.
+        """
         leaving = self._leaving.get(way)
         if leaving is None or not leaving[0].add(bundle):
             leaving = self._leaving[way] = Bundle(), []
@@ -130,17 +146,15 @@ class RedisSession:
         shared, waiting = leaving
         own = slice(len(shared.plans) - len(bundle.plans), len(shared.plans))
         waiting.append(Deferred())
-        return waiting[-1].addCallback(lambda outcomes: outcomes[own])
+        return waiting[-1].addCallback(lambda outcomes: outcomes and outcomes[own])
 
-    def _leave(
-        self, way: Way, leaving: tuple[Bundle, list[Deferred[list[Reply]]]]
-    ) -> None:
+    def _leave(self, way: Way, leaving: _Leaving) -> None:
         if self._leaving.get(way) is leaving:
             del self._leaving[way]
 
-        def answered(outcomes: list[Reply] | Failure) -> None:
+        def answered(outcomes: list[Reply] | Failure | None) -> None:
             if isinstance(outcomes, Failure) and outcomes.check(ValueDamaged):
-                outcomes = []  # No step has run, and only the first one is to blame.
+                outcomes = None  # No step has run, and only the first one is to blame.
             for waiting in leaving[1]:
                 if isinstance(outcomes, Failure):
                     waiting.errback(outcomes)
@@ -154,6 +168,8 @@ class RedisSession:
         self.learn(result.payload)
         if isinstance(result, Changed) and result.executed:
             self.written = including(self.written, result.executed.last)
+        if sum(map(len, result.replies)) > LONG_REPLY_BYTES:
+            await deferLater(self._node.runtime.clock, 0)
         return [unpack_reply(packed) for packed in result.replies]
 
     async def write(self, writes: tuple[Write, ...]) -> None:
