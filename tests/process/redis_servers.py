@@ -26,7 +26,7 @@ class RedisServersCase(ProcessCase):
         program = shutil.which("redis-server")
         self.assertIsNotNone(program, "this test needs redis-server 7.0")
         host, port = name.split(":")
-        options = ["--bind", host, "--port", port, "--save", "", "--databases", "1"]
+        options = ["--bind", host, "--port", port, "--save", ""]
         server = subprocess.Popen(
             [str(program), *options, "--protected-mode", "no"],
             cwd=self.directory,

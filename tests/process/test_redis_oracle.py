@@ -101,7 +101,9 @@ def _comparable(words: Words, reply: tuple[str, Any]) -> Any:
         is_fixed = not name.endswith(b"TTL") and seconds >= 4 * 10**9
         return mark, content if is_fixed else About(seconds)
     match name:
-        case b"TIME" | b"ROLE" | b"INFO" | b"WAIT" | b"COMMAND":
+        case b"TIME" | b"ROLE" | b"INFO" | b"WAIT":
+            return mark
+        case b"COMMAND" if words[1].upper() == b"COUNT":
             return mark
         case b"CLIENT" if words[1].upper() != b"GETNAME":
             return mark
@@ -189,6 +191,12 @@ def history(rng: Random) -> Iterator[tuple[int, list[Words]]]:
     yield 0, [form.format(key).encode().split() for key in "abc" for form in _LAST]
 
 
+def _described(line: Line) -> dict[bytes, list[Any]]:
+    """Return the arity of each command, and where its keys are."""
+    [(_, rows)] = line.ask([[b"COMMAND", b"INFO"]])
+    return {row[0][1]: [row[1], *row[3:6]] for _, row in rows}
+
+
 class OracleTests(RedisServersCase):
     """Three replicas and a proxy, beside a Redis."""
 
@@ -202,6 +210,25 @@ class OracleTests(RedisServersCase):
             first, second = nodes[seed % 4], nodes[seed // 4 % 4]
             differences += self.compare(seed, [redis, redis, first, second])
         self.assertEqual(len(differences), 0, "\n\n".join(differences[:5]))
+
+    def test_all_commands(self) -> None:
+        """Each command has the arity and keys of Redis, or is refused with a reason."""
+        name, spare = free_names(2)
+        addresses = self.start_redis(spare), *self.start_nodes([name])
+        with ExitStack() as stack:
+            redis, node = [stack.enter_context(closing(Line(at))) for at in addresses]
+            theirs, ours = _described(redis), _described(node)
+            for command in sorted(theirs.keys() - ours.keys()):
+                [(_, text)] = node.ask([[command]])
+                self.assertIn("is not supported: ", text)
+            # Redis describes the keys of these with their subcommands.
+            for command in sorted(theirs.keys() & ours.keys() - {b"object", b"memory"}):
+                self.assertEqual(ours[command], theirs[command], command)
+                arity, first, *_ = theirs[command]
+                words = [b"2"] * arity[1] if arity[1] > 0 else [b"2"] * 9
+                if first[1] or command.startswith((b"z", b"sinter", b"eval")):
+                    asked = [b"COMMAND", b"GETKEYS", command, *words[1:]]
+                    self.assertEqual(node.ask([asked]), redis.ask([asked]), command)
 
     def compare(self, seed: int, addresses: list[Address]) -> list[str]:
         """Run a history with two clients of each kind; return where it differs."""

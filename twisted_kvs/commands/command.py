@@ -38,6 +38,14 @@ class KeyPlaces(NamedTuple):
     counted: bool = False
     """Whether the number of further keys comes behind these, and then those keys."""
 
+    def find(self, words: list[bytes]) -> list[bytes]:
+        """Return the keys among the arguments of a command."""
+        first, last, step, counted = self
+        named = words[first - 1 : last if last >= 0 else None : step]
+        if counted and words[last].isdigit() and len(words[last]) < 10:
+            named += words[last + 1 :][: int(words[last])]
+        return named
+
 
 class Command(NamedTuple, Generic[_Subject, _Result]):
     """A command of Redis."""
@@ -110,10 +118,7 @@ class RedisCall(NamedTuple):
         """
         if self.command.keys is None:
             return []
-        first, last, step, counted = self.command.keys
-        named = self.words[first - 1 : last if last >= 0 else None : step]
-        if counted and self.words[last].isdigit() and len(self.words[last]) < 10:
-            named += self.words[last + 1 :][: int(self.words[last])]
+        named = self.command.keys.find(self.words)
         return [stored_key(self.database, raw) for raw in named]
 
 

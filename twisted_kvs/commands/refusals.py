@@ -22,6 +22,8 @@ _NOT_BUILT = (
 _DUMPS = "values are not stored in the format of Redis; use COPY, or kvs export"
 _SCRIPTS = "there are no functions or modules; use a script with EVAL"
 _CHANNELS = "there are no shards; use PUBLISH and SUBSCRIBE"
+_SLOTS = "each node answers for all keys; connect as to one Redis, not to a cluster"
+_ART = "nodes draw no pictures; INFO has the version"
 _OPERATORS = "use the options of the node, and the command kvs"
 _GROUPS = {
     _QUEUES: (
@@ -47,10 +49,11 @@ _GROUPS = {
     _DUMPS: b"DUMP RESTORE",
     _SCRIPTS: b"FUNCTION FCALL FCALL_RO MODULE",
     _CHANNELS: b"SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
+    _SLOTS: b"CLUSTER ASKING RESTORE-ASKING",
+    _ART: b"LOLWUT",
     _OPERATORS: (
         b"SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN REPLICAOF SLAVEOF FAILOVER "
-        b"PSYNC SYNC REPLCONF CLUSTER ACL DEBUG SWAPDB "
-        b"MIGRATE MONITOR"
+        b"PSYNC SYNC REPLCONF ACL DEBUG SWAPDB MIGRATE MONITOR"
     ),
 }
 REASONS = {name: why for why, names in _GROUPS.items() for name in names.split()}

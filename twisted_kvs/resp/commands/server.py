@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.command import Command
+from twisted_kvs.commands.command import Command, KeyPlaces
 from twisted_kvs.commands.globs import check_length, matcher
 from twisted_kvs.commands.replies import (
     OK,
@@ -13,6 +13,7 @@ from twisted_kvs.commands.replies import (
     Reply,
     Status,
 )
+from twisted_kvs.commands.table import ONE_AND_COUNTED, UNNAMED
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.notifications import read_flags, write_flags
@@ -111,6 +112,8 @@ def command(client: RedisClient, args: Args) -> Reply:
             return [name.lower() for name in names]
         case b"INFO", wanted:
             return [_describe(names.get(name.upper())) for name in wanted or names]
+        case b"GETKEYS", [name, *words]:
+            return _keys_of(names.get(name.upper()), words)
     raise RedisError("ERR unknown subcommand or wrong number of arguments")
 
 
@@ -120,5 +123,27 @@ def _describe(known: Command[Any, Any] | None) -> Reply:
     flags: list[Reply] = []
     if known.keys:
         flags = [Status("write" if known.writes else "readonly")]
-    places = known.keys or (0, 0, 0)
+    keys = _places(known)
+    if keys and keys.counted:
+        flags.append(Status("movablekeys"))
+    places = keys[:3] if keys and keys.last and known.keys is not UNNAMED else (0, 0, 0)
     return [known.name.encode(), known.arity, flags, *places, [], [], [], []]
+
+
+def _places(known: Command[Any, Any]) -> KeyPlaces | None:
+    # A script stands where a first key would; ``_keys_of`` leaves it out.
+    return ONE_AND_COUNTED if known.keys is UNNAMED else known.keys
+
+
+def _keys_of(known: Command[Any, Any] | None, words: list[bytes]) -> Reply:
+    if known is None:
+        raise RedisError("ERR Invalid command specified")
+    if (places := _places(known)) is None:
+        raise RedisError("ERR The command has no key arguments")
+    try:
+        known.check(len(words) + 1)
+    except RedisError:
+        raise RedisError(
+            "ERR Invalid number of arguments specified for command"
+        ) from None
+    return [*places.find(words)[known.keys is UNNAMED :]]
