@@ -7,7 +7,11 @@ import re
 from tests.pages import PROJECT
 from tests.resp.redis_case import OneNodeCase, RedisCase
 from twisted_kvs.core.merging.draft import ITEMS_MAX
-from twisted_kvs.simulation.redis_client import RedisLine, RefusedCommand
+from twisted_kvs.simulation.redis_client import (
+    RedisLine,
+    RefusedCommand,
+    encode_command,
+)
 
 ROW = re.compile(r"^\|(.*)\|(.*`)? *\|(.*`) \| (`.*) \|$", re.MULTILINE)
 EVENT = re.compile(r"(?:after (\d+) s )?`(.*?)`")
@@ -87,6 +91,44 @@ class LimitTests(OneNodeCase):
         self.ask("SADD", "long", b"a" * 1_000_000)
         pattern = b"*" + b"a" * 1000 + b"b*"
         self.assert_refused(self.ask("SSCAN", "long", 0, "MATCH", pattern), "is 80000")
+
+    def test_whole_value(self) -> None:
+        """One command can write, return, copy or remove all of a full sorted set."""
+        members = [b"%05d" % at for at in range(ITEMS_MAX)]
+        scored = [word for name in members for word in (b"%d.5" % int(name), name)]
+        self.assertEqual(self.ask("ZADD", "k", *scored), ITEMS_MAX)
+        shown = self.ask("ZRANGEBYSCORE", "k", "-inf", "inf", "WITHSCORES")
+        assert isinstance(shown, list)
+        self.assertEqual((shown[::2], shown[-1]), (members, b"19999.5"))
+        self.assert_replies(("ZUNIONSTORE copy 1 k", ITEMS_MAX))
+        self.assertEqual(self.ask("ZPOPMIN", "copy", ITEMS_MAX), shown)
+
+
+class SharingTests(OneNodeCase):
+    """Commands that arrive together run in one request."""
+
+    def test_one_version(self) -> None:
+        """Clients that increment at the same time get each number once."""
+        lines = [self.connect() for _ in range(8)]
+        for line in lines:
+            line.ask("GET", "k")
+        before = self.node(0).replica.durable.vv
+        for line in lines:
+            line.send("INCR", "k")
+        self.assertEqual([line.answer() for line in lines], [*range(1, 9)])
+        after = self.node(0).replica.durable.vv
+        self.assertEqual(sum(after.values()) - sum(before.values()), 1)
+
+    def test_failed_command(self) -> None:
+        """A refused command leaves nothing for the next ones of its pipeline."""
+        self.ask("HSET", "k", "a", bytes(1_040_000))
+        counts = encode_command("HINCRBY", "k", "n", 1)
+        too_much = encode_command("HSET", "k", "n", 7, "b", bytes(10_000))
+        self.line.write(counts + too_much + counts)
+        self.cluster.advance(0.2)
+        first, refused, second = self.line.received()
+        self.assert_refused(refused, "the limit is 1048576")
+        self.assertEqual((first, second, self.ask("HLEN", "k")), (1, 2, 2))
 
 
 class OlderClusterTests(RedisCase):

@@ -45,7 +45,7 @@ def incrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
     draft = keyspace.draft(args.key(), ValueKind.COUNTER)
     before = fraction(_text(draft, ONLY), NO_FLOAT)
     draft.count(ONLY, rounded_sum(before, fraction(args.take())))
-    return draft.state.items[ONLY]
+    return _sum_shown(args, draft, ONLY)
 
 
 def hincrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
@@ -56,4 +56,11 @@ def hincrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
     draft = keyspace.draft(key, ValueKind.HASH)
     before = fraction(_text(draft, name), "ERR hash value is not a float")
     draft.count(name, rounded_sum(before, amount))
-    return draft.state.items[name]
+    return _sum_shown(args, draft, name)
+
+
+def _sum_shown(args: Args, draft: Draft, name: bytes) -> bytes:
+    text = draft.state.items[name]
+    # A sum may have thousands of digits.
+    args.quota.visit(len(text) // 10)
+    return text

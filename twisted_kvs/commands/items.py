@@ -11,13 +11,15 @@ from twisted_kvs.core.merging.draft import ITEMS_MAX
 
 from .args import INTEGERS, SYNTAX, Args, cursor_of, scan_count
 from .floats import doubles
-from .globs import matcher
+from .globs import PATTERN_BYTES_MAX, matcher
 from .keyspace import Keyspace
 from .replies import RedisError, Reply, Shape, Shaped, score_text
 
 _OUT_OF_RANGE = "ERR value is out of range"
 _COMPARED_PER_VISIT = 200
 """A pattern compares at most each of its bytes with each byte of a name."""
+_COMPILED_VISITS = 20
+"""For each byte of a pattern, to prepare it."""
 
 
 def listed(args: Args, texts: Collection[bytes]) -> list[Reply]:
@@ -72,6 +74,7 @@ def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     names = list(items)
     if b"MATCH" in options:
         (pattern,) = options[b"MATCH"]
+        args.quota.visit(_COMPILED_VISITS * min(len(pattern), PATTERN_BYTES_MAX))
         matches, tried = matcher(pattern), pattern.rstrip(b"*").partition(b"*")[2]
         args.quota.visit(sum(map(len, names)) * len(tried) // _COMPARED_PER_VISIT)
         args.quota.visit(len(names) // 2)

@@ -199,8 +199,9 @@ def zmpop(keyspace: Keyspace, args: Args) -> Reply:
         raise RedisError(error if count < 1 else SYNTAX)
     for key in keys:
         if keyspace.has(key):
+            size = len(keyspace.draft(key, ZSET).state.items)
+            args.quota.visit(4 * min(count, size))  # Each member gets a list.
             flat = _pop(keyspace, args, key, count, -1 if end == b"MAX" else 1).items
-            args.quota.visit(2 * len(flat))
             return [
                 database_and_name(key)[1],
                 [flat[at : at + 2] for at in range(0, len(flat), 2)],
