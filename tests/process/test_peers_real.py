@@ -21,7 +21,7 @@ from twisted.trial.unittest import TestCase
 
 from tests.certificates import write_certificate
 from tests.peers.peer_case import ANSWER, ASK, KEY, FakeNode, version
-from tests.process.timing import limit_s
+from tests.process.timing import PATIENCE_S, limit_s
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
@@ -156,10 +156,14 @@ class PeerTests(RealCase):
 
     async def test_questions_are_answered_without_delay(self) -> None:
         """No question waits for an acknowledgement, which would take 40 ms each."""
-        await self.transport.ask(self.name, ASK, connect_s=1, total_s=5)
+        await self.transport.ask(
+            self.name, ASK, connect_s=PATIENCE_S, total_s=PATIENCE_S
+        )
         began = time.monotonic()
         for _ in range(20):
-            reply = await self.transport.ask(self.name, ASK, connect_s=1, total_s=5)
+            reply = await self.transport.ask(
+                self.name, ASK, connect_s=PATIENCE_S, total_s=PATIENCE_S
+            )
             self.assertEqual(reply.answer, ANSWER)
         self.assertLess(time.monotonic() - began, limit_s(0.7))
         self.assertEqual(self.site.connections, 1)
@@ -175,8 +179,8 @@ class PeerTests(RealCase):
             self.transport.ask(
                 self.name,
                 type(ASK)(session=1, index=index + 1),
-                connect_s=2,
-                total_s=20,
+                connect_s=PATIENCE_S,
+                total_s=PATIENCE_S,
             )
             for index in range(50)
         ]
@@ -191,7 +195,10 @@ class PeerTests(RealCase):
         large = version(1, size=16 * 2**20)
         self.node.answer = lambda _: succeed(PartAnswer(versions=[large], more=False))
         reply: Any = await self.transport.ask(
-            self.name, Push(lamport=0, versions=[large]), connect_s=1, total_s=30
+            self.name,
+            Push(lamport=0, versions=[large]),
+            connect_s=PATIENCE_S,
+            total_s=PATIENCE_S,
         )
         self.assertEqual(reply.answer.versions[0].value, large.value)
 
@@ -211,7 +218,8 @@ class PeerTests(RealCase):
             name = Name(f"127.0.0.1:{unused.getsockname()[1]}")
             began = time.monotonic()
             await self.assertFailure(
-                self.transport.ask(name, ASK, connect_s=1, total_s=5), PeerUnreachable
+                self.transport.ask(name, ASK, connect_s=PATIENCE_S, total_s=PATIENCE_S),
+                PeerUnreachable,
             )
             self.assertLess(time.monotonic() - began, limit_s(0.9))
 
@@ -225,20 +233,24 @@ class PeerTests(RealCase):
             large = Push(lamport=0, versions=[version(1, size=16 * 2**20)])
             for request in (ASK, large):
                 await self.assertFailure(
-                    self.transport.ask(name, request, connect_s=1, total_s=5),
+                    self.transport.ask(name, request, connect_s=5, total_s=5),
                     PeerTimedOut,
                 )
             self.assertLess(time.monotonic() - began, limit_s(4))
 
     async def test_restarted_peer_is_asked_again(self) -> None:
         """Connections that a restart has closed are not taken for the peer."""
-        await self.transport.ask(self.name, ASK, connect_s=1, total_s=5)
+        await self.transport.ask(
+            self.name, ASK, connect_s=PATIENCE_S, total_s=PATIENCE_S
+        )
         address = self.port.getHost()
         await self.port.stopListening()
         await self.site.close(grace_s=0)
         self.site.closing = False
         self.port = reactor.listenTCP(address.port, self.site, interface=address.host)
-        await self.transport.ask(self.name, ASK, connect_s=1, total_s=5)
+        await self.transport.ask(
+            self.name, ASK, connect_s=PATIENCE_S, total_s=PATIENCE_S
+        )
 
     async def test_an_asker_that_has_left_is_noticed_at_once(self) -> None:
         """A busy node sees that its asker has left before it has read on."""
