@@ -74,10 +74,11 @@ def members(
         return
     changes = {"removed": ("SREM", remove), "added": ("SADD", add)}
     given = {done: change for done, change in changes.items() if change[1]}
-    counts = client.run(
-        *[(name, key, *map(os.fsencode, some)) for name, some in given.values()]
-    )
-    done = dict(zip(given, counts, strict=True))
+    commands = [
+        [os.fsencode(word) for word in (name, key, *some)]
+        for name, some in given.values()
+    ]
+    done = dict(zip(given, client.run(*commands), strict=True))
     echo(to_json(done) if as_json else ", ".join(f"{w} {n}" for w, n in done.items()))
 
 

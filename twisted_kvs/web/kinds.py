@@ -31,8 +31,7 @@ KindName: TypeAlias = Literal[
     "counter", "hash", "set", "zset", "hash+base64", "set+base64", "zset+base64"
 ]
 _BASE64 = "+base64"
-_INFINITE = {b"inf": b'"inf"', b"-inf": b'"-inf"'}
-_SCORES = {text: score for score, text in _INFINITE.items()}
+_INFINITE = {math.inf: "inf", -math.inf: "-inf"}
 _EXPECTED = {
     ValueKind.COUNTER: "a number of at most 5,000 digits",
     ValueKind.HASH: "an object whose values are strings",
@@ -42,7 +41,7 @@ _EXPECTED = {
 _encode = msgspec.json.encode
 _FIELDS = msgspec.json.Decoder(dict[str, str]).decode
 _MEMBERS = msgspec.json.Decoder(list[str]).decode
-_RANKED = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_RANKED = msgspec.json.Decoder(dict[str, float | Literal["inf", "-inf"]]).decode
 
 
 class Shown(NamedTuple):
@@ -73,11 +72,12 @@ def show(value: bytes) -> Shown:
     elif kind is ValueKind.SET:
         tree = list(map(text, sorted(items)))
     else:
-        ranked = sorted(zip(map(float, items.values()), items, strict=True))
-        tree = {
-            text(name): msgspec.Raw(_INFINITE.get(items[name], items[name]))
-            for _, name in ranked
-        }
+        scores = dict(zip(items, map(float, items.values()), strict=True))
+        names = sorted(sorted(items), key=scores.__getitem__)
+        ranked = list(map(scores.__getitem__, names))
+        tree = dict(
+            zip(map(text, names), map(_INFINITE.get, ranked, ranked), strict=True)
+        )
     name = kind.type if readable else kind.type + _BASE64
     return Shown(_encode(tree), cast(KindName, name))
 
@@ -127,8 +127,8 @@ def _items(
     strings = text.replace(b"\\\\", b"").replace(b'\\"', b"").count(b'"') // 2
     count = strings // 2 if kind is ValueKind.HASH else strings
     if kind is ValueKind.ZSET and count <= 2 * items_max:
-        ranked = {name: bytes(score) for name, score in _RANKED(text).items()}
-        count -= sum(map(_SCORES.__contains__, ranked.values()))
+        ranked = _RANKED(text)
+        count -= list(map(type, ranked.values())).count(str)
     if count > items_max:
         raise TooLarge(f"the value has more than {items_max} fields or members")
     if kind is ValueKind.SET:
@@ -136,19 +136,11 @@ def _items(
     if kind is ValueKind.HASH:
         items = {raw(name): raw(content) for name, content in _FIELDS(text).items()}
     else:
-        items = {raw(name): _score(score) for name, score in ranked.items()}
+        scores = map(numbers.spell_score, map(float, ranked.values()))
+        items = dict(zip(map(raw, ranked), scores, strict=True))
     if len(items) != count:
         raise BadRequest("the value has two members with the same name")
     return items
-
-
-def _score(text: bytes) -> bytes:
-    if text in _SCORES:
-        return _SCORES[text]
-    score = float(text)
-    if not math.isfinite(score):
-        raise ValueError
-    return numbers.spell_score(score)
 
 
 def _to_base64(content: bytes) -> str:
