@@ -16,6 +16,7 @@ from schemathesis.hooks import HookContext
 
 FORM = "application/x-www-form-urlencoded"
 IN_FUTURE = "4000000000"
+OF_KIND = {"counter": 5, "hash": {"/w==": ""}, "set": ["/w=="], "zset": {"/w==": 1}}
 MEMBER, PAYLOAD = os.environ["KVS_TESTED_MEMBER"], os.environ["KVS_TESTED_PAYLOAD"]
 
 schemathesis.openapi.format("ip-port", st.just(MEMBER))
@@ -46,6 +47,10 @@ def map_case(_context: HookContext, case: Any) -> Any:
                 case.query.pop(name, None)
         if case.path == "/v1/bulk":
             case.body = {"key": "a", "value": 1}
+        if case.path == "/v1/commands":
+            case.body = {
+                "commands": [["ZADD", "a zset", "inf", "m"], ["INCR", "a sum"]]
+            }
         if isinstance(case.body, dict) and "writes" in case.body:
             writes = {write["key"]: write for write in case.body["writes"]}
             case.body["writes"] = list(map(make_valid, writes.values()))
@@ -65,6 +70,10 @@ def make_valid(write: dict[str, Any]) -> dict[str, Any]:
     ):
         if name in write:
             write = {key: value for key, value in write.items() if key not in excluded}
+    if "kind" in write and "value" in write:
+        write["value"] = OF_KIND[write["kind"].partition("+")[0]]
+    else:
+        write.pop("kind", None)
     if "base64" in write:
         # Nodes keep any text, but the fuzzer wants a real type in answers.
         write["content_type"] = "image/png"
