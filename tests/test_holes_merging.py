@@ -9,6 +9,8 @@ from __future__ import annotations
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.redis_case import RedisCase
+from twisted_kvs.simulation.histories import ORDINARY
+from twisted_kvs.simulation.storm import Storm
 
 REMOVED_S = 45.0
 """After this the others no longer wait for a removed member, and have compacted."""
@@ -154,6 +156,16 @@ class PlainWriteTests(MergingCase):
         self.ask(2, "DEL k")
         self.take_back()
         self.assert_everywhere("GET k", b"5")
+
+
+class FoundTests(RedisCase):
+    """Histories that ``kvs simulate --merging`` has found."""
+
+    def test_an_empty_value_beside_a_delete_that_stays(self) -> None:
+        """Found by seed 1070: it kept its past, so each pass read it for 90 days."""
+        history = [("tally", 0), ("pause", 0, 40), ("kill", 0), ("banish", 0, 0)]
+        storm = Storm(ORDINARY, seed=1070, nodes=3, k=1, keys=1)
+        self.assertEqual(storm.run(history, brief=True).events["rested"], 1)
 
 
 class GrowthTests(MergingCase):

@@ -65,6 +65,8 @@ def forget_stable(
     floor: VersionVector = EMPTY
     # Passes find siblings that have emptied each other only by their pasts (R32).
     awaited = len(chain) > 1 and _is_emptied(winner(chain))
+    # Or by a tombstone, which may stay for months (R28).
+    awaited = awaited and all(v.value is not None or v.is_seal for v in chain)
     for version in chain:
         upto = version.upto
         if ((version.past and not awaited) or version.is_seal) and leq(upto, stable):
