@@ -86,6 +86,7 @@ class CountingTests(RedisServersCase):
         """Let clients count during each fault, and check the sum."""
         self._orders: dict[NodeProcess, int] = {}
         self._alone: NodeProcess | None = None
+        self.addCleanup(lambda: [*map(os.close, self._orders.values())])
         clients = [*map(Counting, self.prepare_nodes(free_names(3), command=CUTTABLE))]
         for node in self.nodes:
             self.start(node)
@@ -143,8 +144,6 @@ class CountingTests(RedisServersCase):
 
     def start(self, node: NodeProcess) -> None:
         """Start a node that reads from its standard input whom it cannot reach."""
-        if not self._orders:
-            self.addCleanup(lambda: [os.close(end) for end in self._orders.values()])
         reading, self._orders[node] = os.pipe()
         node.start(stdin=reading)
         os.close(reading)

@@ -13,7 +13,7 @@ from twisted_kvs.commands.replies import (
     Reply,
     Status,
 )
-from twisted_kvs.commands.table import ONE_AND_COUNTED, UNNAMED
+from twisted_kvs.commands.table import KEY_COMMANDS, ONE_AND_COUNTED, UNNAMED
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.notifications import read_flags, write_flags
@@ -132,7 +132,10 @@ def _describe(known: Command[Any, Any] | None) -> Reply:
 
 def _places(known: Command[Any, Any]) -> KeyPlaces | None:
     # A script stands where a first key would; ``_keys_of`` leaves it out.
-    return ONE_AND_COUNTED if known.keys is UNNAMED else known.keys
+    if known.keys is UNNAMED:
+        return ONE_AND_COUNTED
+    # WATCH is a command of the client, and its step has the keys.
+    return KEY_COMMANDS.get(known.name.upper().encode(), known).keys
 
 
 def _keys_of(known: Command[Any, Any] | None, words: list[bytes]) -> Reply:
