@@ -52,7 +52,9 @@ def map_case(_context: HookContext, case: Any) -> Any:
                 "commands": [["ZADD", "a zset", "inf", "m"], ["INCR", "a sum"]]
             }
         if isinstance(case.body, dict) and "writes" in case.body:
-            writes = {write["key"]: write for write in case.body["writes"]}
+            writes = {
+                write.setdefault("key", "k"): write for write in case.body["writes"]
+            }
             case.body["writes"] = list(map(make_valid, writes.values()))
         if case.media_type == FORM and isinstance(case.body, dict):
             # A list would be a repeated field.
@@ -63,6 +65,7 @@ def map_case(_context: HookContext, case: Any) -> Any:
 def make_valid(write: dict[str, Any]) -> dict[str, Any]:
     """Return a write of a batch without the fields that its others exclude."""
     for name, *excluded in (
+        ("key", "key_base64"),
         ("value", "base64", "deleted"),
         ("base64", "deleted"),
         ("if_match", "if_none_match"),
@@ -82,8 +85,8 @@ def make_valid(write: dict[str, Any]) -> dict[str, Any]:
     if "value" not in write and "base64" not in write:
         write = {key: write[key] for key in write if key not in ("ttl", "expires")}
         write["deleted"] = True
-    if "ttl" in write:
-        write["ttl"] = int(write["ttl"])  # 60.0 is an integer in schemas.
+    for name in write.keys() & {"ttl", "db"}:
+        write[name] = int(write[name])  # 60.0 is an integer in schemas.
     if "expires" in write:
         write["expires"] = IN_FUTURE
     return write
