@@ -96,8 +96,8 @@ class HeavyScriptCase(RedisServersCase):
     def test_others_go_on(self) -> None:
         """A pipeline of endless scripts does not keep another client waiting."""
         endless = "EVAL", "while true do end", "0"
-        self.line.sendall(encode_command(*endless) * 30 + encode_command("SET", "k", 1))
-        self.assertIn(b"50 ms of CPU time", self.line.recv(2**16))
+        self.line.sendall(encode_command(*endless) * 12 + encode_command("SET", "k", 1))
+        self.assertIn(b"250 ms of CPU time", self.line.recv(2**16))
         self.assertIn(b"$-1", _ask(self.other, ("GET", "k")))
         self.assertIn(b"+OK", _ask(self.line))
 
@@ -107,5 +107,5 @@ class HeavyScriptCase(RedisServersCase):
             words = [f"many:{part}:{n // 2}" for n in range(1000)]
             _ask(self.line, ("MSET", *words))
         count = "EVAL", "return #redis.call('keys', ARGV[1])", "0"
-        self.assertRegex(_ask(self.line, (*count, "*")), b"5000 keys|50 ms")
+        self.assertRegex(_ask(self.line, (*count, "*")), b"5000 keys|250 ms")
         self.assertIn(b":500\r\n", _ask(self.line, (*count, "many:3:*")))

@@ -99,6 +99,13 @@ class ScriptTests(OneNodeCase):
         script = "return redis.call('scan', 0, 'match', '*[0-9]', 'type', 'SET')"
         self.assertEqual(self.ask("EVAL_RO", script, 0), [b"0", [b"c:4"]])
 
+    def test_clearing(self) -> None:
+        """A script can delete the keys of a cache one by one, as libraries do."""
+        self.ask("MSET", *[f"page:{n // 2}" for n in range(1600)], "session", 1)
+        script = "for _, key in ipairs(redis.call('keys', 'page:*')) do "
+        self.assertIsNone(self.ask("EVAL", script + "redis.call('del', key) end", 0))
+        self.assertEqual(self.ask("KEYS", "*"), [b"session"])
+
     def test_databases(self) -> None:
         """A script begins in the database of its client, which stays there."""
         self.ask("MSET", "plain", 0, b"\xff", 0)

@@ -7,7 +7,7 @@ from twisted.logger import capturedLogs
 from .redis_case import OneNodeCase
 
 WRITE = "redis.call('set', 'k', 1) "
-TIME, MEMORY = "50 ms of CPU time", "bytes of memory"
+TIME, MEMORY = "250 ms of CPU time", "bytes of memory"
 LARGE = "local s = ('x'):rep(2^16) local t = {} for n = 1, 999 do t[n] = s end "
 
 
@@ -46,7 +46,7 @@ class ScriptLimitTests(OneNodeCase):
 
     def test_memory(self) -> None:
         """A script cannot take much memory, or go on after it has tried."""
-        # To fill the memory takes about as long as a script may.
+        # A slow machine runs out of time first.
         self.assert_ended(
             f"{MEMORY}|{TIME}",
             "local s = 'x' while true do s = s .. s end",

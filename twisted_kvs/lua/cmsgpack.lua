@@ -146,8 +146,18 @@ function library.unpack_limit(text, limit, offset)
   return read_some(text, numbers.argument(limit, 2, "unpack_limit"), tonumber(offset) or 0)
 end
 
+-- The same as `encode({"call", words, protocol})` in half the time; scripts call a lot.
+local function encode_call(words, protocol)
+  for at = 1, #words do
+    local length = #words[at]
+    words[at] = (length < 256 and char(0xc4, length) or head(length, 0, 0, 0xc5)) .. words[at]
+  end
+  return "\147\196\4call" .. head(#words, 0x90, 16, 0xdc) .. table.concat(words) .. char(protocol)
+end
+
 return {
   library = library,
+  encode_call = encode_call,
   encode = function(value) return table.concat(write({}, value, math.huge, true)) end,
   decode = function(text) return (read(text, 1)) end,
 }

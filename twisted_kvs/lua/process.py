@@ -34,13 +34,15 @@ from twisted_kvs.core.errors import (
 
 from .worker import HEADER, MEMORY_BYTES, OUT_OF_MEMORY
 
-CPU_S = 0.05
+CPU_S = 0.25
 """Limit for the scripts of a step and their commands; the node does nothing else."""
 WAIT_S = 2
 """Limit for waiting, if the process gets no CPU time."""
 MESSAGE_BYTES_MAX = 8 * 2**20
 """Limit for a result, or one command; the node needs about 20 ms to pass it on."""
 LOGGED_BYTES_MAX = 1024
+_FIRST_BYTES = 400
+"""Enough for most commands, and so few that Python allocates them quickly."""
 _UNWINDING_S = 0.01
 """For a script that is told to end."""
 _decode = msgpack.Decoder(list[object]).decode
@@ -59,28 +61,31 @@ class _Child:
         if lupa is None or lupa.origin is None:
             raise InternalError("scripts need the package lupa, which is not installed")
         places = Path(__file__).with_name("worker.py"), Path(lupa.origin).parents[1]
-        self._socket, theirs = socket.socketpair()
+        # With one pair, each read would wake the other process for nothing.
+        self._sending, their_input = socket.socketpair()
+        self._receiving, their_output = socket.socketpair()
         # A timeout of Python would double the system calls for each command.
-        for option in socket.SO_RCVTIMEO, socket.SO_SNDTIMEO:
-            self._socket.setsockopt(
-                socket.SOL_SOCKET, option, struct.pack("ll", WAIT_S, 0)
-            )
-        with theirs:
+        limit = struct.pack("ll", WAIT_S, 0)
+        self._sending.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
+        self._receiving.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, limit)
+        with their_input, their_output:
             self._process = subprocess.Popen(  # noqa: S603 - no input of clients
                 [sys.executable, "-I", "-S", *map(str, places)],
-                stdin=theirs.fileno(),
-                stdout=theirs.fileno(),
+                stdin=their_input.fileno(),
+                stdout=their_output.fileno(),
                 stderr=subprocess.DEVNULL,
                 env={},  # That of the node has its secrets.
                 start_new_session=True,  # Ctrl-C is for the node, which then drains.
             )
-        self.end = weakref.finalize(self, self._end, self._process, self._socket)
+        ends = self._sending, self._receiving
+        self.end = weakref.finalize(self, self._end, self._process, *ends)
         """Ends the process, and returns its status."""
 
     @staticmethod
-    def _end(process: subprocess.Popen[bytes], connection: socket.socket) -> int:
+    def _end(process: subprocess.Popen[bytes], *ends: socket.socket) -> int:
         process.kill()
-        connection.close()
+        for end in ends:
+            end.close()
         return process.wait()
 
     @property
@@ -93,24 +98,23 @@ class _Child:
 
         :raises OSError: if the process has ended, or is silent for ``WAIT_S``.
         """
-        self._socket.sendall(HEADER.pack(len(message), left_s) + message)
-        received = bytearray()
-        self._receive(received, HEADER.size)
+        self._sending.sendall(HEADER.pack(len(message), left_s) + message)
+        received = self._receive(self._receiving.recv(_FIRST_BYTES), HEADER.size)
         length, took_s = HEADER.unpack_from(received)
         if length > MESSAGE_BYTES_MAX:
             raise _limit(
                 f"the limit for a result or command of a script is {MESSAGE_BYTES_MAX} "
                 "bytes"
             )
-        self._receive(received, HEADER.size + length)
-        return bytes(received[HEADER.size :]), took_s
+        return self._receive(received, HEADER.size + length)[HEADER.size :], took_s
 
-    def _receive(self, received: bytearray, length: int) -> None:
+    def _receive(self, received: bytes, length: int) -> bytes:
         while len(received) < length:
-            piece = self._socket.recv(2**16)
+            piece = self._receiving.recv(length - len(received), socket.MSG_WAITALL)
             if not piece:
                 raise ConnectionResetError
             received += piece
+        return received
 
 
 class LuaProcess:

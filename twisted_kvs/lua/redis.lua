@@ -1,11 +1,11 @@
 -- The library `redis`, and what a script's result means as a reply.
 
-local numbers = (...).numbers
+local numbers, cmsgpack = (...).numbers, (...).cmsgpack
 local next, rawget, type = next, rawget, type
 local DEPTH_MAX = 100
 
--- Of the script that runs: sends a request to the node and returns its answer; and the
--- version of RESP that the script has chosen.
+-- Of the script that runs: sends an encoded request to the node and returns its answer;
+-- and the version of RESP that the script has chosen.
 local ask, protocol
 
 local function failure(text) return {err = "ERR " .. text} end
@@ -33,7 +33,7 @@ local function call(...)
       return failure("Lua redis lib command arguments must be strings or integers")
     end
   end
-  return ask({"call", words, protocol})
+  return ask(cmsgpack.encode_call(words, protocol))
 end
 
 library.pcall = call
@@ -61,7 +61,7 @@ end
 
 function library.sha1hex(...)
   if select("#", ...) ~= 1 then fail("wrong number of arguments") end
-  return ask({"sha1", text_of(...) or ""})
+  return ask(cmsgpack.encode({"sha1", text_of(...) or ""}))
 end
 
 function library.log(level, ...)
@@ -70,7 +70,7 @@ function library.log(level, ...)
   level = tonumber(level) or fail("First argument must be a number (log level).")
   if level < 0 or level > 3 then fail("Invalid debug level.") end
   for at = 1, select("#", ...) do words[#words + 1] = text_of(parts[at]) or nil end
-  ask({"log", table.concat(words, " ")})
+  ask(cmsgpack.encode({"log", table.concat(words, " ")}))
 end
 
 function library.setresp(...)

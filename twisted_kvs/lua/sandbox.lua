@@ -24,7 +24,7 @@ end
 
 local function ask(request)
   passed(true)
-  send(encode(request))
+  send(request)
   local message = receive()
   ended = message == END
   passed(true)

@@ -1,0 +1,38 @@
+"""The longest scripts get their replies within a second, also at a proxy."""
+
+from __future__ import annotations
+
+import socket
+import time
+
+from twisted_kvs.simulation.redis_client import encode_command
+
+from .harness import free_names
+from .redis_servers import REPLY_S, RedisServersCase
+
+CLEAR = "for _, key in ipairs(redis.call('keys', '*')) do redis.call('del', key) end"
+
+
+class LongScriptTests(RedisServersCase):
+    """Three replicas and a proxy, which has the client."""
+
+    def test_in_time(self) -> None:
+        """A script deletes 2,000 keys one by one; an endless one gets its error."""
+        proxy = self.start_nodes(free_names(4))[-1]
+        line = socket.create_connection(proxy, REPLY_S)
+        with line, line.makefile("rb") as replies:
+
+            def ask(*words: str | int) -> bytes:
+                began = time.monotonic()
+                line.sendall(encode_command(*words))
+                reply = replies.readline()
+                self.assert_in_time([time.monotonic() - began])
+                return reply
+
+            for part in range(8):
+                ask("MSET", *[f"page:{part}:{n // 2}" for n in range(500)])
+            self.assertEqual(ask("DBSIZE"), b":2000\r\n")
+            self.assertEqual(ask("EVAL", CLEAR, 0), b"$-1\r\n")
+            self.assertEqual(ask("DBSIZE"), b":0\r\n")
+            for script in ["while true do end", "while true do redis.call('ping') end"]:
+                self.assertIn(b"250 ms of CPU time", ask("EVAL", script, 0))
