@@ -1,13 +1,10 @@
 """
 No increment is lost and none counts twice, while real nodes are killed and cut off.
-
-The nodes are those of ``kvs demo``, whose links can be cut.
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -17,10 +14,10 @@ from queue import Empty, SimpleQueue
 from twisted_kvs.simulation.redis_client import encode_command
 
 from .asking import status
+from .cutting import CuttableCase
 from .harness import NodeProcess, free_names, wait_serving, wait_until
-from .redis_servers import REPLY_S, Address, RedisServersCase
+from .redis_servers import REPLY_S, Address
 
-CUTTABLE = ("-m", "twisted_kvs.cli.demo_node")
 CONNECTIONS = 4
 ROUND_S = 300.0
 
@@ -70,7 +67,7 @@ def _outcome(reply: bytes) -> str:
     return reply.split()[0][1:].decode() if reply else "no reply"
 
 
-class CountingTests(RedisServersCase):
+class CountingTests(CuttableCase):
     """Clients of three replicas increment one key."""
 
     def test_some(self) -> None:
@@ -84,12 +81,7 @@ class CountingTests(RedisServersCase):
 
     def count(self, per_round: int, rounds: list[tuple[str, int]]) -> None:
         """Let clients count during each fault, and check the sum."""
-        self._orders: dict[NodeProcess, int] = {}
-        self._alone: NodeProcess | None = None
-        self.addCleanup(lambda: [*map(os.close, self._orders.values())])
-        clients = [*map(Counting, self.prepare_nodes(free_names(3), command=CUTTABLE))]
-        for node in self.nodes:
-            self.start(node)
+        clients = [*map(Counting, self.start_cuttable(free_names(3)))]
         for fault, at in rounds:
             for node in self.nodes:
                 node.ready()
@@ -133,25 +125,10 @@ class CountingTests(RedisServersCase):
                 self.cut_off(node)
                 wait_for(1 / 3)
             if fault != "cut":
-                node.kill()
-                os.close(self._orders.pop(node))
+                self.kill(node)
             wait_for(1 / 2)
             if fault != "cut":
                 self.start(node)
             self.cut_off(None)
             for one_of_them in working:
                 one_of_them.result()
-
-    def start(self, node: NodeProcess) -> None:
-        """Start a node that reads from its standard input whom it cannot reach."""
-        reading, self._orders[node] = os.pipe()
-        node.start(stdin=reading)
-        os.close(reading)
-        self.cut_off(self._alone)
-
-    def cut_off(self, alone: NodeProcess | None) -> None:
-        """Cut the links between one node and the others; None heals them."""
-        self._alone = alone
-        for node, end in self._orders.items():
-            lost = [n.name for n in self.nodes if (n is alone) != (node is alone)]
-            os.write(end, f"{' '.join(lost)}\n".encode())
