@@ -49,6 +49,7 @@ PYTHON = str(TOOLS / "python")
 TIMED = "KVS_TIMED_TESTS=1"
 IMAGE = "twisted-kvs:ci"
 IN_DOCKER = ("env", "KVS_CONTAINER_TESTS=1", f"KVS_CONTAINER_IMAGE={IMAGE}")
+CONDA_PACKAGES = ("-c", "conda-forge", "gitea=1.25.5", "oauth2-proxy=7.15.1")
 HISTORIES = {
     "simulation",
     "test_holes",
@@ -233,6 +234,40 @@ def timed(session: nox.Session) -> None:
     """Run the tests with real processes that assert a time, one after the other."""
     names = find_process_tests(timed=True)
     run_tests(session, "env", "KVS_PROCESS_TESTS=1", TIMED, PYTHON, *TRIAL, *names)
+
+
+def run_applications(session: nox.Session, programs: str, *switches: str) -> None:
+    """Run some of the programs in tests/apps, with a venv that has their packages."""
+    venv = Path(".nox/applications").absolute()
+    python, uv = str(venv / "bin/python"), TOOLS / "uv"
+    session.run(uv, "venv", "-q", "--allow-existing", "--python", PYTHON, venv)
+    packages = ("-e", ".[test]", "-r", "tests/apps/requirements.txt")
+    session.run(uv, "pip", "install", "-q", "-p", python, *packages)
+    switch = ("env", f"KVS_APP_TESTS={programs}", *switches)
+    run_tests(session, *switch, python, *TRIAL, "tests.apps.test_applications")
+
+
+@with_tools
+def gate_apps(session: nox.Session) -> None:
+    """Run Django, Flask and other Python software against three nodes."""
+    run_applications(session, "python/*")
+
+
+@with_tools
+def apps(session: nox.Session) -> None:
+    """Run PHP, Ruby and tools against three nodes, and all programs against Redis."""
+    programs = "php/* ruby/* tools/*"
+    if which("micromamba"):
+        prefix = Path(".nox/servers").absolute()
+        session.run("micromamba", "create", "-qy", "-p", prefix, *CONDA_PACKAGES)
+        session.env["PATH"] = f"{os.environ['PATH']}:{prefix}/bin"
+        programs += " servers/*"
+    elif os.environ.get("CI") == "true":
+        session.error("needs micromamba")
+    else:
+        session.warn("Gitea and oauth2-proxy are left out: they need micromamba")
+    run_applications(session, programs)
+    run_applications(session, f"python/* {programs}", "KVS_APP_REDIS=1")
 
 
 @nox.session(venv_backend="micromamba|venv", reuse_venv=True)

@@ -24,6 +24,8 @@ NAME = re.compile(
     r"`([a-z][\w/]*(?:/|\.py)|[A-Z][a-z]\w*\.\w+|-*\w+[_-]\w+|[A-Z][a-z]\w+)[`(]"
 )
 """Files and folders, members of classes, settings, functions and classes, in code."""
+OF_OTHERS = re.compile(rf"{BLOCK.pattern}|^\| \[[^\n]*/tests/apps/[^\n]*", BLOCK.flags)
+"""Blocks, and the rows that ``tests/apps/test_table.py`` checks."""
 ELSEWHERE = {
     "Allow",
     "Dockerfile",
@@ -98,7 +100,7 @@ class PageTests(SynchronousTestCase):
             f"{page.name}: {name}"
             for page in PAGES
             if page.name != "CHANGELOG.md"
-            for name in NAME.findall(BLOCK.sub("", page.read_text("utf-8")))
+            for name in NAME.findall(OF_OTHERS.sub("", page.read_text("utf-8")))
             if name not in ELSEWHERE and not exists(name, code)
         }
         self.assertEqual(unknown, set())

@@ -1,0 +1,1 @@
+"""Other people's software, with real nodes in place of Redis."""

@@ -1,0 +1,132 @@
+"""
+Runs small programs that use other people's software, against three nodes.
+
+A program exits with 0 if all that it asserts is true.  It finds empty databases and
+the addresses of two nodes in ``REDIS`` and ``OTHER``; it may listen at ``SPARE``.  If
+it prints the line "cut" or "heal", the test does that between the two nodes and answers
+with a line.  A program whose name begins with "refused" must fail with the reason.
+
+``KVS_APP_TESTS`` chooses programs, such as ``python/* php/laravel.php``.  With
+``KVS_APP_REDIS=1`` they run against a real Redis instead, where none is refused.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from threading import Timer
+
+from tests.process.asking import status
+from tests.process.cutting import CuttableCase
+from tests.process.harness import free_names, wait_until
+from tests.process.redis_servers import Address
+
+HERE = Path(__file__).parent
+CHOSEN = os.environ.get("KVS_APP_TESTS", "").split()
+WITH_REDIS = bool(os.environ.get("KVS_APP_REDIS"))
+INTERPRETERS = {
+    ".js": ("env", "NODE_PATH=/usr/share/nodejs", "node"),
+    ".php": ("php",),
+    ".py": (sys.executable,),
+    ".rb": ("ruby",),
+    ".sh": ("bash", "-eu"),
+}
+PROGRAM_S = 300.0
+
+
+def find_programs(*patterns: str) -> list[Path]:
+    """Return the programs that match, without the files that they share."""
+    found = {path for pattern in patterns for path in HERE.glob(pattern)}
+    return sorted(p for p in found if p.suffix in INTERPRETERS and p.stem != "common")
+
+
+class ApplicationTests(CuttableCase):
+    """One cluster with default settings serves all programs, one after the other."""
+
+    skip = None if CHOSEN else "needs other software; KVS_APP_TESTS turns it on"
+
+    def test_programs(self) -> None:
+        """Each program does with nodes what it does with Redis, or is told why not."""
+        programs = find_programs(*CHOSEN)
+        self.assertTrue(programs, f"no program matches {CHOSEN}")
+        *names, self.spare = free_names(4)
+        if WITH_REDIS:
+            servers = [self.start_redis(names[0])]
+            programs = [path for path in programs if path.stem != "partition"]
+        else:
+            servers = self.start_cuttable(names)
+        faults = []
+        for number, program in enumerate(programs):
+            at = number % len(servers)
+            code, printed = self.run_program(program, at, servers[at], servers[at - 1])
+            is_good = code == 0
+            if program.stem.startswith("refused") and not WITH_REDIS:
+                is_good = code != 0 and "is not supported: " in printed
+            print(program.relative_to(HERE), "passed" if is_good else "FAILED")
+            if not is_good:
+                faults.append(f"{program} has ended with {code}:\n{printed[-3000:]}")
+        if faults:
+            self.fail("\n".join(faults))
+
+    def run_program(
+        self, program: Path, at: int, server: Address, other: Address
+    ) -> tuple[int, str]:
+        """Return the exit status of a program, and what it has printed."""
+        addresses = {"REDIS": "{}:{}".format(*server), "OTHER": "{}:{}".format(*other)}
+        clear = ["redis-cli", "-u", f"redis://{addresses['REDIS']}", "flushall"]
+        wait_until("all is cleared", lambda: subprocess.check_output(clear) == b"OK\n")
+        printed = []
+        with subprocess.Popen(
+            [*INTERPRETERS[program.suffix], program],
+            cwd=self.directory,
+            env={**os.environ, **addresses, "SPARE": self.spare},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            errors="replace",
+            start_new_session=True,
+        ) as process:
+            assert process.stdin is not None and process.stdout is not None
+
+            def end() -> None:
+                with contextlib.suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+
+            timer = Timer(PROGRAM_S, end)
+            timer.start()
+            try:
+                for line in process.stdout:
+                    printed.append(line)
+                    if line in ("cut\n", "heal\n"):
+                        self.change_network(at if line == "cut\n" else None)
+                        print(file=process.stdin, flush=True)
+                return process.wait(), "".join(printed)
+            finally:
+                timer.cancel()
+                end()
+
+    def change_network(self, alone: int | None) -> None:
+        """Cut off one node, or none; wait until all nodes have noticed it."""
+        if alone is not None:
+            self.wait_equal()
+        self.cut_off(None if alone is None else self.nodes[alone])
+        wanted = [3] * 3 if alone is None else [1, 2, 2]
+        wait_until(
+            "the nodes know whom they reach",
+            lambda: sorted(len(status(n.name)["alive"]) for n in self.nodes) == wanted,
+        )
+        if alone is None:
+            self.wait_equal()
+
+    def wait_equal(self) -> None:
+        """Wait until all nodes have the same writes."""
+
+        def are_equal() -> bool:
+            first, *others = [status(n.name)["version_vector"] for n in self.nodes]
+            return others == [first, first]
+
+        wait_until("the nodes have the same writes", are_equal)
