@@ -25,6 +25,11 @@ STORIES = {
     "revenant": "(H27)",
     "logout": "exceeds VV",
     "leftover": "any node may renew",
+    "recount": "forgotten before they are stable",
+    "refold": "folding does not raise",
+    "banish": "nothing is kept for a node",
+    "mourn": "emptied each other",
+    "straggle": "a proxy that stores writes",
 }
 CHECKERS = {
     "R13": "unseen",
@@ -33,6 +38,9 @@ CHECKERS = {
     "R26": "feed",
     "R29": "versions",
     "R31": "renewals",
+    "R34": "merging",
+    "straggle": "merging",
+    "mourn": "convergence",
     "divorce": "invariants",
     "funeral": "feed",
 }

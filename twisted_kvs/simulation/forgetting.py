@@ -8,8 +8,8 @@ from .scene import Scene, operation
 from .stories import EXILE_S, HEARD_S, REPORTED_S
 from .weather import Weather
 
-RETIRED_S = 2.0
-"""After this a cluster with small limits has retired a process that has ended."""
+PULLED_S = 2.0
+"""After this the replicas have the writes that a proxy has made alone."""
 
 
 class Forgetting:
@@ -53,9 +53,27 @@ class Forgetting:
                 self._weather.restart(node)
             self._advance(HEARD_S)
             self._counting.add(0, key)
-        for _ in range(2):
-            self._advance(RETIRED_S)
-            self._counting.add(0, key)
+        self._advance(REPORTED_S)
+
+    @operation
+    def refold(self, node: int, key: int) -> None:
+        """One side of a partition folds writers; the other one has just restarted."""
+        self.churn(key, 2)
+        self._cut_off(node)
+        self._weather.restart(node)
+        for offset in (0, 1, 1):
+            self._counting.add(node + offset, key)
+        self._weather.heal()
+
+    @operation
+    def recount(self, node: int, key: int) -> None:
+        """One side of a partition deletes a value and goes on; the other one counts."""
+        self._counting.add(node, key)
+        self._cut_off(node)
+        self._delete(node + 1, key)
+        for offset, name in ((1, "y"), (1, "y"), (0, "x")):
+            self._counting.add(node + offset, key, name)
+        self._weather.heal()
 
     @operation
     def straggle(self, node: int, key: int) -> None:
@@ -64,7 +82,7 @@ class Forgetting:
         self._cut_off(last)
         self._counting.add(last, key)
         self._weather.heal()
-        self._advance(RETIRED_S)
+        self._advance(PULLED_S)
         self._delete(node % last, key)
         self._advance(REPORTED_S)
         self._cut_off(last)
@@ -81,8 +99,17 @@ class Forgetting:
         self._weather.view(node + 1, node)
         self._delete(node + 1, key)
         self._advance(self._scene.cluster.settings.leaving_s + EXILE_S)
-        self._weather.join(node + 1, node)
         self._weather.heal()
+        self._weather.join(node + 1, node)
+
+    @operation
+    def mourn(self, node: int, other: int) -> None:
+        """Siblings empty each other while removals are kept for a dead member."""
+        last = len(self._scene.names) - 1
+        self._weather.kill(last)
+        self._weather.view(other % last, last)
+        self.halve(node % last)
+        self._advance(self._scene.cluster.settings.leaving_s + EXILE_S)
 
     @operation
     def revert(self, node: int, key: int) -> None:

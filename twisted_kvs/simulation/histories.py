@@ -99,12 +99,6 @@ SETTINGS = {
     "brisk": BRISK,
     "brisk and local": replace(BRISK, redis_local=True),
 }
-_ABOUT_PLAIN_VALUES = frozenset(
-    name
-    for name, method in OPERATIONS.items()
-    if method.__qualname__.startswith(("Stories.", "Returns.", "Renewing."))
-) - {"schism", "downgrade"}
-"""The stories that a history of merging values leaves out: they take long."""
 FAILED_RUNS_MAX = 400
 """Limit for the runs that shrink one history."""
 
@@ -187,10 +181,16 @@ def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     faults = _draw_faults(rng, sorted(allowed), k=k, spare=nodes - k)
     faults = tuple(rng.sample(faults, min(len(faults), 4)))
     able = _operations(faults, allowed)
-    names = sorted(able.keys() - _ABOUT_PLAIN_VALUES)
+    # Stories about plain values take long.
+    names = [
+        name
+        for name in sorted(able)
+        if _is_of(name, "Weather", "Forgetting") or name in {"schism", "downgrade"}
+    ]
     # The first operation of a fault causes it.
     chosen = [next(n for n in FAULTS[fault].ops if n in names) for fault in faults]
-    chosen += rng.choices(names, k=rng.randint(1, 3)) if names else ()
+    weights = [5 if _is_of(name, "Forgetting") else 1 for name in names]
+    chosen += rng.choices(names, weights, k=rng.randint(1, 3)) if names else ()
     chosen += rng.choices([*MERGING, "tally", "advance"], k=rng.randint(4, 9))
     rng.shuffle(chosen)
     able |= {**MERGING, "advance": ((1, 3, 50, 700, 2500),)}
@@ -206,6 +206,10 @@ def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
         history=tuple(history),
         brief=True,
     )
+
+
+def _is_of(operation: str, *parts: str) -> bool:
+    return OPERATIONS[operation].__qualname__.partition(".")[0] in parts
 
 
 def _operations(
