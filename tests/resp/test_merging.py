@@ -72,7 +72,7 @@ class LimitTests(OneNodeCase):
     def test_members(self) -> None:
         """A full set takes no new member, until one was removed."""
         self.fill("k")
-        self.assert_refused(self.ask("SADD", "k", "x"), "the limit is 20000")
+        self.assert_refused(self.ask("SADD", "k", "x"), "the limit is 10000")
         self.assert_replies(("SREM k 1", 1), ("SADD k x", 1), ("SCARD k", ITEMS_MAX))
 
     def test_bytes(self) -> None:
@@ -99,7 +99,7 @@ class LimitTests(OneNodeCase):
         self.assertEqual(self.ask("ZADD", "k", *scored), ITEMS_MAX)
         shown = self.ask("ZRANGEBYSCORE", "k", "-inf", "inf", "WITHSCORES")
         assert isinstance(shown, list)
-        self.assertEqual((shown[::2], shown[-1]), (members, b"19999.5"))
+        self.assertEqual((shown[::2], shown[-1]), (members, b"9999.5"))
         self.assert_replies(("ZUNIONSTORE copy 1 k", ITEMS_MAX))
         self.assertEqual(self.ask("ZPOPMIN", "copy", ITEMS_MAX), shown)
 

@@ -65,7 +65,8 @@ class BatchWrite(KeyWrite, frozen=True):
     """``*``: only if the key has no value."""
 
 
-OPTIONS = frozenset(BatchWrite.__struct_fields__) - {"key", "key_base64", "db"}
+OPTIONS = frozenset(BatchWrite.__struct_fields__) - {"key", "key_base64", "db", "kind"}
+"""A single write of 0.2.0 ignored the others, so it still does."""
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
 _LIST = msgspec.json.Decoder(list[msgspec.Raw])
 _WRITE = msgspec.json.Decoder(BatchWrite)

@@ -12,8 +12,8 @@ from .contents import ONLY, Content, ValueKind, content_of
 from .numbers import Number, minus, plus
 from .state import Lifetime, State
 
-ITEMS_MAX = 20_000
-"""Each command decodes all fields or members; so many take it about 10 ms."""
+ITEMS_MAX = 10_000
+"""A command that changes all fields or members takes about 50 ms for so many."""
 BYTES_MAX = 4 * 2**20
 """For names and contents, whatever the limit for values is.  The rest of the protocol's
 limit is for the history, and for joins."""

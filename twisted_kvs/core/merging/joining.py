@@ -93,8 +93,12 @@ def _join(kind: ValueKind, states: list[State]) -> Joined:
     differ = {ONLY} if kind.is_string else set()
     for state in states:
         differ.update(state.history.removed, state.history.leaving)
-        differ.update([name for name, _ in state.marks.items() ^ first.marks.items()])
-    for name in sorted(differ):
+    unequal: set[bytes] = set()
+    for state in states[1:]:
+        unequal.update([name for name, _ in state.marks.items() ^ first.marks.items()])
+    for name in sorted(differ | unequal):
+        if name not in differ and _join_tags(joined, name, states):
+            continue
         cells = [state.cell(name) for state in states]
         cell = Cell(_join_entries(cells, histories))
         if any(one.shares for one in cells):
@@ -103,6 +107,33 @@ def _join(kind: ValueKind, states: list[State]) -> Joined:
     joined.measure()
     _join_lifetimes(joined, states)
     return Joined(joined, _doubted(histories, kin))
+
+
+def _join_tags(joined: State, name: bytes, states: list[State]) -> bool:
+    """
+    Join an item of which at most one tag is left; return False for any other.
+
+    Most items are such, and cells would take several times as long.
+    """
+    kept = None
+    for state in states:
+        tag = state.marks.get(name)
+        if tag is None or (kept and tag == kept[1]):
+            continue
+        if len(tag) > TAG_BYTES:
+            return False
+        for other in states:
+            if other.marks.get(name) != tag and other.history.has_seen(tag):
+                break
+        else:
+            if kept:
+                return False
+            kept = state.items[name], tag
+    if kept:
+        joined.items[name], joined.marks[name] = kept
+    else:
+        joined.drop(name)
+    return True
 
 
 def _join_entries(cells: list[Cell], histories: list[History]) -> list[bytes]:
