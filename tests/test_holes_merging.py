@@ -9,7 +9,8 @@ from __future__ import annotations
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.redis_case import RedisCase
-from twisted_kvs.simulation.histories import ORDINARY
+from twisted_kvs.simulation.faults import Op
+from twisted_kvs.simulation.histories import ORDINARY, SETTINGS
 from twisted_kvs.simulation.storm import Storm
 
 REMOVED_S = 45.0
@@ -166,6 +167,14 @@ class FoundTests(RedisCase):
         history = [("tally", 0), ("pause", 0, 40), ("kill", 0), ("banish", 0, 0)]
         storm = Storm(ORDINARY, seed=1070, nodes=3, k=1, keys=1)
         self.assertEqual(storm.run(history, brief=True).events["rested"], 1)
+
+    def test_a_value_that_arrives_before_the_removal_before_it(self) -> None:
+        """Found by seed 100224: the checker missed what that removal had taken away."""
+        history: list[Op] = [("revert", 0, 0), ("restart", 1), ("wipe", 0)]
+        history += [("advance", 1), ("delay", 150), ("tally", 0), ("rollback", 0)]
+        storm = Storm(SETTINGS["brisk and local"], seed=100224, nodes=2, k=2, keys=1)
+        events = storm.run([*history, ("advance", 1)], brief=True).events
+        self.assertEqual(events["restored"], 2)
 
 
 class GrowthTests(MergingCase):

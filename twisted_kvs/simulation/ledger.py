@@ -48,7 +48,7 @@ class Effect:
 
 
 @dataclass(slots=True, eq=False)
-class Entry:
+class Booking:
     """A version, with all effects that it has seen."""
 
     write: Write
@@ -56,14 +56,14 @@ class Entry:
     removed: set[Effect] = field(default_factory=set)
     unsure: set[Effect] = field(default_factory=set)
     """These may be missing, even if they were not removed."""
-    missed: set[Entry] = field(default_factory=set)
+    missed: set[Booking] = field(default_factory=set)
     """Entries that became stable at a node which lacked this one."""
 
     @property
     def live(self) -> set[Effect]:
         return self.added - self.removed
 
-    def take(self, other: Entry) -> None:
+    def take(self, other: Booking) -> None:
         """Learn all that another entry has seen."""
         self.added |= other.added
         self.removed |= other.removed

@@ -21,9 +21,9 @@ from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.requests.request import KeyRequest
 
 from .cluster import Process, SimulatedCluster
-from .ledger import WHOLE, Bounds, Effect, Entry, is_plain, numbers_of
+from .ledger import WHOLE, Booking, Bounds, Effect, is_plain, numbers_of
 from .one_redis import Words
-from .oracle import Oracle, Write, above, covered
+from .oracle import Oracle, Write, above, covered, joined
 from .scripts import renews
 from .violation import Violation, checking
 
@@ -49,9 +49,9 @@ class Merges:
         self._cluster, self._oracle, self._events = cluster, oracle, events
         self._mint = mint
         oracle.merging.update(KEYS, RACED_KEYS)
-        self._entries: dict[Dot, Entry] = {}
+        self._entries: dict[Dot, Booking] = {}
         self._stable: dict[Process, VersionVector] = {}
-        self._settled: set[Entry] = set()
+        self._settled: set[Booking] = set()
         """The entries that have been stable at any node."""
         self._judged: set[tuple[object, ...]] = set()
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
@@ -99,7 +99,7 @@ class Merges:
         assert kept or write.ts == now, f"{write} was made at {now}"
         if write.key not in KEYS:
             return
-        entry = Entry(write)
+        entry = Booking(write)
         for old in chain:
             entry.take(self._entry(old.dot))
         replica, had = process.node.replica, set(entry.added)
@@ -123,15 +123,15 @@ class Merges:
         self._add(entry)
         self._events["merged"] += len(chain) > 1
 
-    def _add(self, entry: Entry) -> None:
+    def _add(self, entry: Booking) -> None:
         entry.missed |= {e for e in self._settled if e.write.key == entry.write.key}
         self._entries[entry.write.dot] = entry
 
-    def _entry(self, dot: Dot) -> Entry:
+    def _entry(self, dot: Dot) -> Booking:
         """Return the entry of a version; no command has made a seal or a copy (R28)."""
         if dot not in self._entries:
             write = self._oracle.writes[dot]
-            entry, writes = Entry(write), self._oracle.by_key[write.key]
+            entry, writes = Booking(write), self._oracle.by_key[write.key]
             for old in writes[: writes.index(write)]:
                 same = (old.value, old.ts) == (write.value, write.ts)
                 if same and write.ts >= 0 and covered(old, write.past):
@@ -148,7 +148,7 @@ class Merges:
 
     def _known(
         self, key: str, vector: VersionVector, *, but: Write | None = None
-    ) -> list[Entry]:
+    ) -> list[Booking]:
         writes = self._oracle.by_key.get(key, ())
         return [
             self._entry(w.dot) for w in writes if covered(w, vector) and w is not but
@@ -156,7 +156,7 @@ class Merges:
 
     def bounds(
         self,
-        known: Sequence[Entry],
+        known: Sequence[Booking],
         cuts: VersionVector,
         siblings: Sequence[Version | Write] = (),
     ) -> Bounds:
@@ -172,6 +172,12 @@ class Merges:
                 # A seal that was given up takes effect with a full join (R28).
                 for sealed in self._known(entry.write.key, entry.write.past):
                     unsure |= sealed.added
+        if kept:
+            # A version may come after a compacted removal that has not arrived yet.
+            named = joined(*[entry.write.past for entry in kept])
+            for other in self._known(kept[0].write.key, named):
+                if other not in known:
+                    unsure |= other.removed | other.unsure
         if len(siblings) > 1:
             # A join may take a sibling that has expired for deleted.
             for one in filter(self._has_expired, siblings):
@@ -181,7 +187,7 @@ class Merges:
             removed -= back
         return Bounds(live - removed - unsure, live - removed)
 
-    def _outranked(self, known: Sequence[Entry]) -> tuple[set[Effect], set[Effect]]:
+    def _outranked(self, known: Sequence[Booking]) -> tuple[set[Effect], set[Effect]]:
         """Return the plain values that timestamps may hide, and may show again (R5)."""
         lost, back = set[Effect](), set[Effect]()
         plain = [entry for entry in known if is_plain(entry.write)]
@@ -194,7 +200,7 @@ class Merges:
                     back.add(effect)
         return lost, back
 
-    def _too_late(self, known: Sequence[Entry]) -> tuple[set[Effect], set[Effect]]:
+    def _too_late(self, known: Sequence[Booking]) -> tuple[set[Effect], set[Effect]]:
         """Return what may be ignored, and come back, when history was dropped (R34)."""
         lost, back = set[Effect](), set[Effect]()
         astray = any(map(self._events.get, _ASTRAY))
