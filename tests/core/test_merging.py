@@ -6,6 +6,7 @@ import itertools
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import reduce
+from random import Random
 from typing import NamedTuple
 
 import msgspec
@@ -22,6 +23,7 @@ from twisted_kvs.core.merging.state import State
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain, Version, doubted, maximal, winner
 
+Op = tuple[object, ...]
 SITES = 3
 _site = st.integers(0, SITES - 1)
 _name = st.sampled_from([b"a", b"a", b"b"])
@@ -98,13 +100,13 @@ class World:
     def _actor(self) -> Actor:
         return Actor(f"10.0.0.1:8080#{2 * next(self._serial):016x}")
 
-    def run(self, history: list[tuple[object, ...]]) -> World:
+    def run(self, history: list[Op]) -> World:
         """Run operations, and compare each state with the specification."""
         for verb, at, *rest in history:
             getattr(self, str(verb))(self.sites[int(str(at))], *rest)
             for site in self.sites:
                 won = winner(site.chain)
-                assert shown(won and won.value) == site.specified()
+                assert shown(won.value if won else None) == site.specified()
                 assert not doubted(site.chain)
         return self
 
@@ -189,19 +191,19 @@ class LawTests(SynchronousTestCase):
 
     @settings(max_examples=3 * settings().max_examples)
     @given(KINDS, HISTORIES)
-    def test_operations(self, kind: ValueKind, history: list[tuple[object]]) -> None:
+    def test_operations(self, kind: ValueKind, history: list[Op]) -> None:
         """What was added counts exactly once, unless a removal has seen it."""
         World(kind).run(history)
 
     @given(KINDS, HISTORIES)
-    def test_commutative(self, kind: ValueKind, history: list[tuple[object]]) -> None:
+    def test_commutative(self, kind: ValueKind, history: list[Op]) -> None:
         """The order of siblings does not matter."""
         values = World(kind).run(history).values()
         for some in itertools.permutations(values) if values else ():
             self.assertEqual(shown(joined(*some)), shown(joined(*values)))
 
     @given(KINDS, HISTORIES)
-    def test_idempotent(self, kind: ValueKind, history: list[tuple[object]]) -> None:
+    def test_idempotent(self, kind: ValueKind, history: list[Op]) -> None:
         """A sibling that comes twice, or is part of another one, changes nothing."""
         for one, other in itertools.permutations(World(kind).run(history).values(), 2):
             self.assertEqual(shown(joined(one, one)), shown(one))
@@ -209,7 +211,7 @@ class LawTests(SynchronousTestCase):
             self.assertEqual(shown(joined(both, other)), shown(both))
 
     @given(KINDS, HISTORIES)
-    def test_associative(self, kind: ValueKind, history: list[tuple[object]]) -> None:
+    def test_associative(self, kind: ValueKind, history: list[Op]) -> None:
         """A replica may join two siblings before the third one arrives."""
         for a, b, c in itertools.permutations(World(kind).run(history).values(), 3):
             self.assertEqual(shown(joined(joined(a, b), c)), shown(joined(a, b, c)))
@@ -225,7 +227,9 @@ class LawTests(SynchronousTestCase):
 
     @given(st.lists(st.tuples(KINDS, HISTORIES), min_size=2, max_size=3), st.randoms())
     @settings(max_examples=settings().max_examples // 4)
-    def test_all_nodes_agree(self, drawn: list[tuple[ValueKind, list]], rng) -> None:
+    def test_all_nodes_agree(
+        self, drawn: list[tuple[ValueKind, list[Op]]], rng: Random
+    ) -> None:
         """Siblings of any types, plain ones too, give the same bytes anywhere."""
         values = [v for kind, ops in drawn for v in World(kind).run(ops).values()]
         chain = [

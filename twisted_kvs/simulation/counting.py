@@ -264,7 +264,7 @@ class Counting:
         for node in range(len(nodes)):
             found = _numbers(key, self.ask(node, _READS[key], key))
             expired = shown and 0 < shown.expires <= self._witness.oracle.latest_us()
-            wanted = numbers_of(shown and shown.value)
+            wanted = numbers_of(shown.value if shown else None)
             assert found == wanted or (expired and not found), (
                 f"{key}: {found} {wanted}"
             )

@@ -251,7 +251,7 @@ class Merges:
         shown = visible(chain)
         try:
             self.bounds(known, state.cuts, chain).demand(
-                numbers_of(shown and shown.value),
+                numbers_of(shown.value if shown else None),
                 clocks_agree=not self._cluster.skew_us,
             )
         except AssertionError as error:

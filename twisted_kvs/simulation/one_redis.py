@@ -84,7 +84,7 @@ class _Keys:
                     return value
                 return None if excluded in options else "OK"
             case "INCR" | "DECR" | "INCRBY", *by:
-                total = int(value or 0) + int(*by or [-1 if name == "DECR" else 1])
+                total = int(value or 0) + (-1 if name == "DECR" else int(*by or ["1"]))
                 self._put(key, b"%d" % total, max(life, FOREVER))
                 return total
             case "DEL", *_:
