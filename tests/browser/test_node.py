@@ -66,6 +66,29 @@ class NodePageTests(BrowserCase):
         )
         self.assertEqual(answer.status, 200, answer.fields)
 
+    def test_databases(self) -> None:
+        """Keys of any bytes are shown with escapes, and changed in their database."""
+        self.open().put("plain", 0)
+        kvs = Client(self.nodes[0].name, db=3)
+        self.addCleanup(kvs.close)
+        for name in (b"", b"a\xff", b"\xfe/x", "ä\n".encode(), rb"\x41"):
+            kvs.put(name, "old")
+        page = self.browser
+        self.shows("#keys", "plain")
+        page.find("#db option[value='3']").click()
+        self.shows("#keys", "(empty)", r"a\xff", r"\xfe/", r"ä\x0a", r"\x5cx41", "old")
+        self.shows_not("#keys", "plain")
+        for name, link in ((b"a\xff", "xff"), (b"", "key=")):
+            page.click_first(f"#keys a[href$='{link}']")
+            self.shows("#value", "old")
+            page.click("Edit")
+            page.find("#text").send_keys("er")
+            page.click("Save")
+            self.shows("#value", "older")
+            self.assertEqual(kvs.get(name), "older")
+        self.shows("#changes", r"a\xff", "older")
+        self.check_page()
+
     def test_edits_a_key(self) -> None:
         """A key is written, changed and deleted; neither text nor writes are lost."""
         kvs = self.open()

@@ -45,6 +45,45 @@ class _WithNodes(SynchronousTestCase):
         self.world.wait(lambda: False, 5.0)
 
 
+class DatabaseTests(_WithNodes):
+    """``--db``."""
+
+    def test_any_names(self) -> None:
+        """A name that ``ls`` prints can be typed again, in this database only."""
+        names = ["", r"\x00\x0a", r"App\Models", r"\x5cx41", r"a/ä\xff", "k" * 4096]
+        for db in (("--db", "0"), ("--db", "3")):
+            for name in names:
+                self.assertEqual(self.kvs("put", *db, name, db[1]).stdout, "created\n")
+                for command in (["get"], ["run", "get"]):
+                    self.assertEqual(self.kvs(*command, *db, name).stdout, f"{db[1]}\n")
+                self.assertIn("no concurrent", self.kvs("why", *db, name).stdout)
+            listed = self.kvs("ls", *db, "--recursive").stdout
+            self.assertCountEqual(listed.splitlines(), names)
+        self.assertEqual(self.kvs("ls").stdout, "App\\Models\n\\x41\n")
+        found = json.loads(self.kvs("get", *db, "--json", names[4]).stdout)
+        self.assertEqual((found["db"], found["key_base64"]), (3, "YS/DpP8="))
+        self.kvs("delete", *db, "--recursive", "a/")
+        self.kvs("delete", *db, "")
+        for name in ("", names[4]):
+            self.kvs("get", *db, name, status=1)
+            self.kvs("get", "--db", "0", name)
+
+    def test_values_that_merge(self) -> None:
+        """Their commands take it, too."""
+        self.assertEqual(self.kvs("incr", "--db", "1", r"\xff").stdout, "1\n")
+        self.kvs("members", "--db", "1", r"\xfe", "--add", "a")
+        listed = self.kvs("ls", "--db", "1", "--kinds").stdout
+        self.assertEqual(listed, "\\xfe (set)\n\\xff (counter)\n")
+
+    def test_client(self) -> None:
+        """In Python a name is bytes, or a text with surrogates."""
+        client = MemoryClient(self.world, self.names[0], db=2)
+        client.put(b"\xff", 1)
+        self.assertEqual(list(client.items()), [("\udcff", 1)])
+        self.assertEqual(client.get_many([b"\xff", b""]), {b"\xff": 1})
+        self.assertEqual(list(next(iter(client.watch(b"\xff"))).keys), ["\udcff"])
+
+
 class MergingTests(_WithNodes):
     """Counters, sets and hashes."""
 

@@ -125,7 +125,7 @@ class SignatureTests(SynchronousTestCase):
         for other in (AsyncClient, TwistedClient):
             names = {name for name in dir(Client) if not name.startswith("_")}
             self.assertEqual(names, {n for n in dir(other) if not n.startswith("_")})
-            for name in names - {"node", "payload", "stale"}:
+            for name in names - {"db", "node", "payload", "stale"}:
                 mine, theirs = getattr(Client, name), getattr(other, name)
                 self.assertEqual(
                     signature(mine).parameters, signature(theirs).parameters, name

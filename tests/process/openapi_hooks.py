@@ -16,6 +16,7 @@ from schemathesis.hooks import HookContext
 
 FORM = "application/x-www-form-urlencoded"
 IN_FUTURE = "4000000000"
+DATABASES = {str(number) for number in range(16)}
 OF_KIND = {"counter": 5, "hash": {"/w==": ""}, "set": ["/w=="], "zset": {"/w==": 1}}
 MEMBER, PAYLOAD = os.environ["KVS_TESTED_MEMBER"], os.environ["KVS_TESTED_PAYLOAD"]
 
@@ -39,7 +40,12 @@ def map_case(_context: HookContext, case: Any) -> Any:
     """Remove from a valid request what its other parts exclude."""
     if case.path == "/v1/watch":
         case.query = {**(case.query or {}), "follow": "false"}  # Else it never ends.
-    if case.meta.generation.mode.is_positive:
+    is_positive = case.meta.generation.mode.is_positive
+    if str((case.query or {}).get("db")) in DATABASES:
+        # In a database every name is valid, but only a node can make ``after``.
+        for name in ("after", "delimiter") if is_positive else ("db",):
+            case.query.pop(name, None)
+    if is_positive:
         if "If-Match" in (case.headers or ()):
             case.headers.pop("If-None-Match", None)
         if "key" in (case.query or ()):
@@ -73,6 +79,9 @@ def make_valid(write: dict[str, Any]) -> dict[str, Any]:
     ):
         if name in write:
             write = {key: value for key, value in write.items() if key not in excluded}
+    write["key"] = write["key"][:1000]  # The limit is in bytes.
+    if not (0 < len(write["key"]) <= 200 and write["key"].isprintable()):
+        write.setdefault("db", 0)
     if "kind" in write and "value" in write:
         write["value"] = OF_KIND[write["kind"].partition("+")[0]]
     else:

@@ -14,12 +14,13 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
-from typing import Protocol
+from typing import Any, Protocol
 
 import click
 
 from twisted_kvs.client import Client, NoNodeReached
 from twisted_kvs.client.nodes import NODES_DEFAULT
+from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import (
     BadConfiguration,
     BadPayload,
@@ -32,6 +33,7 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.service.env_values import find_path, unquoted
 
 from .exact_json import parse_number
+from .names import typed
 
 PAYLOAD_FILE_BYTES_MAX = 2**20
 """Read of a file that keeps a payload, which has at most 64 KiB."""
@@ -90,6 +92,7 @@ class Connect(Protocol):
         ca: str | None,
         payload: str,
         parse_number: Callable[[str], float],
+        db: int | None,
     ) -> Client:
         """Return a client of these nodes that continues after a payload."""
 
@@ -120,6 +123,16 @@ def one_line_errors(
 
 
 STALE = "kvs: perhaps not the newest: the node lags"
+
+
+db_option = click.option(
+    "--db",
+    type=click.IntRange(0, DATABASES - 1),
+    metavar="N",
+    help="A database of Redis clients, 0 to 15.  With it, a name may be any bytes: "
+    "\\xHH stands for one.",
+)
+"""For a command that ``asks``; it converts ``key``, ``prefix`` or ``command``."""
 
 
 def asks(command: Callable[..., None]) -> Callable[..., None]:
@@ -164,8 +177,15 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
         nodes: str,
         ca: str | None,
         payload_file: str | None,
-        **parameters: object,
+        db: int | None = None,
+        **parameters: Any,
     ) -> None:
+        if db is not None:
+            for name in parameters.keys() & {"key", "prefix"}:
+                parameters[name] = typed(parameters[name])
+            if "command" in parameters:
+                parameters["command"] = list(map(typed, parameters["command"]))
+
         def next_step(error: Exception) -> str:
             if isinstance(error, NoNodeReached):
                 if nodes == NODES_DEFAULT:
@@ -187,6 +207,7 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
                 ca=ca,
                 payload=before,
                 parse_number=parse_number,
+                db=db,
             ) as client:
                 try:
                     command(client, **parameters)

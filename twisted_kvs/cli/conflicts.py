@@ -10,10 +10,11 @@ from datetime import UTC, datetime
 import click
 
 from twisted_kvs.client import Client, Value
-from twisted_kvs.client.session import quote
+from twisted_kvs.client.calls import versions_path
 
-from .asking import BadInput, NoValue, asks
+from .asking import BadInput, NoValue, asks, db_option
 from .exact_json import to_json
+from .names import sent, shown
 from .terminal import echo
 from .values import ValueCommand, json_option, parse_value, raw_option
 
@@ -30,6 +31,7 @@ FATES = {
 @click.command()
 @click.argument("key")
 @click.argument("dot", required=False)
+@db_option
 @asks
 def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
     """
@@ -37,8 +39,7 @@ def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
 
     DOT names an earlier write to KEY, from "put --json": what has become of it?
     """
-    query = "" if dot is None else f"?dot={quote(dot)}"
-    answer = client.ask("GET", f"/v1/versions/{quote(key)}{query}")
+    answer = client.ask("GET", versions_path(sent(client, key), dot, client.db))
     if not answer["versions"] and dot is None:
         raise NoValue(f"no value for {key!r}")
     if as_json:
@@ -48,7 +49,8 @@ def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
     # Versions that merge need no help, and VALUE would be a plain one.
     first, *others = answer["versions"] or [{}]
     if others and "merged" not in answer and "kind" not in first:
-        command = f"kvs resolve {shlex.quote(key)} VALUE"
+        option = "" if client.db is None else f"--db {client.db} "
+        command = f"kvs resolve {option}{shlex.quote(shown(client, key))} VALUE"
         echo(f"kvs: replace them all with: {command}", err=True)
 
 
@@ -57,6 +59,7 @@ def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
 @click.argument("value")
 @raw_option
 @json_option
+@db_option
 @asks
 def resolve(
     client: Client, key: str, value: str, *, raw: bool, from_json: bool, as_json: bool
@@ -74,8 +77,8 @@ def resolve(
     if not count:
         raise NoValue(f"no value for {key!r}")
     written = client.put(key, given)
-    shown = "replaced 1 version" if count == 1 else f"replaced {count} versions"
-    echo(json.dumps(written._asdict()) if as_json else shown)
+    said = "replaced 1 version" if count == 1 else f"replaced {count} versions"
+    echo(json.dumps(written._asdict()) if as_json else said)
 
 
 def explain(answer: dict[str, Value]) -> str:

@@ -8,20 +8,21 @@ from itertools import islice
 import click
 
 from twisted_kvs.client import Client, Found, KVSError, Value, Written
-from twisted_kvs.client.results import encode_value
+from twisted_kvs.client.results import decode_key, decode_names, encode_value
 from twisted_kvs.client.session import quote
 
-from .asking import BadInput, NoValue, asks
+from .asking import BadInput, NoValue, asks, db_option
 from .exact_json import to_json
+from .names import name_fields, sent, shown
 from .terminal import echo
 from .values import ValueCommand, json_option, parse_value, raw_option
 
 BATCH_WRITES = 500
 
 
-def state(key: str, found: Found) -> dict[str, Value]:
+def state(client: Client, key: str, found: Found) -> dict[str, Value]:
     """Return the state of a key as the API writes it."""
-    fields = {"key": key, **found._asdict()}
+    fields = name_fields(client, key) | found._asdict()
     del fields["value"], fields["kind"]
     if found.expires is None:
         del fields["expires"]
@@ -31,6 +32,7 @@ def state(key: str, found: Found) -> dict[str, Value]:
 @click.command()
 @click.argument("key")
 @click.option("--raw", is_flag=True, help="Print no newline after the value.")
+@db_option
 @asks
 def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     """Print the value of KEY.  Text and bytes are printed as they are, else JSON."""
@@ -40,9 +42,9 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     value = found.value
     is_bytes = isinstance(value, bytes)
     if as_json:
-        value = to_json(state(key, found))
+        value = to_json(state(client, key, found))
     elif found.kind:
-        fields = state(key, found)
+        fields = state(client, key, found)
         value = to_json(fields["value"])
         if not raw:
             echo(f"kvs: this is a {fields['kind']}", err=True)
@@ -75,6 +77,7 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     metavar="N",
     help="Wait until N replicas have it on disk, for 0.8 s at most.",
 )
+@db_option
 @asks
 def put(
     client: Client,
@@ -107,13 +110,14 @@ def put(
     )
     if written.acks < acks:
         echo(f"kvs: on disk at {written.acks} of {acks} replicas", err=True)
-    shown = "created" if written.created else "replaced"
-    echo(json.dumps(written._asdict()) if as_json else shown)
+    said = "created" if written.created else "replaced"
+    echo(json.dumps(written._asdict()) if as_json else said)
 
 
 @click.command()
 @click.argument("key")
 @click.option("--recursive", is_flag=True, help="Delete all keys that begin with KEY.")
+@db_option
 @asks
 def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
     """Delete KEY, whatever its value."""
@@ -124,8 +128,8 @@ def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
         count = _delete_all(client, key)
         if not count:
             raise NoValue(f"no key begins with {key!r}")
-        shown = f"deleted {count} keys" if count > 1 else "deleted 1 key"
-        echo(json.dumps({"deleted": count}) if as_json else shown)
+        said = f"deleted {count} keys" if count > 1 else "deleted 1 key"
+        echo(json.dumps({"deleted": count}) if as_json else said)
         return
     written = _delete_one(client, key)
     if written is None:
@@ -169,6 +173,7 @@ def _delete_all(client: Client, prefix: str) -> int:
     is_flag=True,
     help="Mark counters, hashes and sets; this reads the values.",
 )
+@db_option
 @asks
 def ls(
     client: Client,
@@ -185,7 +190,10 @@ def ls(
     Keys with a "/" after PREFIX are shown as folders, which end with "/".  With --json,
     each line is an object with up to 1000 keys.
     """
-    query = f"/v1/keys?values={json.dumps(kinds)}&limit=1000&prefix={quote(prefix)}"
+    begins = quote(sent(client, prefix))
+    query = f"/v1/keys?values={json.dumps(kinds)}&limit=1000&prefix={begins}"
+    if client.db is not None:
+        query += f"&db={client.db}"
     if not (recursive or conflicts):
         query += "&delimiter=/"
     after: str | None = ""
@@ -197,7 +205,6 @@ def ls(
         if as_json:
             echo(to_json(page))
             continue
-        names = [state["key"] for state in page["keys"]] + page["prefixes"]
-        marks = {s["key"]: f" ({s['kind']})" for s in page["keys"] if "kind" in s}
-        for name in sorted(names, key=str.encode):
-            echo(name + marks.get(name, ""))
+        marks = {decode_key(s): f" ({s['kind']})" for s in page["keys"] if "kind" in s}
+        for name in decode_names(page):
+            echo(shown(client, name) + marks.get(name, ""))

@@ -11,7 +11,7 @@ import click
 from twisted_kvs.client import Client, Value
 from twisted_kvs.client.results import to_base64
 
-from .asking import BadInput, NoValue, asks
+from .asking import BadInput, NoValue, asks, db_option
 from .exact_json import to_json
 from .terminal import echo
 from .values import ValueCommand
@@ -32,6 +32,7 @@ ttl_option = click.option(
 @click.argument("n", default="1")
 @click.option("--field", metavar="FIELD", help="Add to this field of a hash.")
 @ttl_option
+@db_option
 @asks
 def incr(
     client: Client,
@@ -61,6 +62,7 @@ def incr(
 @click.argument("key")
 @click.option("--add", multiple=True, metavar="MEMBER", help="Add this member.")
 @click.option("--remove", multiple=True, metavar="MEMBER", help="Remove this member.")
+@db_option
 @asks
 def members(
     client: Client, key: str, add: Sequence[str], remove: Sequence[str], as_json: bool
@@ -87,6 +89,7 @@ def members(
 @click.argument("field")
 @click.argument("value", required=False)
 @click.option("--delete", is_flag=True, help="Delete the field.")
+@db_option
 @asks
 def field(
     client: Client,
@@ -115,6 +118,7 @@ def field(
 
 @click.command(context_settings=_HYPHENS)
 @click.argument("command", nargs=-1, required=True)
+@db_option
 @asks
 def run(client: Client, command: Sequence[str], as_json: bool) -> None:
     """

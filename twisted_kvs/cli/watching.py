@@ -13,9 +13,10 @@ import click
 
 from twisted_kvs.client import Changes, Client
 
-from .asking import asks
+from .asking import asks, db_option
 from .exact_json import to_json
 from .keys import state
+from .names import name_fields, shown
 from .terminal import echo
 
 AGAIN = (
@@ -32,6 +33,7 @@ AGAIN = (
     help='Print only what has changed since then; "now" for future changes only.  '
     "Checkpoints are in the output with --json.",
 )
+@db_option
 @asks
 def watch(client: Client, prefix: str, since: str | None, as_json: bool) -> None:
     """
@@ -46,7 +48,7 @@ def watch(client: Client, prefix: str, since: str | None, as_json: bool) -> None
             if changes.reset and not expected:
                 echo(AGAIN, err=True)
             expected = False
-            lines = list(_as_json(changes) if as_json else _as_text(changes))
+            lines = list((_as_json if as_json else _as_text)(client, changes))
             if lines:
                 echo("\n".join(lines))
             elif is_abandoned(sys.stdout):
@@ -70,26 +72,28 @@ def is_abandoned(output: IO[str]) -> bool:
     return bool(ready.poll(0))
 
 
-def _as_text(changes: Changes) -> Iterator[str]:
+def _as_text(client: Client, changes: Changes) -> Iterator[str]:
     for key, found in changes.keys.items():
+        name = shown(client, key)
         if found is None:
-            yield f"{key} deleted"
+            yield f"{name} deleted"
         elif found.kind:
-            fields = state(key, found)
-            yield f"{key} = {fields['kind']} {to_json(fields['value'])}"
+            fields = state(client, key, found)
+            yield f"{name} = {fields['kind']} {to_json(fields['value'])}"
         elif isinstance(found.value, bytes):
-            yield f"{key} = {len(found.value)} bytes"
+            yield f"{name} = {len(found.value)} bytes"
         else:
-            yield f"{key} = {to_json(found.value)}"
+            yield f"{name} = {to_json(found.value)}"
 
 
-def _as_json(changes: Changes) -> Iterator[str]:
+def _as_json(client: Client, changes: Changes) -> Iterator[str]:
     if changes.reset:
         yield json.dumps({"type": "reset"})
     for key, found in changes.keys.items():
-        shown = {"key": key, "deleted": True} if found is None else state(key, found)
-        shown.pop("stale", None)
-        yield to_json({"type": "key", **shown})
+        deleted = name_fields(client, key) | {"deleted": True}
+        fields = deleted if found is None else state(client, key, found)
+        fields.pop("stale", None)
+        yield to_json({"type": "key", **fields})
     end = {"checkpoint": changes.checkpoint, "live": changes.live}
     if changes.stale:
         end["stale"] = True

@@ -8,7 +8,7 @@ from typing import Generic, Self, TypeVar
 
 from twisted_kvs import clock
 
-from .arguments import Duration, seconds
+from .arguments import Duration, seconds, whole_number
 from .nodes import Nodes, parse_nodes
 from .pool import Idle, Pool
 from .results import Value
@@ -34,6 +34,7 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
         timeout_s: Duration = TIMEOUT_S,
         parse_number: Callable[[str], Value] | None = None,
         raise_unknown: bool = False,
+        db: int | None = None,
     ) -> None:
         """
         Connect at the first call.
@@ -50,6 +51,8 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
             None: an ``int``, or a ``float``, which may have fewer digits.
         :param raise_unknown: raise ``NoReplicaReached`` where the nodes that answer may
             lack data, instead of returning that there is no value, or a part of a list.
+        :param db: the number of a database of Redis clients.  With it, keys may be any
+            bytes; in a ``str``, lone surrogates stand for those that are no UTF-8.
         """
         given = parse_nodes(nodes, tls=ca is not None)
         self._ca = ca
@@ -61,6 +64,7 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
             now=self._now,
             parse_number=parse_number,
             raise_unknown=raise_unknown,
+            db=None if db is None else whole_number("db", db),
         )
         self._calls = self._semaphore(CALLS_MAX)
         self._pool: Pool[_Connection] = Pool()
@@ -69,6 +73,11 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
     def node(self) -> str:
         """URL of the node that the next call asks first: the last that answered."""
         return self._session.nodes.first.url
+
+    @property
+    def db(self) -> int | None:
+        """The database; None: only the keys of HTTP."""
+        return self._session.db
 
     @property
     def payload(self) -> str:

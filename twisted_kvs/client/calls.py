@@ -17,8 +17,10 @@ from .results import (
     Versions,
     Write,
     Written,
+    decode_found,
     decode_value,
     encode_fields,
+    encode_key,
     kind_of,
 )
 from .session import Call, Session, Steps, quote
@@ -26,7 +28,11 @@ from .session import Call, Session, Steps, quote
 
 def read(session: Session, key: Text) -> Steps[Found | None]:
     """Read a key."""
-    key = text("key", key)
+    key = session.name("key", key)
+    if session.db is not None:
+        path = f"/v1/keys?key={quote(key)}{session.in_db}"
+        answer = yield from session.request(Call("GET", path, prefix=key))
+        return decode_found(answer.fields["keys"][0], stale=answer.stale)
     if not key:
         raise BadRequest("got an empty key, expected at least one character")
     try:
@@ -91,7 +97,8 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
     """
     if not writes:
         return ()
-    writes = [_converted(write) for write in writes]
+    first = session.name("key", writes[0]["key"])
+    writes = [_converted(session, write) for write in writes]
     acks = whole_number("acks", acks)
     # Random, not counted: a process may be forked at any time.
     headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {acks:d}")
@@ -101,7 +108,7 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
         "/v1/batch",
         members=b'"writes":[%b]' % texts,
         headers=headers,
-        prefix=writes[0]["key"],
+        prefix=first,
     )
     answer = yield from session.request(call)
     fields = answer.fields
@@ -123,9 +130,8 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
 
 def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
     """Read all versions of a key."""
-    key = text("key", key)
-    query = "" if dot is None else f"?dot={quote(text('dot', dot))}"
-    call = Call("GET", f"/v1/versions/{quote(key)}{query}", prefix=key)
+    key = session.name("key", key)
+    call = Call("GET", versions_path(key, dot, session.db), prefix=key)
     fields = (yield from session.request(call)).fields
     write = fields.get("write")
     return Versions(
@@ -148,6 +154,13 @@ def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
     )
 
 
+def versions_path(key: Text, dot: str | None, db: int | None) -> str:
+    """Return the path and query for the versions of a key."""
+    query = [] if dot is None else [f"dot={quote(text('dot', dot))}"]
+    query += [] if db is None else [f"db={db}"]
+    return f"/v1/versions/{quote(key)}?{'&'.join(query)}".removesuffix("?")
+
+
 def ask(
     session: Session, method: str, path: str, fields: Mapping[str, Value] | None
 ) -> Steps[dict[str, Value]]:
@@ -156,9 +169,10 @@ def ask(
     return (yield from session.request(Call(method, path, body, plain=True))).fields
 
 
-def _converted(write: Write) -> Write:
+def _converted(session: Session, write: Write) -> Write:
     """Return a write with the types that nodes expect."""
-    fields = {**write, "key": text("key", write["key"])}
+    others = {name: one for name, one in write.items() if name != "key"}
+    fields = encode_key(session.name("key", write["key"]), session.db) | others
     if "if_match" in write:
         fields["if_match"] = text("if_etag", write["if_match"])
     if "ttl" in write:

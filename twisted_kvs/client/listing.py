@@ -7,8 +7,8 @@ from typing import AnyStr, TypeAlias, TypeVar
 
 from twisted_kvs.core.errors import TooLarge
 
-from .arguments import Text, optional_text, text, wrong_type
-from .results import Value, decode_value
+from .arguments import Text, optional_text, wrong_type
+from .results import Value, decode_key, decode_names, decode_value
 from .session import Call, Session, Steps, quote
 
 PAGE_KEYS = 1000
@@ -32,9 +32,7 @@ def names(session: Session, prefix: Text, delimiter: str, after: str) -> Pages[s
     """
     query = {"delimiter": optional_text("delimiter", delimiter), "values": "false"}
     fields = yield from _page(session, prefix, after, query)
-    keys = [state["key"] for state in fields["keys"]]
-    listed = sorted([*keys, *fields.get("prefixes", ())], key=str.encode)
-    return listed, fields["next"]
+    return decode_names(fields), fields["next"]
 
 
 def items(session: Session, prefix: Text, after: str) -> Pages[tuple[str, Value]]:
@@ -47,15 +45,16 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Steps[dict[AnyStr, Val
     """Return the values of these keys; those without one are left out."""
     if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
         raise wrong_type("keys", keys, "a list of keys")
-    wanted = [(key, text("key", key)) for key in keys]
+    wanted = [(key, session.name("key", key)) for key in keys]
     waiting = list(_groups(dict.fromkeys(name for _, name in wanted)))
-    found: dict[str, Value] = {}
+    found: dict[Text, Value] = {}
     while waiting:
         group = waiting.pop()
         query = "".join(f"&key={quote(key)}" for key in group)
-        call = Call("GET", f"/v1/keys?{query[1:]}", prefix=group[0])
+        call = Call("GET", f"/v1/keys?{query[1:]}{session.in_db}", prefix=group[0])
         try:
-            found.update(_values((yield from session.request(call)).fields))
+            fields = (yield from session.request(call)).fields
+            found |= {session.name("key", key): one for key, one in _values(fields)}
         except TooLarge:
             if len(group) == 1:
                 raise
@@ -73,22 +72,24 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Steps[dict[AnyStr, Val
 def _page(
     session: Session, prefix: Text, after: str, query: Mapping[str, str]
 ) -> Steps[Mapping[str, Value]]:
-    prefix = optional_text("prefix", prefix)
-    query = {"prefix": prefix, "after": after, **query}
-    given = "".join(f"&{name}={quote(one)}" for name, one in query.items() if one)
-    call = Call("GET", f"/v1/keys?limit={PAGE_KEYS}{given}", prefix=prefix)
+    prefix = session.prefix(prefix)
+    named: dict[str, Text] = {"prefix": prefix, "after": after, **query}
+    given = "".join(f"&{name}={quote(one)}" for name, one in named.items() if one)
+    call = Call(
+        "GET", f"/v1/keys?limit={PAGE_KEYS}{given}{session.in_db}", prefix=prefix
+    )
     return (yield from session.request(call)).fields
 
 
 def _values(fields: Mapping[str, Value]) -> Iterator[tuple[str, Value]]:
     for state in fields["keys"]:
         if "deleted" not in state:
-            yield state["key"], decode_value(state)
+            yield decode_key(state), decode_value(state)
 
 
-def _groups(keys: Iterable[str]) -> Iterator[list[str]]:
+def _groups(keys: Iterable[Text]) -> Iterator[list[Text]]:
     """Divide keys into groups that a request can name."""
-    group: list[str] = []
+    group: list[Text] = []
     length = 0
     for key in keys:
         length += len(quote(key)) + 5

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
 from twisted_kvs.core.errors import KVSError, Unanswered
 
@@ -43,13 +43,15 @@ def run(
         # The id is for gateways that repeat requests.
         copies = whole_number("acks", acks)
         headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {copies:d}")
-    key = sent[0][1] if len(sent[0]) > 1 else ""
+    key = commands[0][1] if len(commands[0]) > 1 else ""
+    in_db = {} if session.db is None else {"db": session.db}
+    is_name = isinstance(key, Text if in_db else str)
     call = Call(
         "POST",
         "/v1/commands",
-        members=encode_fields({"commands": sent})[1:-1],
+        members=encode_fields({"commands": sent, **in_db})[1:-1],
         headers=headers,
-        prefix=key if isinstance(key, str) else "",
+        prefix=cast(Text, key) if is_name else "",
         reads=acks is None,
         once=acks is not None,
     )
@@ -73,7 +75,7 @@ def first(
 
     :param ttl_s: the value expires after this time, unless it expires already.
     """
-    key = text("key", key)
+    key = session.name("key", key)
     commands: list[Words] = [(name, key, *words)]
     if ttl_s is not None:
         commands.append(("EXPIRE", key, whole_seconds("ttl_s", ttl_s), "NX"))

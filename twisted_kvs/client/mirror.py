@@ -8,7 +8,7 @@ from threading import Lock
 
 from twisted_kvs.core.errors import BadCheckpoint, KVSError
 
-from .arguments import Text, optional_text
+from .arguments import Text
 from .results import Found, Value
 from .session import Pause, Session
 from .watching import PAUSE_MAX_S, ChangeFeed, StreamSteps
@@ -43,7 +43,7 @@ class Mirror(Mapping[str, Value]):
         """
         self._now = now
         self._session = session
-        self._prefix = optional_text("prefix", prefix)
+        self._prefix = session.prefix(prefix)
         self._close = close
         self._wall = wall
         self._feed = self._begin()

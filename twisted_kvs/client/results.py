@@ -186,6 +186,40 @@ def kind_of(fields: Mapping[str, Value]) -> str:
     return str(fields.get("kind", "")).removesuffix(_BASE64)
 
 
+def encode_key(name: str | bytes, db: int | None) -> dict[str, Value]:
+    """Return the fields that name a key."""
+    fields: dict[str, Value] = {} if db is None else {"db": db}
+    if isinstance(name, str):
+        return fields | {"key": name}
+    try:
+        return fields | {"key": name.decode()}
+    except UnicodeDecodeError:
+        return fields | {"key_base64": to_base64(name)}
+
+
+def decode_found(fields: dict[str, Value], *, stale: bool = False) -> Found | None:
+    """Return the state of a key in a list or in the feed; None if it has no value."""
+    if fields.get("deleted"):
+        return None
+    return Found(
+        value=decode_value(fields),
+        etag=fields["etag"],
+        timestamp=fields["timestamp"],
+        node_id=fields["node_id"],
+        expires=fields.get("expires"),
+        siblings=fields.get("siblings", 1),
+        stale=stale,
+        kind=kind_of(fields),
+    )
+
+
+def decode_names(page: Mapping[str, Value]) -> list[str]:
+    """Return the keys and folders of a page, in the order of their bytes."""
+    odd = [{"key_base64": name} for name in page.get("prefixes_base64", ())]
+    names = [*map(decode_key, [*page["keys"], *odd]), *page.get("prefixes", ())]
+    return sorted(names, key=lambda name: name.encode(errors="surrogateescape"))
+
+
 def decode_key(fields: dict[str, Value]) -> str:
     """Return the name of a key; bytes that are no UTF-8 become lone surrogates."""
     if "key" in fields:

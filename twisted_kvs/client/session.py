@@ -36,7 +36,7 @@ from twisted_kvs.core.errors import (
     Unanswered,
 )
 
-from .arguments import optional_text, text
+from .arguments import Text, optional_text, text
 from .errors import GatewayFailed, NoNode, NoNodeReached, NoReplicaReached
 from .http1 import Response
 from .nodes import NodeAddress, Nodes
@@ -148,7 +148,7 @@ class Call(NamedTuple):
     headers: tuple[str, ...] = ()
     plain: bool = False
     """Whether the answer may lack the field ``result``."""
-    prefix: str = ""
+    prefix: Text = ""
     """Of the keys that it is about: there, reads may join payloads."""
     reads: bool = False
     """Whether it changes nothing, although it is no GET."""
@@ -174,6 +174,7 @@ class Session:
         now: Callable[[], float],
         parse_number: Callable[[str], Value] | None = None,
         raise_unknown: bool = False,
+        db: int | None = None,
     ) -> None:
         """
         Continue after ``payload``.
@@ -183,6 +184,7 @@ class Session:
         :param now: returns monotonic seconds.
         :param parse_number: converts the numbers in answers.
         :param raise_unknown: whether a read fails where nodes may lack the value.
+        :param db: the database; None: only the keys of HTTP.
         :raises BadPayload: if it is not a payload.
         :raises BadRequest: if the token is not one.
         """
@@ -197,6 +199,9 @@ class Session:
                 "as kvs token prints it"
             )
         self.nodes = nodes
+        self.db = db
+        self.in_db = "" if db is None else f"&db={db}"
+        """Ends a query."""
         self._token = token
         self.timeout_s = timeout_s
         self.now = now
@@ -222,7 +227,22 @@ class Session:
             now=self.now,
             parse_number=self.parse_number,
             raise_unknown=self._raise_unknown,
+            db=self.db,
         )
+
+    def name(self, parameter: str, given: object) -> Text:
+        """Return a key or a prefix: a text, but in a database any bytes."""
+        if self.db is not None:
+            if isinstance(given, bytes | bytearray | memoryview):
+                return bytes(given)
+            if isinstance(given, str):
+                with suppress(UnicodeEncodeError):
+                    return given.encode(errors="surrogateescape")
+        return text(parameter, given)
+
+    def prefix(self, given: object) -> Text:
+        """Like ``name``; None is the empty prefix."""
+        return "" if given is None else self.name("prefix", given)
 
     def part(self, payload: str, until: float, nodes: Nodes | None = None) -> Session:
         """
@@ -236,13 +256,16 @@ class Session:
         part._raise_unknown = False
         return part
 
-    def join(self, prefix: str) -> Steps[str]:
+    def join(self, prefix: Text) -> Steps[str]:
         """Return the payload; if it has several parts, a read joins them before."""
         if len(self._payloads) > 1:
-            path = f"/v1/keys?values=false&limit=1&prefix={quote(prefix)}"
             with suppress(NoReplicaReached):
-                yield from self.request(Call("GET", path, prefix=prefix))
+                yield from self.request(self._joining(prefix))
         return self.payload
+
+    def _joining(self, prefix: Text) -> Call:
+        path = f"/v1/keys?values=false&limit=1&prefix={quote(prefix)}{self.in_db}"
+        return Call("GET", path, prefix=prefix)
 
     def request(self, call: Call) -> Steps[NodeAnswer]:
         """Ask one node after the other until one answers or time is over."""
@@ -311,9 +334,8 @@ class Session:
             return NoNodeReached("unknown host, or no answer from the name server")
         held = payloads = self._payloads
         while 1 < (count := _count_fitting(payloads)) < len(payloads):
-            path = f"/v1/keys?values=false&limit=1&prefix={quote(call.prefix)}"
             joined = yield from self._send(
-                Call("GET", path), node, until, payloads[:count]
+                self._joining(call.prefix), node, until, payloads[:count]
             )
             if isinstance(joined, KVSError):
                 return NoNodeReached(str(joined))
@@ -429,9 +451,9 @@ def _count_fitting(payloads: tuple[str, ...]) -> int:
     return min(len(payloads), PAYLOADS_MAX)
 
 
-def quote(part: str) -> str:
+def quote(part: Text) -> str:
     """
-    Write a text as one segment of a path, or a value in a query.
+    Write a text or bytes as one segment of a path, or a value in a query.
 
     All but the plainest characters are encoded, so that nothing on the way normalises a
     path such as ``a/../b``.
@@ -439,7 +461,8 @@ def quote(part: str) -> str:
     :raises BadRequest: if it has no UTF-8.
     """
     try:
-        return _UNSAFE.sub(lambda one: b"%%%02X" % one[0][0], part.encode()).decode()
+        raw = part.encode() if isinstance(part, str) else part
+        return _UNSAFE.sub(lambda one: b"%%%02X" % one[0][0], raw).decode()
     except UnicodeEncodeError:
         raise BadRequest(f"{part[:100]!a} cannot be written in UTF-8") from None
 

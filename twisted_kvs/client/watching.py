@@ -30,10 +30,9 @@ from .results import (
     Changes,
     Found,
     Value,
+    decode_found,
     decode_json,
     decode_key,
-    decode_value,
-    kind_of,
 )
 from .session import (
     ANSWER_S,
@@ -100,12 +99,12 @@ class ChangeFeed:
         :param more: parameters of the query, for what only a backup needs.  With
             them, each name in ``Changes.keys`` follows the number of its database.
         """
-        self._found = read or _found
+        self._found = read or (lambda fields, _: decode_found(fields))
         # Of a line that is passed on, only texts are used, and Python refuses to
         # convert long integers.
         self._parse_number = session.parse_number if read is None else str
         self._session = session
-        self._prefix = optional_text("prefix", prefix)
+        self._prefix = session.prefix(prefix)
         self._since = optional_text("since", since)
         self._values = values
         self._more = more or {}
@@ -172,7 +171,7 @@ class ChangeFeed:
         payload = yield from session.join(self._prefix)
         values = "" if self._values else "false"
         query = {"prefix": self._prefix, "since": self._since, "values": values}
-        query.update(self._more)
+        query.update(self._more, db="" if session.db is None else str(session.db))
         given = "&".join(
             f"{name}={quote(text)}" for name, text in query.items() if text
         )
@@ -240,21 +239,6 @@ class ChangeFeed:
         self._groups.append((changes, fields.get("causal_payload", "")))
         self._keys, self._reset = {}, False
         self._begun, self._failures = True, 0
-
-
-def _found(fields: dict[str, Value], line: bytes) -> Found | None:
-    if fields.get("deleted"):
-        return None
-    return Found(
-        value=decode_value(fields),
-        etag=fields["etag"],
-        timestamp=fields["timestamp"],
-        node_id=fields["node_id"],
-        expires=fields.get("expires"),
-        siblings=fields.get("siblings", 1),
-        stale=False,
-        kind=kind_of(fields),
-    )
 
 
 def pause_s(rounds: int) -> float:

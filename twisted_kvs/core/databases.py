@@ -65,9 +65,16 @@ def beginnings(database: int, begins: bytes) -> list[str]:
     return [marked] if database or is_marked(plain) else [marked, plain]
 
 
+def ranges_of(prefix: str) -> tuple[str, ...]:
+    """Return the same for a stored prefix; a marked one has all of its database."""
+    database, begins = database_and_name(prefix)
+    plain = text_of(begins) if is_marked(prefix) and not database else None
+    return (prefix,) if plain is None else (prefix, plain)
+
+
 def in_all_databases(prefix: str) -> tuple[str, ...]:
     """Return the same for a prefix of plain keys, in any database."""
     if not prefix or is_marked(prefix):
-        return (prefix,)
+        return ranges_of(prefix)
     marked = [marked_key(number, prefix.encode()) for number in range(DATABASES)]
     return (*sorted(marked), prefix)

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from .causality import Dot, VersionVector, join, leq, restrict
 from .cuts import below
-from .databases import FIRST_PLAIN, in_all_databases
+from .databases import FIRST_PLAIN, in_all_databases, is_marked, ranges_of
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
 from .outcomes import Frontier
 from .payload import Checkpoint
@@ -91,7 +91,8 @@ class Feed:
         examined_max: int = EXAMINED_MAX,
     ) -> None:
         """
-        :param prefix: only keys that begin with this are reported.
+        :param prefix: only keys that begin with this are reported; a marked one stands
+            for the names of its database.
         :param since: None: report everything.  To report future changes only, begin
             where ``done`` and ``seen`` are the durable VV.
         :param values: False: the reader needs none, so ``UNREAD`` may take their place.
@@ -104,9 +105,11 @@ class Feed:
             ``FRUITLESS_MAX``.
         """
         self.prefix = prefix
-        self.prefixes = in_all_databases(prefix) if everywhere else (prefix,)
+        self.prefixes = in_all_databases(prefix) if everywhere else ranges_of(prefix)
         """Those of the stored keys, in their order."""
-        self._least = "" if everywhere or prefix else FIRST_PLAIN
+        self._least = "" if everywhere and not prefix else FIRST_PLAIN
+        """Where the empty prefix begins."""
+        self._marked = tuple(filter(is_marked, self.prefixes))
         self._since = since
         self._values = values
         self._listed = has_any_value if hidden else visible
@@ -206,7 +209,7 @@ class Feed:
     ) -> Iterator[tuple[str, Antichain]]:
         listed = chains.lister(values=self._values)
         for prefix in self.prefixes:
-            for key, chain in listed(max(prefix, self._least, after + "\0")):
+            for key, chain in listed(max(prefix or self._least, after + "\0")):
                 if not key.startswith(prefix):
                     break
                 yield key, chain
@@ -226,8 +229,8 @@ class Feed:
             changes, last = chains.changed(done, upto, examined_max=self._examined_max)
             before: Dot | None = None
             for dot, key in changes:
-                follows = key.startswith(self.prefixes) and key >= self._least
-                wanted = follows and key not in page.keys
+                prefixes = self.prefixes if key >= self._least else self._marked
+                wanted = key.startswith(prefixes) and key not in page.keys
                 # Values count even if the reader does not want them: they are read.
                 if wanted and not page.add(key, chains.durable(key), values=True):
                     return done if before is None else join(done, until(upto, before))

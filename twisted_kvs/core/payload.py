@@ -27,7 +27,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from .causality import COUNTER_MAX, EMPTY, Actor, VersionVector, join, leq
-from .databases import in_words
+from .databases import in_words, is_marked
 from .errors import BadCheckpoint, BadPayload, TooLarge
 from .names import is_actor
 from .recent import Recent
@@ -203,7 +203,8 @@ class PayloadCodec:
             found = _Unpacker(_unbase64(packed)).checkpoint()
         except (IndexError, ValueError):
             raise BadCheckpoint(_NOT_A_CHECKPOINT) from None
-        if not prefix.startswith(found.prefix):
+        of_database = is_marked(prefix) and not found.prefix
+        if of_database or not prefix.startswith(found.prefix):
             raise BadCheckpoint(
                 "this checkpoint is for keys that begin with "
                 f"{in_words(found.prefix)}, expected one for all keys that begin with "

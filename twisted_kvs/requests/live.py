@@ -21,6 +21,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twisted_kvs.core.databases import ranges_of
 from twisted_kvs.core.feed import Feed
 from twisted_kvs.core.replica import Replica
 
@@ -144,7 +145,7 @@ class Live:
         vv = self._replica.durable.vv
         wake = []
         for waiting, (prefix, feed) in self._waiting.items():
-            prefixes = (prefix or "",) if feed is None else feed.prefixes
+            prefixes = ranges_of(prefix or "") if feed is None else feed.prefixes
             if (
                 changed is None
                 or prefix is None

@@ -20,6 +20,7 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, join, leq
+from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import BadRequest, NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.feed import Feed, FeedPage, Place, from_reader
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
@@ -270,10 +271,11 @@ class Watches:
         :raises NotServing: if this node reaches no replica that serves.
         :raises BadRequest: if other nodes cannot be asked for all versions yet (R29).
         """
-        if following.all and self._forwarder.version < ALL_PROTOCOL:
+        is_new = following.all or is_marked(following.prefix)
+        if is_new and self._forwarder.version < ALL_PROTOCOL:
             raise BadRequest(
                 "until all members are updated, only an updated replica that serves "
-                "answers all=true"
+                "answers all=true or db"
             )
         targets = self._forwarder.targets()
         if self._forwarder.version < CHANNELS_PROTOCOL:
@@ -311,7 +313,12 @@ class Watches:
         since = NOW
         try:
             while len(self.live) and not self.serves:
-                following = Following(since=since, values=False, wait_s=RELAY_WAIT_S)
+                following = Following(
+                    since=since,
+                    values=False,
+                    all=self._forwarder.version >= ALL_PROTOCOL,
+                    wait_s=RELAY_WAIT_S,
+                )
                 try:
                     found = await self.ask(following, EMPTY_PAYLOAD)
                 except NotServing:

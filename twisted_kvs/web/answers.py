@@ -14,6 +14,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.causality import Actor, actor_name
+from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import (
     ConditionFailed,
     KVSError,
@@ -45,8 +46,9 @@ from twisted_kvs.core.versions import etag, etag_of_name
 from twisted_kvs.node import Node
 
 from .api import Answer, Stream
-from .bodies import Listing, Ran, stamp, state_of, to_json, versions_of
+from .bodies import Ran, listing_of, stamp, to_json, versions_of
 from .commands import Planned, results_of
+from .database_lists import list_database
 from .feed import LINES, FeedLines
 from .kinds import show
 
@@ -142,6 +144,11 @@ class Answers:
         looking = self._node.reads.look(operation, key, payload, options)
         return looking.addCallback(self.write, operation, (), options)
 
+    async def list_database(self, payload: Payload, options: RequestOptions) -> Answer:
+        """List the names in the database of a marked prefix: 200."""
+        found = await list_database(self._node.reads, payload, options)
+        return self.write(found, Operation.KEYS, (), options)
+
     def change(
         self,
         operation: Operation,
@@ -166,7 +173,7 @@ class Answers:
         if isinstance(result, Rejected):
             if result.code == ConditionFailed.code:
                 key = conditions[result.at or 0].key
-                message = f"{key!r}: {result.message}"
+                message = f"{in_words(key)}: {result.message}"
                 result = msgspec.structs.replace(result, message=message, at=None)
             return self._of_refusal(result, detailed=True)
         assert isinstance(result, Replied | Changed), result
@@ -213,12 +220,7 @@ class Answers:
             body = versions_of(result, token, options.dot)
         else:
             assert isinstance(result, Listed), result
-            body = Listing(
-                keys=[state_of(entry) for entry in result.entries],
-                prefixes=result.folders,
-                next=result.next,
-                causal_payload=token,
-            )
+            body = listing_of(result, token)
         return Answer(200, to_json(body), tuple(self._headers(result, token)))
 
     def _of_read(self, key: str, read: Read, options: RequestOptions) -> Answer:
@@ -231,7 +233,7 @@ class Answers:
         alone = options.bare or unchanged or version is None
         headers = self._headers(read, token, alone=alone)
         if version is None:
-            error = NotFound(f"no such key: {key!r}")
+            error = NotFound(f"no such key: {in_words(key)}")
             _, body, _, _ = error_answer(error, detailed=options.bare)
             return Answer(404, body, tuple(headers))
         assert version.value is not None, "a read returned a tombstone"

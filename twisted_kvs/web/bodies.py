@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot
-from twisted_kvs.core.results import Entry, Examined, FateName
+from twisted_kvs.core.results import Entry, Examined, FateName, Listed
 from twisted_kvs.core.values import unpack
 
 from .kinds import KindName, show
@@ -127,6 +127,8 @@ class Listing(Success, frozen=True, kw_only=True):
     keys: list[KeyState]
     prefixes: list[str]
     """Folders."""
+    prefixes_base64: Optional[list[bytes]] = UNSET
+    """With ``db``: the folders whose names are no printable text."""
     next: str | None
     """``after`` of the next page; null on the last one."""
     causal_payload: str
@@ -274,6 +276,20 @@ def state_of(entry: Entry, body: type[KeyState] = KeyState) -> KeyState:
         node_id=entry.node,
         siblings=entry.siblings if entry.siblings > 1 else UNSET,
         **_of_value(entry.value, entry.expires),
+    )
+
+
+def listing_of(page: Listed, token: str) -> Listing:
+    """Return a page of keys."""
+    folders = [fields_of(folder) for folder in page.folders]
+    odd = [one["key_base64"] for one in folders if "key_base64" in one]
+    return Listing(
+        keys=[state_of(entry) for entry in page.entries],
+        # In database 0 both ranges may have a folder.
+        prefixes=list({one["key"]: None for one in folders if "key" in one}),
+        prefixes_base64=odd or UNSET,
+        next=page.next,
+        causal_payload=token,
     )
 
 

@@ -8,6 +8,7 @@ from msgspec import UNSET, structs
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
 from twisted.internet.interfaces import IReactorTime
 
+from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import BadName, BadRequest, InternalError, TooLarge
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, join_payloads
@@ -73,7 +74,7 @@ class ClientApi:
     @answers(Kind.GET, Right.READ)
     def get_raw(self, request: HttpRequest) -> Answer | Deferred[Answer]:
         """Read the bare value of a key."""
-        parsing.parse_query(request.query, "causal_payload")
+        parsing.parse_query(request.query, "db", "causal_payload")
         return self._get(request, bare=True)
 
     def _get(self, request: HttpRequest, *, bare: bool) -> Answer | Deferred[Answer]:
@@ -91,7 +92,7 @@ class ClientApi:
     @answers(Kind.PUT, Right.WRITE)
     def put_raw(self, request: HttpRequest) -> Deferred[Answer]:
         """Write any bytes."""
-        parsing.parse_query(request.query, "causal_payload")
+        parsing.parse_query(request.query, "db", "causal_payload")
         value = parsing.binary_value(
             request.body,
             content_type=request.headers.get(b"content-type"),
@@ -110,6 +111,8 @@ class ClientApi:
         payload = self._payload(request, _fields(request), token)
         recent = parse_staleness(request.headers)
         options = RequestOptions(selection=selection, max_staleness_s=recent)
+        if is_marked(selection.prefix):
+            return ensureDeferred(self._answers.list_database(payload, options))
         return self._answers.look(Operation.KEYS, "", payload, options)
 
     @app.route("/v1/watch", methods=["GET"])
@@ -126,7 +129,7 @@ class ClientApi:
     def list_versions(self, request: HttpRequest) -> Deferred[Answer]:
         """Show all versions of a key."""
         parse_condition(Operation.VERSIONS, request.headers)
-        query = parsing.parse_query(request.query, "dot", "causal_payload")
+        query = parsing.parse_query(request.query, "dot", "db", "causal_payload")
         dot = parse_dot(query["dot"]) if "dot" in query else None
         payload = self._payload(request, _fields(request))
         options = RequestOptions(

@@ -26,6 +26,7 @@ from twisted_kvs.core.requests import WRITES_MAX, Needs, Write
 from twisted_kvs.core.values import is_readable
 
 from .batches import parse_expected
+from .names import Database, key_in
 from .parsing import Fields
 from .port.client_gate import check_writes
 
@@ -57,6 +58,8 @@ class Commands(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         dict[str, Literal["*"]], msgspec.Meta(max_length=WRITES_MAX)
     ] = {}
     """Only if these keys have no value."""
+    db: Database | msgspec.UnsetType = msgspec.UNSET
+    """The database, 0 by default.  With it, keys may be any bytes."""
     causal_payload: str | None = None
 
 
@@ -85,14 +88,15 @@ def parse_commands(
         raise BadRequest(str(error)) from None
     if (words := sum(map(len, body.commands))) > WORDS_MAX:
         raise TooLarge(f"the commands have {words} words; the limit is {WORDS_MAX}")
+    database = None if isinstance(body.db, msgspec.UnsetType) else body.db
     calls = []
     for at, command in enumerate(body.commands):
         try:
-            calls.append(_call(command, value_bytes_max))
+            calls.append(_call(command, database, value_bytes_max))
             calls[-1].allowed(token)
         except KVSError as error:
             raise _of_command(at, error) from None
-    conditions = _conditions(body)
+    conditions = _conditions(body, database)
     planned = plan(calls, {}, token)
     if token is not None:
         for condition in conditions:
@@ -102,7 +106,7 @@ def parse_commands(
     return Planned(planned._replace(step=step, needs=needs), conditions)
 
 
-def _call(words: list[Word], value_bytes_max: int) -> RedisCall:
+def _call(words: list[Word], database: int | None, value_bytes_max: int) -> RedisCall:
     name, *arguments = [
         word.base64 if isinstance(word, Bytes) else str(word).encode() for word in words
     ]
@@ -111,9 +115,11 @@ def _call(words: list[Word], value_bytes_max: int) -> RedisCall:
         why = REASONS.get(name.upper(), _EXPECTED)
         raise BadRequest(f"unknown command {quoted(name)!r}: {why}")
     command.check(len(words))
-    call = RedisCall(command, arguments, value_bytes_max, database=0)
+    call = RedisCall(command, arguments, value_bytes_max, database=database or 0)
+    if database is not None:
+        return call
     for key in filter(is_marked, call.named()):
-        # Only Redis clients can have such a key; one of these says why.
+        # Such a key needs ``db``; one of these says why.
         try:
             check_not_reserved(check_key(database_and_name(key)[1].decode()))
         except UnicodeDecodeError:
@@ -121,7 +127,7 @@ def _call(words: list[Word], value_bytes_max: int) -> RedisCall:
     return call
 
 
-def _conditions(body: Commands) -> tuple[Write, ...]:
+def _conditions(body: Commands, database: int | None) -> tuple[Write, ...]:
     if both := body.if_match.keys() & body.if_none_match.keys():
         raise BadRequest(f"{min(both)[:200]!r} is in if_match and in if_none_match")
     expected: Mapping[str, tuple[str, ...]] = {
@@ -129,7 +135,7 @@ def _conditions(body: Commands) -> tuple[Write, ...]:
         **dict.fromkeys(body.if_none_match, ()),
     }
     return tuple(
-        Write(check_not_reserved(check_key(key)), None, etags, checks_only=True)
+        Write(key_in(database, key), None, etags, checks_only=True)
         for key, etags in expected.items()
     )
 

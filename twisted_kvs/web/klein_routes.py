@@ -19,11 +19,11 @@ from twisted.web.iweb import IRequest
 from werkzeug.routing import PathConverter
 
 from twisted_kvs.core.errors import InternalError
-from twisted_kvs.core.keys import check_key, check_not_reserved
 from twisted_kvs.metrics import Kind
 
 from .answers import error_answer
 from .api import Stream
+from .names import database_of, key_in
 from .port.answering import respond
 from .port.request import HttpRequest, Reply, Right, Route
 
@@ -66,7 +66,7 @@ def answers(kind: Kind, right: Right, **more: Any) -> Callable[[Any], Any]:
 
             def operation(received: HttpRequest) -> Any:
                 if key is not None:
-                    received.key = check_not_reserved(check_key(key))
+                    received.key = key_in(database_of(received.query), key)
                 return route.operation(received)
 
             received.body, received.route = body, route._replace(operation=operation)

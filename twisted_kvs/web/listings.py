@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from twisted_kvs.core.causality import Actor, Dot
 from twisted_kvs.core.errors import BadRequest, KVSError
-from twisted_kvs.core.keys import RESERVED, check_key
 from twisted_kvs.core.requests import KEYS_MAX, LISTED_MAX, Following, Selection
 
 from . import parsing
+from .names import after_cursor, database_of, key_in, prefix_in
 
 _EXCLUDED_BY_KEY = frozenset({"prefix", "after", "limit", "delimiter"})
-_PARAMETERS = (*sorted(_EXCLUDED_BY_KEY), "values", "causal_payload")
+_PARAMETERS = (*sorted(_EXCLUDED_BY_KEY), "values", "db", "causal_payload")
+_OF_FEED = (
+    "prefix",
+    "since",
+    "values",
+    "all",
+    "hidden",
+    "follow",
+    "db",
+    "causal_payload",
+)
 _BOOLEANS = {"true": True, "false": False}
 _DOT = re.compile(r"([!-~]+#[0-9a-f]{16}):([1-9][0-9]{0,14})")
 
@@ -25,7 +35,7 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
     :raises BadRequest: if a parameter is unknown, repeated or invalid.
     :raises TooLarge: if a parameter is longer than a key can be.
     """
-    pairs = _pairs(query)
+    database, pairs = _pairs(query)
     keys = [value for name, value in pairs if name == "key"]
     fields = parsing.only_once(
         [pair for pair in pairs if pair[0] != "key"], (*_PARAMETERS, "key")
@@ -38,23 +48,25 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
             raise BadRequest(f"key and {min(excluded)} exclude each other")
         if len(keys) > KEYS_MAX:
             raise BadRequest(f"key is given {len(keys)} times; the limit is {KEYS_MAX}")
-        for key in keys:
-            _check("key", key)
-            if key in RESERVED:
-                raise BadRequest(f"{key} is a reserved name, not a key")
+        keys = [_stored("key", key_in, database, key) for key in keys]
         return Selection(keys=tuple(keys), values=values), payload
-    for name in ("prefix", "after"):
-        if fields.get(name):
-            _check(name, fields[name])
+    prefix = _stored("prefix", prefix_in, database, fields.get("prefix", ""))
+    after = fields.get("after", "")
+    if database is None:
+        after = _stored("after", prefix_in, None, after)
+    else:
+        after = after_cursor(after)
     limit, delimiter = fields.get("limit", "100"), fields.get("delimiter", "")
     number = int(limit) if re.fullmatch("[0-9]{1,4}", limit) else 0
     if not 1 <= number <= LISTED_MAX:
         raise BadRequest(f"limit must be a number from 1 to {LISTED_MAX}")
     if len(delimiter) > 1 or ("delimiter" in fields and not delimiter):
         raise BadRequest("delimiter must be one character, such as /")
+    if database is not None and delimiter and not "\0" < delimiter < "\x80":
+        raise BadRequest("with db, delimiter must be a character of ASCII, such as /")
     selection = Selection(
-        prefix=fields.get("prefix", ""),
-        after=fields.get("after", ""),
+        prefix=prefix,
+        after=after,
         limit=number,
         delimiter=delimiter,
         values=values,
@@ -70,13 +82,10 @@ def parse_following(query: bytes) -> tuple[Following, bool, str]:
     :raises BadRequest: if a parameter is unknown, repeated or invalid.
     :raises TooLarge: if the prefix is longer than a key can be.
     """
-    fields = parsing.parse_query(
-        query, "prefix", "since", "values", "all", "hidden", "follow", "causal_payload"
-    )
-    if fields.get("prefix"):
-        _check("prefix", fields["prefix"])
+    database, pairs = _pairs(query)
+    fields = parsing.only_once(pairs, _OF_FEED)
     following = Following(
-        prefix=fields.get("prefix", ""),
+        prefix=_stored("prefix", prefix_in, database, fields.get("prefix", "")),
         since=fields.get("since", ""),
         values=_boolean(fields, "values"),
         all=_boolean(fields, "all", default="false"),
@@ -101,19 +110,30 @@ def listed_names(query: bytes) -> list[str]:
     :returns: without any, the empty prefix, which stands for all keys.
     :raises BadRequest: if the query is invalid.
     """
-    names = [value for name, value in _pairs(query) if name in ("key", "prefix")]
-    return names or [""]
+    database, pairs = _pairs(query)
+    names = [value for name, value in pairs if name in ("key", "prefix")] or [""]
+    return names if database is None else [prefix_in(database, one) for one in names]
 
 
-def _pairs(query: bytes) -> list[tuple[str, str]]:
+def _pairs(query: bytes) -> tuple[int | None, list[tuple[str, str]]]:
+    """Return the database that a query names, and all of its parameters."""
     if not query:
-        return []
-    return parsing.parse_pairs(query, fields_max=KEYS_MAX + len(_PARAMETERS))
+        return None, []
+    database, fields_max = database_of(query), KEYS_MAX + len(_PARAMETERS)
+    any_bytes = database is not None
+    pairs = parsing.parse_pairs(query, fields_max=fields_max, any_bytes=any_bytes)
+    return database, pairs
 
 
-def _check(name: str, text: str) -> None:
+def _stored(
+    name: str,
+    convert: Callable[[int | None, str], str],
+    database: int | None,
+    text: str,
+) -> str:
+    """Return a parameter as it is stored; an error names the parameter."""
     try:
-        check_key(text)
+        return convert(database, text)
     except KVSError as error:
         raise type(error)(f"{name}: {error}") from None
 

@@ -7,16 +7,29 @@ Invariant: a marked key neither enters nor leaves as it is stored.  A request wi
 
 from __future__ import annotations
 
+import re
+from base64 import b64decode, urlsafe_b64encode
 from typing import Annotated, Protocol, TypeAlias, TypedDict
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from twisted_kvs.core.databases import DATABASES, database_and_name, is_marked, text_of
+from twisted_kvs.core.databases import (
+    DATABASES,
+    STORED_KEY_MAX,
+    database_and_name,
+    is_marked,
+    marked_key,
+    text_of,
+)
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.keys import check_key, check_not_reserved, stored_key
 
+from .parsing import parse_path, percent_decoded
+
 Database: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
+_PARAMETER = re.compile(rb"(?:^|&)(?:d|%64)(?:b|%62)(?:=([^&]*))?(?:&|$)")
+_NUMBERS = {b"%d" % number: number for number in range(DATABASES)}
 
 
 class NameFields(TypedDict, total=False):
@@ -61,9 +74,74 @@ def key_of(item: Named, *, any_name: bool = False) -> str:
     if isinstance(item.key, str):
         if name is not UNSET:
             raise BadRequest("key and key_base64 exclude each other")
-        if item.db is UNSET and not any_name:
-            return check_not_reserved(check_key(item.key))
-        name = item.key.encode()
+        default = 0 if any_name else None
+        return key_in(default if isinstance(item.db, UnsetType) else item.db, item.key)
     if isinstance(name, UnsetType):
         raise BadRequest("there is neither key nor key_base64")
     return stored_key(item.db or 0, name)
+
+
+def database_of(query: bytes) -> int | None:
+    """
+    Return the parameter ``db`` of a query, which says how to read the rest; or None.
+
+    :raises BadRequest: if it is no database.
+    """
+    found = _PARAMETER.search(query)
+    if found is None:
+        return None
+    number = _NUMBERS.get(percent_decoded(found[1] or b""))
+    if number is None:
+        raise BadRequest(f"db must be a number from 0 to {DATABASES - 1}")
+    return number
+
+
+def key_in(database: int | None, name: str) -> str:
+    """
+    Return the stored key for a name, whose lone surrogates stand for bytes.
+
+    :raises KVSError: if it is too long, or without a database no key of HTTP.
+    """
+    if database is None:
+        return check_not_reserved(check_key(name))
+    return stored_key(database, name.encode(errors="surrogateescape"))
+
+
+def prefix_in(database: int | None, begins: str) -> str:
+    """Like ``key_in``, for the beginning of names."""
+    if database is None:
+        return begins and check_key(begins)
+    return marked_key(*database_and_name(key_in(database, begins)))
+
+
+def key_in_path(path: bytes, prefix: bytes, query: bytes) -> str:
+    """Like ``key_in``, for what follows ``prefix`` in a path under ``/v1/``."""
+    database = database_of(query)
+    if database is None:
+        return check_not_reserved(parse_path(path, prefix))
+    return stored_key(database, percent_decoded(path[len(prefix) :]))
+
+
+def refuse_database(query: bytes) -> None:
+    """Raise ``BadRequest`` for ``db`` where other parameters are ignored."""
+    if _PARAMETER.search(query):
+        raise BadRequest(
+            "only paths under /v1/ have the parameter db, such as /v1/raw/KEY and "
+            "/v1/keys; to delete, use /v1/batch"
+        )
+
+
+def cursor_of(after: str) -> str:
+    """Return ``next`` of a list with ``db``, where a name could not say the place."""
+    return urlsafe_b64encode(after.encode()).decode().rstrip("=")
+
+
+def after_cursor(cursor: str) -> str:
+    """Return what ``cursor_of`` got; raise ``BadRequest`` for any other text."""
+    try:
+        after = b64decode(cursor + "==", b"-_").decode()
+        if cursor_of(after) == cursor and len(after) <= STORED_KEY_MAX:
+            return after
+    except ValueError:
+        pass
+    raise BadRequest("with db, after must be the next of an earlier page")

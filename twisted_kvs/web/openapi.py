@@ -16,6 +16,7 @@ from typing import Annotated, NamedTuple, TypeAlias, get_args
 import msgspec
 
 from twisted_kvs.core import errors
+from twisted_kvs.core.databases import DATABASES, NAME_BYTES_MAX
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys import KEY_CODE_POINTS_MAX
 from twisted_kvs.core.requests import KEYS_MAX, LISTED_MAX, TTL_S_MAX, WRITES_MAX
@@ -57,6 +58,12 @@ KEY: Schema = {
 _START = {name: KEY[name] for name in ("type", "maxLength", "pattern")}
 
 PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
+    "db": (
+        "query",
+        {"type": "integer", "minimum": 0, "maximum": DATABASES - 1},
+        f"The database.  With it, keys and prefixes are any {NAME_BYTES_MAX} bytes or "
+        "fewer, whatever their schemas say, and `after` must be a `next`.",
+    ),
     "prefix": ("query", _START, "Only keys that start with it."),
     "after": ("query", _START, "Only what sorts after it: `next` of the last page."),
     "limit": (
@@ -299,20 +306,20 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
     "PUT /kv-store/update-view": _UPDATE_VIEW,
     "GET /v1/keys": RouteFacts(
         {200: bodies.Listing},
-        ("prefix", "after", "limit", "delimiter", "values", "key"),
+        ("prefix", "after", "limit", "delimiter", "values", "key", "db"),
     ),
     "GET /v1/watch": RouteFacts(
-        {200: LINES}, ("prefix", "since", "values", "all", "hidden", "follow")
+        {200: LINES}, ("prefix", "since", "values", "all", "hidden", "follow", "db")
     ),
     "POST /v1/batch": RouteFacts({200: bodies.BatchStored}, bodies={JSON: Batch}),
     "POST /v1/commands": RouteFacts(
         {200: bodies.Ran}, ("KVS-Max-Staleness",), {JSON: Commands}
     ),
     "POST /v1/bulk": RouteFacts({200: bodies.Loaded}, bodies={LINES: None}),
-    "GET /v1/versions/{key}": RouteFacts({200: bodies.Versions}, ("dot",)),
-    "GET /v1/raw/{key}": RouteFacts({200: f"{BINARY} */*", 304: ""}),
+    "GET /v1/versions/{key}": RouteFacts({200: bodies.Versions}, ("dot", "db")),
+    "GET /v1/raw/{key}": RouteFacts({200: f"{BINARY} */*", 304: ""}, ("db",)),
     "PUT /v1/raw/{key}": RouteFacts(
-        {200: bodies.Stored, 201: bodies.Stored}, bodies={BINARY: None, "*/*": None}
+        {200: bodies.Stored, 201: bodies.Stored}, ("db",), {BINARY: None, "*/*": None}
     ),
     "GET /v1/openapi.json": RouteFacts({200: JSON}),
     "GET /ui": RouteFacts({200: "text/html"}),
@@ -363,7 +370,12 @@ def _schemas() -> dict[str, dict[str, object]]:
         ref_template="#/components/schemas/{name}",
     )
     schemas["BatchWrite"]["properties"] |= {
-        "key": KEY,
+        "key": {
+            "type": "string",
+            "maxLength": NAME_BYTES_MAX,
+            "description": "Without `db`, a key as in a path.",
+        },
+        "key_base64": BASE64,
         "base64": BASE64,
         "content_type": {"type": "string", "pattern": f"^[ -~]{{1,{MEDIA_TYPE_MAX}}}$"},
         "expires": {"type": "string", "pattern": f"^{STAMP}$"},

@@ -23,6 +23,7 @@ CONTENT_TYPE = "text/html; charset=utf-8"
 SCRIPTS = (
     "requests",
     "drawing",
+    "names",
     "values",
     "nodes",
     "demo",

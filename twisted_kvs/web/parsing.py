@@ -115,22 +115,26 @@ def parse_form(text: bytes) -> dict[str, str]:
     return fields
 
 
-def parse_pairs(text: bytes, *, fields_max: int = FIELDS_MAX) -> list[tuple[str, str]]:
+def parse_pairs(
+    text: bytes, *, fields_max: int = FIELDS_MAX, any_bytes: bool = False
+) -> list[tuple[str, str]]:
     """
     Read a form or a query in which fields may be repeated.
 
+    :param any_bytes: whether bytes that are no UTF-8 become lone surrogates.
     :raises BadRequest: if the text is badly escaped, not UTF-8, or has too many fields.
     """
     if text.count(b"&") >= fields_max:
         raise BadRequest(f"too many fields; the limit is {fields_max}")
     pairs = []
     escaped = _PERCENT in text
+    errors = "surrogateescape" if any_bytes else "strict"
     for pair in text.replace(b"+", b" ").split(b"&"):
         name, _, value = pair.partition(b"=")
         if escaped:
             name, value = percent_decoded(name), percent_decoded(value)
         try:
-            pairs.append((name.decode(), value.decode()))
+            pairs.append((name.decode(), value.decode(errors=errors)))
         except UnicodeDecodeError:
             raise BadRequest("a field is not valid UTF-8") from None
     return pairs

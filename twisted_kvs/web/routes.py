@@ -12,12 +12,13 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple, TypeAlias
 
 from twisted_kvs.core.errors import BadRequest, KVSError, MethodNotAllowed, NotFound
-from twisted_kvs.core.keys import RESERVED, check_not_reserved
+from twisted_kvs.core.keys import RESERVED
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import PEER_PREFIX
 
 from .api import Answer
 from .client_api import ClientApi
+from .names import key_in_path, refuse_database
 from .page import answer_page
 from .parsing import KEYS, parse_path, parse_query
 from .peer_api import PeerApi
@@ -103,11 +104,13 @@ class Routes:
         if prefix is not None:
             methods = self._by_key[prefix]
             try:
-                request.key = key = parse_path(path, prefix)
                 if prefix != KEYS:
-                    check_not_reserved(key)
-                elif key in self._reserved:
-                    methods = self._reserved[key]
+                    request.key = key_in_path(path, prefix, request.query)
+                else:
+                    request.key = key = parse_path(path)
+                    methods = self._reserved.get(key, methods)
+                    if request.query:
+                        refuse_database(request.query)
             except KVSError as error:
                 return _refusal(error, methods.get(method))
         elif path.startswith(PEER_PREFIX.encode()):

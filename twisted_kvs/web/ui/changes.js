@@ -4,9 +4,10 @@ const CHANGES_SHOWN = 50;
 const LISTED_MAX = 1000;
 
 // Kept for this tab: a reload shows the changes again, and continues at the checkpoints.
-const feed = { prefix: "", checkpoints: {}, changes: [], ...JSON.parse(sessionStorage.getItem("feed")) };
+const feed = { prefix: "", db: "", checkpoints: {}, changes: [], ...JSON.parse(sessionStorage.getItem("feed")) };
 
 async function loadChanges() {
+  if (feed.db !== place.db) Object.assign(feed, { db: place.db, checkpoints: {}, changes: [] });
   if (feed.prefix !== place.prefix) Object.assign(feed, { prefix: place.prefix, checkpoints: {} });
   const nodes = NODES.length ? writers().filter((node) => node !== undefined) : [0];
   const found = await Promise.allSettled(nodes.map(readFeed));
@@ -27,8 +28,7 @@ async function loadChanges() {
 // Reads what has changed since the last time; the first time, what a small store has.
 async function readFeed(node) {
   const since = feed.checkpoints[node];
-  const query = new URLSearchParams({ since: since ?? "now", values: false, follow: false });
-  if (place.prefix) query.set("prefix", place.prefix);
+  const query = queryOf({ since: since ?? "now", values: false, follow: false, prefix: place.prefix });
   try {
     const lines = (await (await ask(`/v1/watch?${query}`, { node })).text()).trimEnd().split("\n");
     const { checkpoint } = JSON.parse(lines.pop());
@@ -45,8 +45,7 @@ async function readFeed(node) {
 }
 
 async function listNewest(node) {
-  const query = new URLSearchParams({ limit: LISTED_MAX, values: false });
-  if (place.prefix) query.set("prefix", place.prefix);
+  const query = queryOf({ limit: LISTED_MAX, values: false, prefix: place.prefix });
   const { keys, next } = await fetchJson(`/v1/keys?${query}`, { node });
   return next ? [] : keys.sort((one, other) => other.timestamp - one.timestamp).slice(0, CHANGES_SHOWN);
 }
@@ -67,7 +66,7 @@ function drawChanges() {
     (place.prefix && `, of keys that begin with ${place.prefix}`));
   if (isUsed) return;
   show($("changes"), ...shown.map(({ key, timestamp, node_id: node, deleted, value }) =>
-    html("li", {}, html("a", { href: linkTo({ key }) }, html("bdi", {}, key),
+    html("li", {}, html("a", { href: linkTo({ key }) }, html("bdi", {}, key || "(empty)"),
       html("bdi", { class: "value" }, deleted ? "deleted" : value ?? ""),
       html("span", {}, timeOf(timestamp) + (deleted ? "" : `, node ${node}`))))));
 }

@@ -104,7 +104,7 @@ async function writeSide(index) {
   const used = [...reports.values()].map(({ answer }) => answer?.shown?.colour);
   const last = COLOURS.indexOf(used.find((colour) => COLOURS.includes(colour)));
   const next = [...COLOURS.slice(last + 1), ...COLOURS].find((colour) => !used.includes(colour));
-  await write(WRITTEN_KEY, { json: JSON.stringify(next) }, { node: writers()[index], payload: "" });
+  await write(WRITTEN_KEY, { json: JSON.stringify(next) }, { node: writers()[index], payload: "", db: "" });
   follow(WRITTEN_KEY);
 }
 

@@ -3,8 +3,8 @@
 let editing = null; // what the editor was opened with; null: it is closed
 
 // Writes one key.  Its value is JSON that is sent as it is.
-async function write(key, { json, ...fields }, { node = viewed(), payload = session } = {}) {
-  const body = JSON.stringify({ key, ...fields }).slice(0, -1);
+async function write(key, { json, ...fields }, { node = viewed(), payload = session, db = place.db } = {}) {
+  const body = JSON.stringify({ ...nameFields(key, db), ...fields }).slice(0, -1);
   const answer = await fetchJson("/v1/batch", {
     node,
     method: "POST",

@@ -23,7 +23,7 @@ async function loadKey() {
   // A value can be large.  It is not fetched again if nothing can have changed.
   if (opened?.key === key && opened.versions.every(({ heldBy }) => heldBy.length >= mine?.replicas.length)) {
     const { keys: [now] } = await fetchJson(
-      `/v1/keys?values=false&key=${encodeURIComponent(key)}`, { headers: inSession() });
+      `/v1/keys?${queryOf({ values: false }, [key])}`, { headers: inSession() });
     if ((now.etag ?? null) === opened.etag) return null;
   }
   const state = await fetchVersions(key);
@@ -36,13 +36,13 @@ async function loadKey() {
 }
 
 async function fetchVersions(key) {
-  const path = `/v1/versions/${encodeURIComponent(key)}`;
-  const text = await (await ask(path, { headers: inSession() })).text();
+  const path = `/v1/versions/${encodeName(key)}`;
+  const text = await (await ask(`${path}?${queryOf({})}`, { headers: inSession() })).text();
   const state = JSON.parse(text);
   const exact = parseExactly(text);
   await Promise.all(state.versions.map(async (version, index) => {
     version.shownAs = describeValue({ ...version, value: exact.versions[index].value });
-    const { write } = await fetchJson(`${path}?dot=${encodeURIComponent(version.dot)}`);
+    const { write } = await fetchJson(`${path}?${queryOf({ dot: version.dot })}`);
     version.heldBy = write.held_by.map(Number);
   }));
   // What the key shows: its first version, or what they make together.
@@ -71,9 +71,10 @@ function drawEntry() {
   $("close").hidden = place.key === null;
   $("editor").hidden = !editing;
   $("key-field").hidden = editing?.key !== null;
-  $("new-key").required = editing?.key === null;
+  $("new-key").required = editing?.key === null && place.db === "";
+  $("db").disabled = Boolean(editing);
   $("view").hidden = $("versions").hidden = Boolean(editing) || !opened;
-  show($("entry-title"), name === null ? "New key" : html("bdi", {}, name));
+  show($("entry-title"), name === null ? "New key" : html("bdi", {}, name || "(empty)"));
   const text = first ? first.shownAs.text : "There is no value.";
   const isLong = text.length > LETTERS_SHOWN;
   say("value", text.slice(0, LETTERS_SHOWN));

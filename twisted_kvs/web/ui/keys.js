@@ -4,15 +4,15 @@ const KEYS_SHOWN = 100;
 const STALE_S = 3; // From then on the page mentions it.
 
 async function loadKeys() {
-  const query = new URLSearchParams({ delimiter: "/", limit: KEYS_SHOWN, values: false });
-  if (place.prefix) query.set("prefix", place.prefix);
-  if (place.after) query.set("after", place.after);
+  const query = queryOf({ delimiter: "/", limit: KEYS_SHOWN, values: false, prefix: place.prefix, after: place.after });
   // The answer says how stale it may be if it is asked; any staleness will do.
   const answer = await ask(`/v1/keys?${query}`,
     { headers: { ...inSession(), "KVS-Max-Staleness": "999999999" } });
   const page = await answer.json();
   const late = Number((answer.headers.get("KVS-Staleness") ?? "0").replace("inf", "Infinity"));
   page.keys = await withValues(page.keys);
+  page.prefixes = [...page.prefixes.map((key) => ({ key })),
+    ...(page.prefixes_base64 ?? []).map((key_base64) => ({ key_base64 }))].map(readName);
   return () => {
     const apart = unreachable();
     say("recent", apart.length ? `Gets no writes from ${listNodes(apart)}`

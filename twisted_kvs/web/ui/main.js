@@ -1,13 +1,14 @@
 // The address says what is shown; the page follows it, and the nodes.
 
 const POLL_MS = NODES.length ? 1000 : 2000;
+const DATABASES = 16;
 const TYPING_MS = 300;
 
-// Folder or prefix, page, key, and in the demo the node that was clicked.
-const place = { prefix: "", after: "", key: null, node: null };
+// Database, folder or prefix, page, key, and in the demo the node that was clicked.
+const place = { db: "", prefix: "", after: "", key: null, node: null };
 const linkTo = (target) => `#${new URLSearchParams(
-  Object.entries({ prefix: place.prefix, node: place.node, ...target })
-    .filter(([, value]) => value !== null && value !== ""))}`;
+  Object.entries({ db: place.db, prefix: place.prefix, node: place.node, ...target })
+    .filter(([name, value]) => value !== null && (value !== "" || name === "key")))}`;
 
 const PARTS = { nodes: loadNodes, changes: loadChanges, keys: loadKeys, key: loadKey };
 const refresh = () => Promise.all(Object.entries(PARTS).map(([part, load]) =>
@@ -17,9 +18,13 @@ function move() {
   clearTimeout(typing);
   const wanted = new URLSearchParams(location.hash.slice(1));
   const [key, node] = [wanted.get("key"), wanted.get("node")];
-  const isOther = key !== place.key;
+  // Text in the editor belongs to the database in which it was opened.
+  const db = isDirty() ? place.db : wanted.get("db") ?? "";
+  const isOther = key !== place.key || db !== place.db;
+  if (db !== place.db) followed = null;
   if (node !== place.node) session = ""; // The other node may be cut off from these writes.
-  Object.assign(place, { key, node, prefix: wanted.get("prefix") ?? "", after: wanted.get("after") ?? "" });
+  Object.assign(place, { db, key, node, prefix: wanted.get("prefix") ?? "", after: wanted.get("after") ?? "" });
+  $("db").value = place.db;
   $("prefix").value = place.prefix;
   $("close").href = linkTo({ after: place.after });
   refused.clear();
@@ -39,6 +44,10 @@ async function poll() {
 
 let typing;
 $("search").onsubmit = (event) => event.preventDefault();
+$("db").append(...Array.from({ length: DATABASES }, (_, db) => html("option", { value: db }, `Database ${db}`)));
+$("db").onchange = () => {
+  location.hash = linkTo({ db: $("db").value });
+};
 $("prefix").oninput = () => {
   clearTimeout(typing);
   typing = setTimeout(() => {

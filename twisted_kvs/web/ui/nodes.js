@@ -41,7 +41,7 @@ async function loadReport(node, key) {
   try {
     const report = await fetchJson("/kvs/status", { node });
     if (key !== null) {
-      const answer = await ask(`/v1/keys?values=false&key=${encodeURIComponent(key)}`, { node });
+      const answer = await ask(`/v1/keys?${queryOf({ values: false }, [key])}`, { node });
       [report.answer] = await withValues((await answer.json()).keys, node);
       if (answer.headers.has("KVS-Stale") && !report.answer.etag) report.answer.shown = NO_COPY;
     }

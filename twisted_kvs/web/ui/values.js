@@ -1,6 +1,7 @@
 // Values, as the page describes them.
 
 const VALUES_KEPT = 1000;
+const QUERY_MAX = 30_000; // A node reads a head of 64 KiB, with the payload.
 const DELETED = { name: "no value" };
 const NO_COPY = { name: "has no copy" }; // a proxy that reaches no replica
 const LARGE = { name: "(large)" };
@@ -37,8 +38,9 @@ function keepValue(etag, { name, short, kind, text, merges }) {
   if (values.size > VALUES_KEPT) values.delete(values.keys().next().value);
 }
 
-// Returns the entries of a list, each with what is shown of its value.
-async function withValues(entries, node) {
+// Returns the entries of a list, each with what is shown of its name and its value.
+async function withValues(states, node) {
+  const entries = states.map(withName);
   await fetchValues(entries.filter(({ etag }) => etag && !values.has(etag)), node);
   return entries.map((entry) => ({ ...entry, shown: entry.deleted ? DELETED : values.get(entry.etag) }));
 }
@@ -46,8 +48,9 @@ async function withValues(entries, node) {
 // Fetches values that are not large.
 async function fetchValues(entries, node) {
   if (!entries.length) return;
-  const query = new URLSearchParams(entries.map(({ key }) => ["key", key]));
+  const query = queryOf({}, entries.map(({ key }) => key));
   try {
+    if (query.length > QUERY_MAX) throw new Refusal(413, "too many long names");
     const answer = parseExactly(await (await ask(`/v1/keys?${query}`, { node })).text());
     for (const entry of answer.keys) if (entry.etag) keepValue(entry.etag, describeValue(entry));
   } catch (error) {

@@ -1,0 +1,44 @@
+r"""
+Names of keys in a database, where they may be any bytes: ``\xHH`` stands for one.
+
+Invariant: what ``shown`` returns, ``typed`` turns into the same name.  Other
+backslashes are ordinary characters, since the keys of PHP programs have many.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+
+from twisted_kvs.client import Client, Value
+from twisted_kvs.client.results import encode_key
+
+_ESCAPE = re.compile(rb"\\x([0-9A-Fa-f]{2})")
+_ODD = re.compile(r"[\x00-\x1f\x7f-\x9f\udc80-\udcff]|\\(?=x[0-9A-Fa-f]{2})")
+
+
+def typed(text: str) -> str:
+    """Return an argument with the bytes that its escapes stand for."""
+    raw = _ESCAPE.sub(lambda one: bytes([int(one[1], 16)]), os.fsencode(text))
+    return raw.decode(errors="surrogateescape")
+
+
+def shown(client: Client, name: str) -> str:
+    """Return a name as it is printed."""
+    if client.db is None:
+        return name
+    return _ODD.sub(lambda one: "".join(f"\\x{b:02x}" for b in _raw(one[0])), name)
+
+
+def sent(client: Client, name: str) -> str | bytes:
+    """Return a name for a path or a query."""
+    return name if client.db is None else _raw(name)
+
+
+def name_fields(client: Client, name: str) -> dict[str, Value]:
+    """Return the fields that name a key in JSON."""
+    return encode_key(sent(client, name), client.db)
+
+
+def _raw(name: str) -> bytes:
+    return name.encode(errors="surrogateescape")

@@ -1,0 +1,46 @@
+"""Lists the names of a database; database 0 has two ranges of stored keys (R35)."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.databases import is_marked, ranges_of
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.requests import Operation, RequestOptions
+from twisted_kvs.core.results import Listed, Result
+from twisted_kvs.requests.reads import ReadRequests
+
+from .names import cursor_of
+
+_BETWEEN = "\x1f"
+"""Sorts after all marked keys, and before all plain ones."""
+
+
+async def list_database(
+    reads: ReadRequests, payload: Payload, options: RequestOptions
+) -> Result:
+    """Return one page for a selection with a marked prefix; ``next`` is a cursor."""
+    wanted = options.selection
+    prefixes = ranges_of(wanted.prefix)
+    if wanted.after >= _BETWEEN:
+        prefixes = prefixes[-1:]
+    page = Listed(entries=[], folders=[], next=None, payload=payload)
+    for prefix in prefixes:
+        room = wanted.limit - len(page.entries) - len(page.folders)
+        if page.next is not None or not room:
+            page = replace(page, next=page.next or _BETWEEN)
+            break
+        after = wanted.after if is_marked(wanted.after) == is_marked(prefix) else ""
+        selection = replace(wanted, prefix=prefix, after=after, limit=room)
+        found = await reads.look(
+            Operation.KEYS, "", page.payload, replace(options, selection=selection)
+        )
+        if not isinstance(found, Listed):
+            return found
+        page = replace(
+            found,
+            entries=page.entries + found.entries,
+            folders=page.folders + found.folders,
+            fresh=page.fresh and found.fresh,
+        )
+    return replace(page, next=page.next and cursor_of(page.next))
