@@ -48,6 +48,8 @@ def map_case(_context: HookContext, case: Any) -> Any:
     if is_positive:
         if "If-Match" in (case.headers or ()):
             case.headers.pop("If-None-Match", None)
+        if "since" in (case.query or ()):
+            case.query["since"] = "now"  # The fuzzer does not always keep to a format.
         if "key" in (case.query or ()):
             for name in ("prefix", "after", "limit", "delimiter"):
                 case.query.pop(name, None)

@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import re
+import secrets
 import signal
 import sys
 from functools import partial
@@ -13,10 +14,12 @@ from subprocess import PIPE, Popen
 from threading import Event, Thread
 
 from twisted_kvs.client import Client, Value, backup
+from twisted_kvs.core.access_tokens import AccessToken, encode_token
 
 from .asking import ask
+from .balancing import is_ready
 from .commands import CommandCase
-from .harness import MIB, free_names, wait_serving, wait_until
+from .harness import MIB, START_S, free_names, wait_serving, wait_until
 from .released import ReleasedCase
 
 KEYS = 5000
@@ -161,6 +164,30 @@ class BackupTests(CommandCase):
             ]
             self.assertCountEqual(filter(None, found), wanted)
             self.assertIn(b"%d keys" % len(wanted), self.kvs("import", "saved"))
+
+    def test_token_with_a_prefix(self) -> None:
+        """It saves and restores its keys in every database, and no others."""
+        [name] = free_names(1)
+        secret = secrets.token_hex(32)
+        (self.directory / "auth").write_text(secret)
+        self.node(name, KVS_AUTH_FILE=str(self.directory / "auth")).start()
+
+        def token(prefix: str) -> str:
+            rights = frozenset({"read", "write"})
+            return encode_token(
+                AccessToken("ann", rights, prefix, 4e9), secret.encode()
+            )
+
+        wait_until("it is ready", lambda: is_ready(name), START_S)
+        for db in (0, 7):
+            with Client(name, token=token(""), db=db) as kvs:
+                for key in ("ä/1", "ä/\0", "b/\0"):
+                    kvs.put(key, db)
+        self.environ = {"KVS_NODE": name, "KVS_TOKEN": token("ä/")}
+        self.kvs("export", status=3)
+        self.save("saved", "ä/")
+        self.assertIn(b"4 keys", self.kvs("import", "saved"))
+        self.kvs("import", "-", text=b'{"db":7,"key":"b/","value":1}', status=3)
 
     def test_lower_limits(self) -> None:
         """Whatever a cluster has stored, another one takes, also through a proxy."""

@@ -101,7 +101,7 @@ def export(
 
 
 @click.command("import")
-@click.argument("sources", metavar="FILE...|URL", nargs=-1, required=True)
+@click.argument("files", metavar="FILE...|URL", nargs=-1, required=True)
 @click.option("--keep", is_flag=True, help="Leave keys alone that have a value.")
 @click.option(
     "--redis-ca",
@@ -112,7 +112,7 @@ def export(
 @asks
 def import_(
     client: Client,
-    sources: Sequence[str],
+    files: Sequence[str],
     keep: bool,
     redis_ca: str | None,
     as_json: bool,
@@ -132,8 +132,8 @@ def import_(
     redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS.
     """
     load = partial(backup.load, client, only_new=keep, warn=_warn)
-    first, is_url = sources[0], any("://" in source for source in sources)
-    if len(sources) > 1 and (is_url or "-" in sources):
+    first, is_url = files[0], any("://" in source for source in files)
+    if len(files) > 1 and (is_url or "-" in files):
         raise click.UsageError("standard input or a URL cannot be combined with files")
     if is_url:
         with closing(RedisLink(parse_url(first), ca=redis_ca)) as redis:
@@ -146,10 +146,10 @@ def import_(
             _move(load, read_export("standard input", pieces), as_json=as_json)
         else:
             _print(_restore(load, pieces, head=head), as_json=as_json)
-    elif len(sources) == 1 and is_export(head_of(_file(first))):
+    elif len(files) == 1 and is_export(head_of(_file(first))):
         _move(load, read_export(first, content_of(first)), as_json=as_json)
     else:
-        backups = choose([read_backup(_file(path)) for path in sources])
+        backups = choose([read_backup(_file(path)) for path in files])
         if not backups[0].lines_before:
             _warn(f"{backups[0].path} has only changes")
         _print(_restore(load, pieces_of(backups), backups), as_json=as_json)
