@@ -8,6 +8,6 @@ request($other, 'session_destroy');
 same(request($address, fn () => $_SESSION), []);
 
 ini_set('redis.session.locking_enabled', '1');
-ini_set('redis.session.lock_retries', '-1');
+ini_set('redis.session.lock_retries', '3000');
 $visit = fn () => $_SESSION['visits'] = ($_SESSION['visits'] ?? 0) + 1;
 same(in_processes(fn ($n) => request($n % 2 ? $other : $address, $visit), 5), range(1, 20));
