@@ -42,6 +42,9 @@ from twisted_kvs.replication.group import Group
 
 from .request import KeyRequest
 
+_KEYS_AHEAD = 10
+"""Steps load so many of their keys with one query; few, since values may be large."""
+
 
 class Lookups:
     """Shows the durable state of this node."""
@@ -63,12 +66,15 @@ class Lookups:
         replica, (vector, lamport) = self._group.replica, request.payload
         looked: dict[str, Antichain] = {}
         examined: list[Antichain] = []
+        named = request.keys
         hurried = request.asker_left is not None and not request.options.patient
         room = WORK_BYTES_MAX if hurried else math.inf
 
         def chain(key: str) -> Antichain:
             nonlocal room
             if key not in looked:
+                if len(looked) % _KEYS_AHEAD == 1:
+                    replica.chains.prepare(named[len(looked) :][:_KEYS_AHEAD])
                 looked[key] = replica.chains.durable(key)
                 room -= sum([len(version.value or b"") for version in looked[key]])
             if room < 0:

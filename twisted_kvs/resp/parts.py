@@ -36,12 +36,13 @@ def is_long(call: RedisCall) -> bool:
 
 
 async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
-    """Run a divisible command; nothing runs if one of its arguments is refused."""
+    """Run a divisible command; nothing is written if an argument is refused."""
     assert call.command.keys is not None
     width = call.command.keys.step
     if len(call.words) % width:
         raise wrong_count(call.command.name)
-    for part in _divide(call, WRITES_MAX * width):
+    # A read that is refused halfway has done no harm.
+    for part in _divide(call, WRITES_MAX * width) if call.command.writes else ():
         await client.shared.pace.keep()
         part.allowed(client.token())
         args = part.args()
