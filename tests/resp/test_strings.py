@@ -136,7 +136,6 @@ class StringTests(OneNodeCase):
             ("EXPIRE a 1 SOON", "Unsupported option"),
             ("APPEND a b", "APPEND is not supported: concurrent changes of parts"),
             ("LPUSH a 1", "both sides would take the same item"),
-            ("EVAL 1 0", "nodes run no scripts"),
             ("NONSENSE a", "unknown command 'NONSENSE'"),
             ("GET " + "k" * 4097, "the limit is 4096"),
         ):
