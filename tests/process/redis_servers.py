@@ -56,6 +56,8 @@ class RedisServersCase(ProcessCase):
         # These tests compare replies.  A disk that stalls would give "UNKNOWN".
         place = tempfile.mkdtemp(dir=IN_MEMORY if IN_MEMORY.is_dir() else None)
         self.addCleanup(shutil.rmtree, place, ignore_errors=True)
+        # Runs before that: a node that loses its store reports it.
+        self.addCleanup(lambda: [node.discard() for node in self.nodes])
         for name in names:
             host, port = name.split(":")
             ports.append((host, int(port) + 50))
