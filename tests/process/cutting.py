@@ -18,7 +18,7 @@ class CuttableCase(RedisServersCase):
         self._orders: dict[NodeProcess, int] = {}
         self._alone: NodeProcess | None = None
         ports = self.prepare_nodes(names, command=CUTTABLE)
-        self.addCleanup(lambda: [self.kill(node) for node in list(self._orders)])
+        self.addCleanup(self._kill_all)
         for node in self.nodes:
             self.start(node)
         for node in self.nodes:
@@ -37,6 +37,10 @@ class CuttableCase(RedisServersCase):
         """End a node as kill -9 does."""
         node.kill()
         os.close(self._orders.pop(node))
+
+    def _kill_all(self) -> None:
+        for node in list(self._orders):
+            self.kill(node)
 
     def cut_off(self, alone: NodeProcess | None) -> None:
         """Cut the links between one node and the others; None heals them."""
