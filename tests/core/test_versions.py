@@ -255,7 +255,7 @@ class WireTests(SynchronousTestCase):
         goods: tuple[dict[str, object], ...] = (
             {"counter": 1},
             {"counter": 2**43 - 2},
-            {"key": "k" * 200},
+            {"key": "k" * 4097},
             {"key": "\N{GRINNING FACE}" * 200},
             {"value": b"1"},
             {"value": None},
@@ -272,7 +272,7 @@ class WireTests(SynchronousTestCase):
             {"counter": 0},
             {"counter": 2**43 - 1},
             {"key": ""},
-            {"key": "k" * 201},
+            {"key": "k" * 4098},
             {"value": bytes(16 * 2**20 + 1)},
             {"value": b""},
             {"value": "text"},

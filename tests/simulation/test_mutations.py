@@ -17,7 +17,7 @@ STORIES = {
     "farewell": "last writes of removed members",
     "feud": "only the last one stays",
     "relic": "if its key has other versions",
-    "relapse": "does not raise the horizon",
+    "relapse": "join does not raise the horizon",
     "overhaul": "all live members",
     "freeze": "virtual machine",
     "divorce": "had deleted",
