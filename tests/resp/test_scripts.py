@@ -60,6 +60,17 @@ class ScriptTests(OneNodeCase):
         self.assert_refused(self.ask("EVAL", script, 0), "LPUSH is not supported")
         self.assertEqual(self.ask("GET", "k"), None)
 
+    def test_limits_cannot_be_caught(self) -> None:
+        """An error that Redis would not give names its limit, and drops the writes."""
+        for rest, error in (
+            ("redis.pcall('keys', string.rep('k', 1025))", "patterns is 1024 bytes"),
+            ("redis.pcall('publish', '__keyspace@0__:a', 1)", "it is reserved"),
+            ("local t = {} for i = 1, 20001 do t[i] = 1 end return t", "20000 items"),
+        ):
+            script = f"redis.call('set', 'k', 1) {rest}"
+            self.assert_refused(self.ask("EVAL", script, 0), error)
+            self.assertEqual(self.ask("GET", "k"), None)
+
     def test_old_scripts_are_forgotten(self) -> None:
         """Clients that make a script for each call do not displace one in use."""
         scripts = [f"return {n}".ljust(500_000) for n in range(40)]

@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from twisted_kvs.commands.expiry import EXPIRES_MAX_US
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import BadRequest, TooLarge, Unanswered
 from twisted_kvs.core.merging import numbers
@@ -150,7 +151,7 @@ def _values(
         if isinstance(reply, Refusal):
             yield LeftOut.key(database, name, reply.message)
         elif reply not in (None, []):
-            expires = now_us + ttl_ms * 1000 if ttl_ms >= 0 else 0
+            expires = min(now_us + ttl_ms * 1000, EXPIRES_MAX_US) if ttl_ms >= 0 else 0
             try:
                 yield Moved(database, name, _stored(of, reply), expires)
             except TooLarge as error:

@@ -5,10 +5,9 @@ from __future__ import annotations
 import re
 
 from twisted_kvs.core.access_tokens import AccessToken
-from twisted_kvs.core.errors import Forbidden
+from twisted_kvs.core.errors import BadRequest, Forbidden, TooLarge
 
 from .globs import fixed_bytes
-from .replies import RedisError
 
 NAME_BYTES_MAX = 1024
 _OF_EVENTS = (b"__keyspace@", b"__keyevent@")
@@ -36,9 +35,7 @@ def hears_events(name: bytes, *, pattern: bool) -> bool:
 def check_name(name: bytes) -> None:
     """Raise an error if a channel or pattern is too long."""
     if len(name) > NAME_BYTES_MAX:
-        raise RedisError(
-            f"ERR the limit for a channel or pattern is {NAME_BYTES_MAX} bytes"
-        )
+        raise TooLarge(f"the limit for a channel or pattern is {NAME_BYTES_MAX} bytes")
 
 
 def check_listener(token: AccessToken | None, name: bytes, *, pattern: bool) -> None:
@@ -58,8 +55,8 @@ def check_speaker(token: AccessToken | None, name: bytes) -> None:
     """Raise an error unless a client may publish in a channel."""
     check_name(name)
     if name.startswith(_OF_EVENTS) or _OF_SENTINELS.fullmatch(name):
-        raise RedisError(
-            "ERR clients cannot publish in this channel: it is reserved for "
+        raise BadRequest(
+            "clients cannot publish in this channel: it is reserved for "
             "notifications about keys, or for Sentinel"
         )
     if token is not None:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable
 from typing import TypeAlias
 
-from .replies import RedisError
+from twisted_kvs.core.errors import TooLarge
 
 PATTERN_BYTES_MAX = 1024
 _PART = re.compile(rb"\[(\^?)((?:\\.|[^]]-.|[^]])*+)\]?|\*+|\\?.", re.DOTALL)
@@ -26,7 +26,7 @@ def matcher(pattern: bytes) -> Matcher:
     """
     Return a function that says whether a text matches.
 
-    :raises RedisError: if the pattern is too long.
+    :raises TooLarge: if the pattern is too long.
     """
     check_length(len(pattern))
     between_stars = [b""]
@@ -47,7 +47,7 @@ def matcher(pattern: bytes) -> Matcher:
 def check_length(length: int) -> None:
     """Raise an error if patterns have too many bytes."""
     if length > PATTERN_BYTES_MAX:
-        raise RedisError(f"ERR the limit for patterns is {PATTERN_BYTES_MAX} bytes")
+        raise TooLarge(f"the limit for patterns is {PATTERN_BYTES_MAX} bytes")
 
 
 def _choice(inside: bytes, *, negated: bool) -> bytes:

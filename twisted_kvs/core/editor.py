@@ -17,9 +17,9 @@ from .errors import TooLarge, ValueDamaged
 from .merging.cells import TAG_BYTES
 from .merging.contents import content_of
 from .merging.draft import Draft
-from .merging.state import State, Sweep
+from .merging.state import Lifetime, State, Sweep
 from .settings import Settings
-from .values import DAMAGED
+from .values import DAMAGED, merges
 from .versions import Antichain, doubted, winner
 
 
@@ -77,6 +77,9 @@ class Editor:
         if won.value == DAMAGED:
             raise ValueDamaged("a value is damaged on the disk of this node")
         state = State.of(won.value, won.ts, won.expires)
+        if not (won.expires or merges(won.value)):
+            # Most likely it never had a time to live, so a concurrent one holds.
+            state.history.lifetime = Lifetime()
         if len(chain) > 1:
             self.inspect(chain)
         else:

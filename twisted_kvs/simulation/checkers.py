@@ -154,6 +154,8 @@ class Witness:
         self.races = Races(cluster, events, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
         """Of conditional writes, by their values."""
+        self.beyond_return: set[Dot] = set()
+        """Writes whose last disk is gone, but not that of one which replaces them."""
         self._looked_at = 0.0
         self._steps = 0
         cluster.committing, cluster.started = self._committing, self.merges.watch
@@ -334,6 +336,8 @@ class Witness:
         for dot in self.oracle.writes.keys() - self.lost:
             if not any(self.given_up.has(disk, dot) for disk in disks):
                 self.lost.add(dot)
+            elif not any(self.given_up.has(disk, dot, itself=True) for disk in disks):
+                self.beyond_return.add(dot)
         self.given_up.lost(self.lost)
         for dot in self.reads.acknowledged:
             own = self.cluster.disks.get(actor_name(dot[0]))

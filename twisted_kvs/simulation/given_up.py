@@ -139,8 +139,8 @@ class GivenUp:
         with checking("durability"):
             assert not holders, f"{node.me} gives up {dot}, which {holders} have"
 
-    def has(self, disk: SimulatedDisk, dot: Dot) -> bool:
-        """Return whether a write, or one that has replaced it, is on a disk."""
+    def has(self, disk: SimulatedDisk, dot: Dot, *, itself: bool = False) -> bool:
+        """Return whether a write, or else one that has replaced it, is on a disk."""
         state = disk._state
         if state is None or state.vv.get(dot[0], 0) < dot[1]:
             return False
@@ -148,7 +148,7 @@ class GivenUp:
         if copied or not above(dot, state.cuts):
             return True
         write = self._oracle.writes[dot]
-        return any(
+        return not itself and any(
             after(later, write)
             and covered(later, state.vv)
             and not above(later.dot, state.cuts)

@@ -313,6 +313,7 @@ class Storm:
                     f"{dot} was acknowledged but is lost"
                 )
                 kept = dot not in self.oracle.gone or self.witness.on_disk(dot)
+                kept = kept or dot in self.witness.beyond_return
                 assert kept, f"{dot} was given up but not lost"
         for name, node in nodes.items():
             used = node.protocol.agreed

@@ -28,7 +28,6 @@ from twisted_kvs.core.values import is_readable
 from .batches import parse_expected
 from .names import Database, key_in
 from .parsing import Fields
-from .port.client_gate import check_writes
 
 COMMANDS_MAX, WORDS_MAX = 1000, 50_000
 """With these, a request can write the largest hash."""
@@ -100,7 +99,9 @@ def parse_commands(
     planned = plan(calls, {}, token)
     if token is not None:
         for condition in conditions:
-            check_writes(token, [condition])
+            # Whether a condition holds says something about the value.
+            token.check_right("read")
+            token.check_key(condition.key)
     step = msgspec.structs.replace(planned.step, whole=True)
     needs = Needs.DECISION if conditions else planned.needs
     return Planned(planned._replace(step=step, needs=needs), conditions)

@@ -7,7 +7,7 @@ A value of Lua is a number, bytes, a boolean, None, or a table: a list or a dict
 
 from __future__ import annotations
 
-from twisted_kvs.commands.args import Quota
+from twisted_kvs.commands.args import VISITS_MAX, Quota
 from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
@@ -16,6 +16,7 @@ from twisted_kvs.commands.replies import (
     Status,
     score_text,
 )
+from twisted_kvs.core.errors import TooLarge
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
 _VISITS = 4
@@ -64,6 +65,10 @@ def from_lua(value: object, quota: Quota) -> Reply:
     if isinstance(value, int):
         return value
     if isinstance(value, list):
+        if _VISITS * len(value) > VISITS_MAX:
+            raise TooLarge(
+                f"the limit for the result of a script is {VISITS_MAX // _VISITS} items"
+            )
         quota.visit(_VISITS * len(value))
         return [from_lua(item, quota) for item in value]
     assert isinstance(value, dict), value

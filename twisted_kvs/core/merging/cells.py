@@ -27,6 +27,16 @@ def make_tag(stamp: int, writer: bytes) -> bytes:
     return stamp.to_bytes(STAMP_BYTES) + writer
 
 
+def writer_of_expiry(expires: int) -> bytes:
+    """Return the writer of a plain time to live: renewals keep the timestamp (R31)."""
+    return (2 * (expires + 1) % 2**64).to_bytes(8)
+
+
+def is_process(writer: bytes) -> bool:
+    """Return whether a writer is a real one; those of plain values are even."""
+    return writer[-1] % 2 == 1
+
+
 class Share(msgspec.Struct, array_like=True, gc=False):
     """What one writer has added, from the stamp ``began`` to the stamp ``last``."""
 

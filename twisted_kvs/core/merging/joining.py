@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from .cells import FOLDED, PLAIN, TAG_BYTES, Cell, Share
+from .cells import FOLDED, TAG_BYTES, Cell, Share, is_process
 from .contents import ONLY, ValueKind, kind_of
 from .state import History, Lifetime, State
 
@@ -216,7 +216,7 @@ def _doubted(histories: list[History], kin: list[bool]) -> list[int]:
         for at, history in enumerate(histories)
         if not kin[at]
         and any(
-            writer != PLAIN and writer not in top.seen and stamp <= top.horizon
+            is_process(writer) and writer not in top.seen and stamp <= top.horizon
             for writer, stamp in history.seen.items()
         )
     ]

@@ -19,7 +19,16 @@ from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.values import EMPTIED, merges
 
-from .cells import PLAIN, STAMP_BYTES, TAG_BYTES, Cell, make_tag, pack_cell, unpack_cell
+from .cells import (
+    PLAIN,
+    STAMP_BYTES,
+    TAG_BYTES,
+    Cell,
+    make_tag,
+    pack_cell,
+    unpack_cell,
+    writer_of_expiry,
+)
 from .contents import ONLY, Content, ValueKind, pack_content, unpack_content
 
 
@@ -99,7 +108,9 @@ class State(Content):
         items, tag = content.items, make_tag(ts, PLAIN)
         history = History(seen={PLAIN: ts} if ts else {}, born=ts)
         if items:
-            history.lifetime = Lifetime(tag, expires)
+            writer = writer_of_expiry(expires)
+            history.lifetime = Lifetime(make_tag(ts, writer), expires)
+            history.seen[writer] = ts
         state = cls(content.kind, items, dict.fromkeys(items, tag), history)
         state.measure()
         return state
