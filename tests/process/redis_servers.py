@@ -48,6 +48,10 @@ class RedisServersCase(ProcessCase):
             wait_serving(name)
         return ports
 
+    def _discard_nodes(self) -> None:
+        for node in self.nodes:
+            node.discard()
+
     def prepare_nodes(
         self, names: list[str], *, command: Sequence[str] = TWISTD
     ) -> list[Address]:
@@ -57,7 +61,7 @@ class RedisServersCase(ProcessCase):
         place = tempfile.mkdtemp(dir=IN_MEMORY if IN_MEMORY.is_dir() else None)
         self.addCleanup(shutil.rmtree, place, ignore_errors=True)
         # Runs before that: a node that loses its store reports it.
-        self.addCleanup(lambda: [node.discard() for node in self.nodes])
+        self.addCleanup(self._discard_nodes)
         for name in names:
             host, port = name.split(":")
             ports.append((host, int(port) + 50))
