@@ -10,7 +10,6 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import redis
 import trustme
 
 from tests.certificates import write_certificate
@@ -28,6 +27,8 @@ DATABASES = (0, 1, 15)
 
 def connect(host: str, port: int, db: int = 0, **more: Any) -> Any:
     """Return a client of either store."""
+    import redis  # The README's test command does without it.
+
     return redis.Redis(host, port, db, socket_timeout=REPLY_S, **more)
 
 
