@@ -11,6 +11,9 @@ from twisted_kvs.core import compaction, replica
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.replication.deciders import Deciders
+from twisted_kvs.simulation.faults import Op
+from twisted_kvs.simulation.histories import SETTINGS
+from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.simulation.violation import Violation
 
 
@@ -132,3 +135,37 @@ class TwoWinnersTests(ExcuseCase):
         self.patch(Deciders, "queue", lambda self, *_: [self._members.me])
         with self.caught("conditions", "both won"):
             self.storm.clients.contest(0, 0)
+
+
+class LateWriteTests(ClusterCase):
+    """A removed node may bring a write just when a replica gives it up (R28)."""
+
+    def test_it_returns(self) -> None:
+        """Found by seed 810311: the checker took the member's copy for an old one."""
+        storm = Storm(
+            SETTINGS["ordinary"], seed=810311, nodes=5, k=1, keys=1, older=True
+        )
+        history: list[Op] = [
+            ("rewind", 0, 60),
+            ("view", 4, 1),
+            ("double", 50),
+            ("pause", 0, 4000),
+            ("advance", 700),
+            ("isolate", 3),
+            ("lose", 50),
+            ("advance", 50),
+            ("lend", 1, 2, 1, 1),
+            ("skew", 4, -1),
+            ("race", 28, 2, True),
+            ("exile", 2, 2),
+            ("restart", 2),
+            ("blind", 1, 4),
+            ("reorder", 10),
+            ("advance", 200),
+            ("freeze", 2, 0),
+            ("repeat", 0, 0),
+            ("update", 4),
+            ("reset", 1, 0),
+            ("tally", 504),
+        ]
+        self.assertGreater(storm.run(history).events["returned"], 0)

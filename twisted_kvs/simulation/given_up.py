@@ -1,7 +1,8 @@
 """
 Which writes nodes have given up, and which of these have returned (R28).
 
-* No node gives up a write that a member has.
+* No node gives up a write that a member had when it was last asked.  Later, only a
+  removed node can have brought it.
 * A write that was given up and not lost returns with its node: ``Storm`` checks that at
   the end, when all nodes are members again.
 * A delete that was made while the write was missing is not sealed for 90 days.
@@ -12,7 +13,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from twisted_kvs.core.causality import EMPTY, Dot, VersionVector
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Actor,
+    Dot,
+    Name,
+    VersionVector,
+    actor_name,
+)
 from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
 
@@ -50,6 +58,8 @@ class GivenUp:
         """For each write, those that it replaces and that its node lacked."""
         self._cuts_seen: dict[frozenset[Dot], float] = {}
         """When a process was last seen with these cuts."""
+        self._grown_at: dict[tuple[Name, Actor], float] = {}
+        """When a node's VV last grew for an actor."""
 
     def minted(self, node: Node, version: Version) -> None:
         """Record what the node of a new write knows."""
@@ -108,6 +118,9 @@ class GivenUp:
             vv, cuts = replica.applied.vv, replica.cuts.known
             had, knew = self._known.get(process.boot_id, (EMPTY, cuts))
             self._known[process.boot_id] = vv, cuts
+            for actor in vv if vv is not had else ():
+                if vv[actor] > had.get(actor, 0):
+                    self._grown_at[process.name, actor] = self._cluster.clock.seconds()
             if not cuts or (vv is had and cuts is knew):
                 continue
             for dot in self._oracle.writes:
@@ -130,7 +143,9 @@ class GivenUp:
         holders = [
             name
             for name in sorted(node.members.peers)
-            if name in disks and self.has(disks[name], dot)
+            if name in disks
+            and self.has(disks[name], dot)
+            and not self._came_late(node, name, dot)
         ]
         self._oracle.gone.add(dot)
         self._events["given up"] += 1
@@ -138,6 +153,15 @@ class GivenUp:
             return  # What a node had when it was asked may be on another disk.
         with checking("durability"):
             assert not holders, f"{node.me} gives up {dot}, which {holders} have"
+
+    def _came_late(self, node: Node, member: Name, dot: Dot) -> bool:
+        """Return whether a removed node brought a write after a member was asked."""
+        asked = node.group.of(member).stored.until(node.replica.durable.vv)
+        asked_at = self._cluster.clock.seconds() - (node.runtime.now() - asked.steady_s)
+        return (
+            node.members.view.removed(actor_name(dot[0]))
+            and self._grown_at.get((member, dot[0]), 0.0) > asked_at
+        )
 
     def has(self, disk: SimulatedDisk, dot: Dot, *, itself: bool = False) -> bool:
         """Return whether a write, or else one that has replaced it, is on a disk."""
