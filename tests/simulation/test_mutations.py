@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.mutation import Mutation
 from tests.simulation.mutations import MUTATIONS, check, patched
+from twisted_kvs.simulation.faults import Op
 
 STORIES = {
     "whisper": "(H17)",
@@ -67,6 +68,13 @@ class MutationTests(SynchronousTestCase):
         mutation = named("before it is on disk")
         caught = check(mutation, seed=1, limit=100)
         self.assertIn(caught.checker, {"durability", "sessions"})
+
+    def test_renewals_on_both_sides(self) -> None:
+        """Drawn histories seldom have them."""
+        history: list[Op] = [("put", 0, 0, 0), ("advance", 700), ("partition", 1)]
+        history += [("advance", 4000), ("renew", 0), ("heal",)]
+        caught = check(named("shortest renewal"), seed=1, limit=20, history=history)
+        self.assertEqual(caught.checker, "convergence")
 
     def test_each_story_catches_what_it_is_for(self) -> None:
         """With each story alone, some history reveals its hole."""
