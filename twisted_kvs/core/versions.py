@@ -154,7 +154,10 @@ def winner(chain: Antichain) -> Version | None:
 
 def has_merging(chain: Antichain) -> bool:
     """Return whether one of these siblings is a merging value."""
-    return any(merges(version.value) for version in chain)
+    for version in chain:  # noqa: SIM110  # every write asks; a generator takes longer
+        if merges(version.value):
+            return True
+    return False
 
 
 def doubted(chain: Antichain) -> list[Dot]:

@@ -40,12 +40,6 @@ from .request import KeyRequest
 from .running import Running
 
 
-def _refuse_new(writes: tuple[Write, ...]) -> None:
-    """Raise an error for what nodes of the last release cannot show (R29)."""
-    if any(merges(write.value) or is_marked(write.key) for write in writes):
-        raise not_updated()
-
-
 class WriteRequests:
     """Answers requests to write."""
 
@@ -95,8 +89,11 @@ class WriteRequests:
         :param deadline: if the client has waited before.
         """
         self._running.check()
-        if self._forwarder.version < STEPS_PROTOCOL:
-            _refuse_new(writes)
+        for write in writes:
+            is_new = merges(write.value) or is_marked(write.key)
+            if is_new and self._forwarder.version < STEPS_PROTOCOL:
+                # Nodes of the last release could not show it (R29).
+                raise not_updated()
         request = KeyRequest(
             operation=operation,
             writes=writes,
