@@ -146,7 +146,9 @@ class Witness:
         self._known_retired: dict[int, Retired] = {}
         """By boot id, as of the end of the last step."""
         self.renewals = Renewals(self.oracle, events)
-        self.repeats = Repeats(cluster, events, self.renewals.rewritten)
+        self.repeats = Repeats(
+            cluster, events, self.renewals.rewritten, self.oracle.renewals
+        )
         self.unseen = UnseenChecks(self.oracle, events)
         self.reads = ReadChecks(
             cluster, self.oracle, events, on_disk=self.on_disk, given_up=self.given_up

@@ -32,10 +32,10 @@ class Repeats:
     """Watches which requests the nodes of one cluster execute."""
 
     def __init__(
-        self, cluster: SimulatedCluster, events: Counter[str], rewritten: Container[Dot]
+        self, cluster: SimulatedCluster, events: Counter[str], *renewals: Container[Dot]
     ) -> None:
-        """:param rewritten: renewals that have a new timestamp, and may have one."""
-        self._rewritten = rewritten
+        """:param renewals: these write a value again, but execute no request again."""
+        self._renewals = renewals
         self._cluster = cluster
         self._events = events
         self._ids: dict[bytes, str] = {}
@@ -85,7 +85,8 @@ class Repeats:
             first = self._first.setdefault(value, execution)
             stamps = self._stamps.setdefault(value, set())
             # With the same timestamp it is a copy (R28) or a renewal (R31).
-            is_new = version.ts not in stamps and version.dot not in self._rewritten
+            renews = any(version.dot in some for some in self._renewals)
+            is_new = version.ts not in stamps and not renews
             if stamps and is_new:
                 self._events["executed twice"] += 1
                 knew = covers(heard, first.dot) and not replica.cuts.above(first.dot)
