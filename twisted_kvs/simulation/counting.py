@@ -56,6 +56,8 @@ class _Connection:
     awaited: deque[tuple[Words, Sequence[Words]]] = field(default_factory=deque)
     """Each command that has no reply yet, with the commands that it runs."""
     since: float = 0.0
+    pauses: int = 0
+    """How often its node had been suspended when it sent the commands."""
     reply: object = None
 
 
@@ -179,6 +181,7 @@ class Counting:
         else:
             one.awaited += [(words, [words]) for words in commands]
         one.since, one.reply = self._cluster.clock.seconds(), None
+        one.pauses = self._scene.pauses.get(process.boot_id, 0)
         self._busy.append(one)
         one.line.write(b"".join([encode_command(*words) for words, _ in one.awaited]))
         self._witness.note()
@@ -192,7 +195,9 @@ class Counting:
     def _receive(self, one: _Connection) -> bool:
         """Check the replies to a client; return whether it waits for more."""
         process, now = one.process, self._cluster.clock.seconds()
-        if process not in self._cluster.processes or process.paused_at is not None:
+        # A pause may have passed without a step.
+        has_paused = self._scene.pauses.get(process.boot_id, 0) != one.pauses
+        if process not in self._cluster.processes or has_paused:
             return False
         for reply in one.line.received():
             one.reply = reply
