@@ -77,12 +77,14 @@ class Stability:
             # A node without a view is alone.
             members = process.node.members.view.members or (name,)
             passed_us = min(self._cluster.latest_us.get(m, 0) for m in members)
-            objections = [
+            # Lazily: the cases double with each seal that was given up.
+            objections = (
                 self._objection(seal, live, cuts, passed_us)
                 for cuts in self._given_up.cuts_at(process)
                 for live in self._oracle.live_under(seal.key, seal.past, [cuts])
-            ]
-            assert not all(objections), f"{seal} {objections[0]}"
+            )
+            first = next(objections)
+            assert not (first and all(objections)), f"{seal} {first}"
 
     def _objection(
         self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
