@@ -1,4 +1,4 @@
-"""Scripts at real nodes: they get the same bytes as from Redis, and disturb nobody."""
+"""Scripts at real nodes get the same bytes as from Redis, and block no client."""
 
 from __future__ import annotations
 

@@ -113,7 +113,7 @@ class TwoWinnersTests(ExcuseCase):
             self.storm.clients.contest(0, 0)
 
     def start_beside_a_recruit(self) -> None:
-        """Start two members, and a node that nobody adds."""
+        """Start two members, and a node that no operator adds."""
         self.start(2)
         name = parse_name("10.0.0.100:8080")
         self.storm.weather.names.append(name)

@@ -217,7 +217,7 @@ def _warn(message: str) -> None:
 
 
 def _first_lines(pieces: Iterator[bytes]) -> bytes:
-    """Return the first pieces, as many as tell what they are."""
+    """Return enough of the first pieces to recognize their format."""
     head = b""
     for piece in pieces:
         head += piece

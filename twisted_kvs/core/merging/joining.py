@@ -83,7 +83,7 @@ def _join(kind: ValueKind, states: list[State]) -> Joined:
         seen={w: max([h.seen.get(w, h.horizon) for h in histories]) for w in writers},
         horizon=max([history.horizon for history in histories]),
     )
-    # A sibling that knows the last writer who was folded knows all of them.
+    # A sibling that has seen the last folded writer has seen all folded writers.
     kin = [
         not history.horizon or history.horizon in (one.horizon, *one.seen.values())
         for one in histories
