@@ -8,7 +8,6 @@ The nodes appear as one shard that has all slots.  Each of them takes all comman
 from __future__ import annotations
 
 import re
-from binascii import crc_hqx
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import NamedTuple
@@ -17,8 +16,8 @@ from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Verbatim
 from twisted_kvs.core.causality import Name
 from twisted_kvs.resp.client import RedisClient
+from twisted_kvs.slots import SLOTS, slot_of
 
-SLOTS = 16384
 _PROBING = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch
 """Libraries that ask every server whether it is a cluster.  If it is, they refuse
 databases and commands with keys of several slots, which their applications may use."""
@@ -30,12 +29,6 @@ class ShardNode(NamedTuple):
     host: bytes
     port: int
     id: bytes
-
-
-def slot_of(key: bytes) -> int:
-    """Return the slot of a key, or of its hash tag, as Redis Cluster computes it."""
-    tag, closed, _ = key.partition(b"{")[2].partition(b"}")
-    return crc_hqx(tag if tag and closed else key, 0) % SLOTS
 
 
 def _id_of(name: Name) -> bytes:

@@ -1,0 +1,1 @@
+"""Several groups on one machine, with a process for each (G1 to G9)."""
