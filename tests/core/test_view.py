@@ -143,6 +143,20 @@ class ViewTests(SynchronousTestCase):
         same = (name in view.members) == present or view.members == {name}
         self.assertEqual(changed is view, same)
 
+    @given(kvs.views(), st.data())
+    def test_a_move_changes_only_the_order(
+        self, view: View, data: st.DataObject
+    ) -> None:
+        """The member comes last everywhere, and a removal from the same view wins."""
+        assume(len(view.members) > 1)
+        name = data.draw(st.sampled_from(view.order))
+        moved = view.put_last(name)
+        self.assertEqual(moved.order, (*(n for n in view.order if n != name), name))
+        self.assertEqual(moved.numbers, view.numbers)
+        self.assertEqual(view.join(moved), moved)
+        self.assertIs(moved.put_last(name), moved)
+        self.assertNotIn(name, moved.join(view.change(name, present=False)).members)
+
     @given(kvs.views())
     def test_there_is_always_a_member(self, view: View) -> None:
         """Whoever removed whom, and on which side: those removed last stay."""

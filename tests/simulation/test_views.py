@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import BadRequest, Overloaded, Removed
+from twisted_kvs.core.errors import BadRequest, NotServing, Overloaded, Removed
 from twisted_kvs.core.names import parse_name
 
 FRESH = parse_name("10.0.0.99:8080")
@@ -71,6 +71,35 @@ class ViewTests(ClusterCase):
         for name in (one, three):
             members = self.cluster.nodes[name].members.view.members
             self.assertEqual(members, {one, three})
+
+    def test_a_replica_that_is_moved_hands_its_place_and_data_over(self) -> None:
+        """It answers all the time, and is a proxy without data in the end."""
+        self.start(4)
+        one = self.names[0]
+        self.client().put(one, "k0", "v")
+        for _ in range(2):
+            self.assertEqual(self.change_view(1, "last", one).alive, 4)
+            for name in self.names:
+                self.assertEqual(self.replicas(name), self.names[1:])
+                self.assertEqual(self.client().get(name, "k0"), "v")
+        self.cluster.advance(35)
+        self.assertFalse(self.node(0).group.replica.durable.vv)
+        self.assertRaises(BadRequest, self.change_view, 0, "last", FRESH)
+
+    def test_a_move_does_not_undo_a_removal_that_its_node_has_missed(self) -> None:
+        """It is refused during the partition, and until the views are equal again."""
+        self.start(4)
+        one, two, three, four = self.names
+        self.storm.weather.partition(0b1000)
+        self.change_view(3, "remove", two)
+        refused = self.assertRaises(NotServing, self.change_view, 0, "last", one)
+        self.assertIn(f"{four} does not answer", str(refused))
+        self.storm.weather.heal()
+        refused = self.assertRaises(NotServing, self.change_view, 0, "last", one)
+        self.assertIn(f"{four} has another view", str(refused))
+        self.cluster.advance(5)
+        self.change_view(0, "last", one)
+        self.assertEqual(self.node(3).members.view.order, (three, four, one))
 
     def test_changes_that_are_none_change_nothing(self) -> None:
         """To add a member or remove a former one is well; other nonsense is not."""

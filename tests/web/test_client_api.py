@@ -127,7 +127,11 @@ class SuccessTests(ClientApiTestCase):
 
     def test_update_view(self) -> None:
         """Both spellings of the path change the view, with a form or with JSON."""
-        for path, kind in [("update_view", "add"), ("update-view", "remove")]:
+        for path, kind in [
+            ("update_view", "add"),
+            ("update-view", "remove"),
+            ("update_view", "last"),
+        ]:
             for body, type_ in [
                 ("ip_port=10.0.0.22:8080", FORM),
                 ("ip_port=10.0.0.22%3A8080", FORM),

@@ -1,17 +1,18 @@
 """
-Changes of a node's view: joining the views of peers, adding and removing members (R16).
+Changes of a node's view: joining the views of peers, and changing its members (R16).
 
 Nothing here sends messages or waits; for ``update_view``, ``requests.view`` does.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from twisted.logger import Logger
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.errors import BadRequest, NotServing
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.state import ReplicaState
 from twisted_kvs.core.view import ReplicaCount, View, may_adopt
@@ -121,6 +122,37 @@ class ViewChanges:
         """
         self.check_removable(name)
         return self._change(self._members.view.change(name, present=False))
+
+    def put_last(self, name: Name, theirs: Mapping[Name, View]) -> ViewChange | None:
+        """
+        Move a member to the end of the order.
+
+        A move would undo a removal with a smaller n.  No member has made one, or will
+        make one, if all have the view of this node.
+
+        :param theirs: the views that other members have just sent.
+        :raises BadRequest: if it is no member; nothing is changed.
+        :raises NotServing: if a member has sent no view, or another one; nothing is
+            changed.
+        """
+        members, mine = self._members, self._members.view
+        if name not in mine.members:
+            raise BadRequest(f"{name} is not a member; members: {_list(mine)}")
+        view = mine.put_last(name)
+        if view is mine:
+            return None
+        for peer in sorted(members.peers):
+            if peer not in theirs:
+                raise NotServing(
+                    f"{name} was not moved, as the member {peer} does not answer; "
+                    "repeat the request when it does, or remove it first"
+                )
+            if theirs[peer] != mine:
+                raise NotServing(
+                    f"{name} was not moved, as the member {peer} has another view; "
+                    "repeat the request in a moment"
+                )
+        return self._change(view)
 
     def check_removable(self, name: Name) -> None:
         """:raises BadRequest: if it is the last member, or never was one."""

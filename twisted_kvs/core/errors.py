@@ -157,7 +157,7 @@ class SlowDisk(Unanswered):
 
 
 class NotServing(KVSError):
-    """This node has not joined yet, or cannot check a condition; ask another node."""
+    """This node has not joined yet, or cannot check a condition or move a member."""
 
     code = "not_serving"
     status = 503

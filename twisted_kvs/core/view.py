@@ -29,8 +29,8 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """What a view says about one name."""
 
     n: _Natural
-    """When the name was last added or removed; the greater wins, at a tie removed
-    wins."""
+    """When the name was last added, moved or removed; the greater wins, at a tie
+    removed wins."""
     present: bool
     """False after a removal."""
     first: tuple[_Natural, _Natural]
@@ -91,7 +91,7 @@ class View:
     @cached_property
     def order(self) -> tuple[Name, ...]:
         """
-        The members, the longest present first.
+        The members, in the order in which they were added or put last.
 
         New and returning members come last, so they displace no replica.
         """
@@ -134,6 +134,21 @@ class View:
         """
         if (name in self.members) == present or self.members == {name}:
             return self
+        return self._with(name, present=present)
+
+    def put_last(self, name: Name) -> View:
+        """
+        Return a view with a member at the end of the order.
+
+        It counts as one change, so it loses against a removal of that member that was
+        made from the same view.
+
+        :returns: this object itself if the member is the last one already.
+        """
+        assert name in self.members
+        return self if self.order[-1] == name else self._with(name, present=True)
+
+    def _with(self, name: Name, *, present: bool) -> View:
         n = 1 + max((member.n for member in self._entries.values()), default=0)
         entries = dict(self._entries)
         for member in self.order:

@@ -125,8 +125,8 @@ PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
     ),
     "type": (
         "query",
-        {"type": "string", "enum": ["add", "remove"]},
-        "What to do with the node.",
+        {"type": "string", "enum": ["add", "remove", "last"]},
+        "What to do with the node; `last` moves a member to the end of the view.",
     ),
     "causal_payload": ("query", TOKEN, "In place of the header KVS-Causal-Payload."),
     "KVS-Causal-Payload": (
