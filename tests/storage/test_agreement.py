@@ -116,7 +116,7 @@ class _Far(_Writer):
         )
 
 
-class _TwoStores:
+class TwoStores:
     """One replica on both stores at once."""
 
     def __init__(self) -> None:
@@ -425,9 +425,10 @@ SMALL_STEPS = (
 )
 
 
-def _steps(
+def drawn_steps(
     kinds: tuple[str, ...] = STEPS,
 ) -> st.SearchStrategy[list[tuple[str, str, int, bool]]]:
+    """Draw the steps of a history."""
     step = st.tuples(
         st.sampled_from(kinds),
         st.sampled_from(KEYS),
@@ -441,7 +442,9 @@ class AgreementTests(SynchronousTestCase):
     """Runs both stores through drawn histories."""
 
     @settings(max_examples=settings().max_examples // 3)
-    @given(steps=_steps(), protocol=st.sampled_from((PROTOCOL_MIN, PROTOCOL_VERSION)))
+    @given(
+        steps=drawn_steps(), protocol=st.sampled_from((PROTOCOL_MIN, PROTOCOL_VERSION))
+    )
     def test_stores_agree_whatever_happens(
         self, steps: list[tuple[str, str, int, bool]], protocol: Protocol
     ) -> None:
@@ -449,7 +452,7 @@ class AgreementTests(SynchronousTestCase):
         self.agree(steps, protocol)
 
     @settings(max_examples=settings().max_examples // 3)
-    @given(steps=_steps(SMALL_STEPS))
+    @given(steps=drawn_steps(SMALL_STEPS))
     def test_stores_agree_on_small_commits(
         self, steps: list[tuple[str, str, int, bool]]
     ) -> None:
@@ -461,7 +464,7 @@ class AgreementTests(SynchronousTestCase):
         self, steps: list[tuple[str, str, int, bool]], protocol: Protocol
     ) -> None:
         """Run a history."""
-        stores = _TwoStores()
+        stores = TwoStores()
         stores.commits.protocol = protocol
         try:
             for what, key, number, flag in steps:

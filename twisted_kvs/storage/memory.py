@@ -37,7 +37,7 @@ from .api import (
     Storage,
     part_bytes,
 )
-from .memory_rows import ActorRows, Row, Rows
+from .memory_rows import ActorRows, Content, Row, Rows
 from .tally import Tally
 
 EXAMINED_PER_REMOVED = 20
@@ -52,10 +52,11 @@ class MemoryStorage(Storage):
     Its content lives as long as the object: it can be closed and opened again.
     """
 
-    def __init__(self, *, manual: bool = False) -> None:
+    def __init__(self, *, manual: bool = False, content: Content | None = None) -> None:
         """
         :param manual: whether commits become durable only when ``flush`` is called;
             otherwise they do at once.
+        :param content: what it has at first; its stages must be valid.
         """
         self._manual = manual
         self._state: ReplicaState | None = None
@@ -72,6 +73,12 @@ class MemoryStorage(Storage):
         self._snapshots: dict[MemorySnapshot, None] = {}
         self._waiting: tuple[Commit, Deferred[CommitResult]] | None = None
         self._failures: list[BaseException] = []
+        if content is not None:
+            for row in content.rows:
+                self._add(row.version, row.stage)
+            self._state, self._tally = content.state, content.tally
+            self._valid_since = dict.fromkeys(self._tally.valid, self._tally.serial)
+            self._graves.update(content.graves)
 
     # Opening and closing.
 
@@ -90,6 +97,11 @@ class MemoryStorage(Storage):
         return succeed(None)
 
     # For simulations.
+
+    @property
+    def content(self) -> Content:
+        rows = [row for of_key in self._keys.values() for row in of_key]
+        return Content(self._state, self._tally, rows, self._graves)
 
     @property
     def waiting(self) -> Commit | None:

@@ -8,16 +8,18 @@ rows is reused or released.
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
+from typing import NamedTuple
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.compaction import loses_by_range
-from twisted_kvs.core.state import Pasts
+from twisted_kvs.core.state import Pasts, ReplicaState
 from twisted_kvs.core.versions import Version
 
 from .api import STORED_COUNTER_MAX, Cursor
+from .tally import Tally
 
 _COUNTER_BITS = 43
 assert STORED_COUNTER_MAX == 2**_COUNTER_BITS - 1
@@ -33,6 +35,15 @@ class Row:
     stage: int
     since: int
     """Serial of the commit that made it visible; 0 while its stage is not valid."""
+
+
+class Content(NamedTuple):
+    """All that an in-memory store has durably."""
+
+    state: ReplicaState | None
+    tally: Tally
+    rows: Sequence[Row]
+    graves: Mapping[Dot, str]
 
 
 @dataclass(slots=True)
