@@ -28,7 +28,7 @@ from twisted.trial.unittest import FailTest, SynchronousTestCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.service.options import directory_name
 
-from .asking import Answer, is_replica, status
+from .asking import Answer, ask, status
 from .timing import PATIENCE_S, TIMED, limit_s
 from .yardstick import Yardstick
 
@@ -189,8 +189,8 @@ class NodeProcess:
                 f"{self.name} ended:\n{self.tail()}"
             )
             with self.place.inside():
-                is_replica(self.at)
-            return True
+                # A machine with groups answers 503 until all of them have started.
+                return ask(self.at, "GET", "/kv-store/get_node_details").status != 503
 
         wait_until(f"{self.name} answers", look, START_S)
 

@@ -71,6 +71,8 @@ class Wiring:
     certificates: Certificates | None
     """None: connections are in plain text."""
     complaints: Complaints
+    port_offset: int
+    """How far above the port in its name a peer listens."""
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -214,6 +216,7 @@ class Conversation:
 
     async def _connect_within(self, limit_s: float) -> PeerConnection:
         host, port = split_name(self._question.peer)
+        port += self._wiring.port_offset
         addresses = self._wiring.addresses
         problem = "the host name has no address"
         for address in await addresses.find(host):

@@ -81,6 +81,7 @@ class TreqTransport:
         settings: Settings,
         lookup: Lookup | None = None,
         certificates: Certificates | None = None,
+        port_offset: int = 0,
     ) -> None:
         """
         Prepare the transport; no connection is made yet.
@@ -92,6 +93,7 @@ class TreqTransport:
         :param settings: has the time limits.
         :param lookup: resolves host names; by default the operating system does.
         :param certificates: for TLS; None: plain text.
+        :param port_offset: how far above the ports in their names the peers listen.
         """
         self._reactor = reactor
         self._codec = codec
@@ -112,6 +114,7 @@ class TreqTransport:
             traffic=self.traffic,
             certificates=certificates,
             complaints=Complaints(reactor),
+            port_offset=port_offset,
         )
         self._peers: dict[Name, _Peer] = {}
         self._closed = False

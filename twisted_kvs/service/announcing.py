@@ -51,7 +51,7 @@ def _default_name(
     me: Name, endpoint: str, is_own: Callable[[str], bool]
 ) -> Name | None:
     """Return the node's IP address with the port of the endpoint, if that has it."""
-    address = _address_of(endpoint)
+    address = address_of(endpoint)
     # Clients may be unable to resolve a host name that the nodes resolve.
     if address is None or not is_ip(me):
         return None
@@ -66,16 +66,17 @@ def _default_name(
 
 def show_endpoint(endpoint: str) -> str:
     """Return a TCP endpoint as ``ip:port``, and any other one as it is."""
-    address = _address_of(endpoint)
+    address = address_of(endpoint)
     if address is None:
         return endpoint
     listens, port = address
     return f"[{listens}]:{port}" if listens.version == 6 else f"{listens}:{port}"
 
 
-def _address_of(
+def address_of(
     endpoint: str,
 ) -> tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, str] | None:
+    """Return the address and the port of a TCP endpoint; None for any other one."""
     port, interface = _PORT.match(endpoint), _INTERFACE.search(endpoint)
     if port is None:
         return None

@@ -32,11 +32,13 @@ from twisted.logger import (
     ILogObserver,
     LegacyLogObserverWrapper,
     LogEvent,
+    Logger,
     LogLevel,
     LogLevelFilterPredicate,
     PredicateResult,
     eventAsText,
     formatTime,
+    globalLogPublisher,
 )
 from twisted.python.components import Componentized
 from twisted.python.failure import Failure
@@ -134,9 +136,10 @@ def as_text(event: LogEvent) -> str:
     """
     said = f"{_time(event)} {_level(event):8} {_logger(event)}: {_said(event)}\n"
     failure = event.get("log_failure")
-    if failure is None:
+    traceback = event.get("log_traceback") if failure is None else _traceback(failure)
+    if traceback is None:
         return said
-    lines = _traceback(failure).rstrip("\n").split("\n")
+    lines = traceback.rstrip("\n").split("\n")
     return said + "".join(f"\t{line.translate(_CONTROLS)}\n" for line in lines)
 
 
@@ -168,7 +171,32 @@ def as_json(event: LogEvent) -> str:
     if failure is not None:
         written["error"] = _error(failure)
         written["traceback"] = _traceback(failure)
+    elif event.get("log_traceback"):
+        written |= {"error": event["log_error"], "traceback": event["log_traceback"]}
     return json.dumps(written) + "\n"
+
+
+def emit_json(line: str, group: int) -> None:
+    """Log what the process of a group has written: by ``as_json``, or any text."""
+    try:
+        found = json.loads(line)
+        level, namespace = LogLevel.levelWithName(found["level"]), found["logger"]
+        at = datetime.fromisoformat(found["time"]).timestamp()
+    except (ValueError, TypeError, KeyError):
+        Logger("stderr").error("group {group}: {line}", group=group, line=line)
+        return
+    event = {
+        **found.get("fields", {}),
+        "group": group,
+        "_said": found["message"],
+        "log_format": "group {group}: {_said}",
+        "log_level": level,
+        "log_namespace": namespace,
+        "log_time": at,
+        "log_error": found.get("error"),
+        "log_traceback": found.get("traceback"),
+    }
+    globalLogPublisher(event)
 
 
 def _time(event: LogEvent) -> str:

@@ -159,6 +159,13 @@ CORS_ORIGINS = Variable(
     "web origins whose pages may use this node from a browser, comma-separated, such "
     "as https://app.example; * for all (default: none)",
 )
+GROUPS = Variable(
+    "groups",
+    "KVS_GROUPS",
+    "1, 2, 4, 8 or 16, the same on all nodes: divide the keys among so many processes, "
+    "which use the ports above this node's; it can be raised, but not lowered "
+    "(default: 1)",
+)
 SPREAD = Variable(
     "spread",
     "KVS_SPREAD",
@@ -187,7 +194,7 @@ LOG_REQUESTS = Variable(
 SECRET = "KVS_SECRET"  # noqa: S105 - the name of the variable
 VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
-    *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS),
+    *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS),
     *(TLS_CERT, TLS_KEY, TLS_CA, TLS),
     *(LOG_FORMAT, LOG_LEVEL),
 )

@@ -9,12 +9,13 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Callable, Mapping
+from functools import partial
 
 import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.causality import Actor, actor_name
-from twisted_kvs.core.databases import in_words
+from twisted_kvs.core.databases import in_words, is_marked
 from twisted_kvs.core.errors import (
     ConditionFailed,
     KVSError,
@@ -22,7 +23,7 @@ from twisted_kvs.core.errors import (
     NotFound,
     Unauthorized,
 )
-from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
     Following,
@@ -51,6 +52,7 @@ from .commands import Planned, results_of
 from .database_lists import list_database
 from .feed import LINES, FeedLines
 from .kinds import show
+from .load_target import LoadTarget
 
 INERT = (
     ("Content-Security-Policy", "default-src 'none'; sandbox"),
@@ -106,10 +108,17 @@ class Answers:
         self._node = node
         self._header_bytes_max = node.settings.payload_header_sent_bytes_max
         self._header_bytes_accepted = node.settings.payload_header_bytes_max
-        self._tokens = node.tokens
+        self._encode = node.tokens.encode
         self._lines = FeedLines(node.tokens)
+        self._first = self
         self.stale = 0
         """How many answers were flagged as stale."""
+
+    def completing(self, complete: Callable[[str], str]) -> Answers:
+        """Return the answers for a client whose token has further parts (G5)."""
+        answers, encode = object.__new__(Answers), self._encode
+        vars(answers).update(vars(self), _encode=lambda found: complete(encode(found)))
+        return answers
 
     def get(
         self, key: str, payload: Payload, options: RequestOptions = NO_OPTIONS
@@ -123,7 +132,7 @@ class Answers:
     def _got(
         self, found: Result, key: str, payload: Payload, options: RequestOptions
     ) -> Answer | Deferred[Answer]:
-        if options.unless and not self._fits(self._tokens.encode(found.payload)):
+        if options.unless and not self._fits(self._encode(found.payload)):
             # There is no 304 then, and a replica may have left out the value.
             return self.get(key, payload, msgspec.structs.replace(options, unless=()))
         return self.write(found, Operation.GET, (Write(key),), options)
@@ -148,8 +157,21 @@ class Answers:
 
     async def list_database(self, payload: Payload, options: RequestOptions) -> Answer:
         """List the names in the database of a marked prefix: 200."""
-        found = await list_database(self._node.reads, payload, options)
+        look = partial(self._node.reads.look, Operation.KEYS, "")
+        found = await list_database(look, payload, options)
         return self.write(found, Operation.KEYS, (), options)
+
+    async def list_groups(self, keys: LoadTarget, options: RequestOptions) -> Answer:
+        """List the keys of all groups: 200."""
+        found: Result
+        if is_marked(options.selection.prefix):
+            found = await list_database(
+                lambda _, asked: keys.look(asked), EMPTY_PAYLOAD, options
+            )
+        else:
+            found = await keys.look(options)
+        answers = self.completing(lambda _: keys.token())
+        return answers.write(found, Operation.KEYS, (), options)
 
     def change(
         self,
@@ -183,7 +205,7 @@ class Answers:
             return self._of_refusal(result, detailed=True)
         assert isinstance(result, Replied | Changed), result
         results = results_of(result.replies[0])
-        token = self._tokens.encode(result.payload)
+        token = self._encode(result.payload)
         if isinstance(results, KVSError):
             status, body, _, _ = error_answer(results, detailed=True)
             return Answer(status, body, tuple(self._headers(result, token, alone=True)))
@@ -219,7 +241,7 @@ class Answers:
                 return self._of_refusal(result, detailed=detailed)
             case Followed():
                 return Answer(200, self._lines.of(result), (), LINES)
-        token = self._tokens.encode(result.payload)
+        token = self._encode(result.payload)
         body: object
         if isinstance(result, Examined):
             body = versions_of(result, token, options.dot)
@@ -229,7 +251,7 @@ class Answers:
         return Answer(200, to_json(body), tuple(self._headers(result, token)))
 
     def _of_read(self, key: str, read: Read, options: RequestOptions) -> Answer:
-        token, version = self._tokens.encode(read.payload), read.version
+        token, version = self._encode(read.payload), read.version
         unchanged = (
             bool(options.unless)
             and meets(read.etag, options.unless)
@@ -268,7 +290,7 @@ class Answers:
     def _of_change(
         self, change: Changed, operation: Operation, writes: tuple[Write, ...]
     ) -> Answer:
-        token, done = self._tokens.encode(change.payload), change.executed
+        token, done = self._encode(change.payload), change.executed
         headers = self._headers(change, token)
         if done is None:
             body = (
@@ -300,7 +322,7 @@ class Answers:
             headers.append(("KVS-Repeated", "true"))
 
     def _of_refusal(self, refusal: Rejected, *, detailed: bool) -> Answer:
-        token = self._tokens.encode(refusal.payload)
+        token = self._encode(refusal.payload)
         status, body, headers, _ = error_answer(refusal.error, detailed=detailed)
         headers = (*self._headers(refusal, token, alone=True), *headers)
         if refusal.etag:
@@ -326,7 +348,7 @@ class Answers:
         limit = self._header_bytes_accepted if alone else self._header_bytes_max
         headers = [("KVS-Causal-Payload", token)] if 0 < len(token) <= limit else []
         if not result.fresh:
-            self.stale += 1
+            self._first.stale += 1
             headers.append(("KVS-Stale", "true"))
         if result.staleness_s is not None:
             headers.append(("KVS-Staleness", _staleness(result.staleness_s)))

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 from msgspec.structs import replace
 
 from twisted_kvs.core.databases import is_marked, ranges_of
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.requests import Operation, RequestOptions
+from twisted_kvs.core.requests import RequestOptions
 from twisted_kvs.core.results import Listed, Result
-from twisted_kvs.requests.reads import ReadRequests
 
 from .names import cursor_of
 
@@ -17,9 +18,15 @@ _BETWEEN = "\x1f"
 
 
 async def list_database(
-    reads: ReadRequests, payload: Payload, options: RequestOptions
+    look: Callable[[Payload, RequestOptions], Awaitable[Result]],
+    payload: Payload,
+    options: RequestOptions,
 ) -> Result:
-    """Return one page for a selection with a marked prefix; ``next`` is a cursor."""
+    """
+    Return one page for a selection with a marked prefix; ``next`` is a cursor.
+
+    :param look: returns a page of one range.
+    """
     wanted = options.selection
     prefixes = ranges_of(wanted.prefix)
     if wanted.after >= _BETWEEN:
@@ -32,9 +39,7 @@ async def list_database(
             break
         after = wanted.after if is_marked(wanted.after) == is_marked(prefix) else ""
         selection = replace(wanted, prefix=prefix, after=after, limit=room)
-        found = await reads.look(
-            Operation.KEYS, "", page.payload, replace(options, selection=selection)
-        )
+        found = await look(page.payload, replace(options, selection=selection))
         if not isinstance(found, Listed):
             return found
         page = replace(

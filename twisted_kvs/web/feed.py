@@ -13,10 +13,11 @@ from twisted_kvs.requests.tokens import ClientTokens
 from twisted_kvs.requests.watching import Watch
 
 from .api import Stream
-from .bodies import CheckpointLine, ResetLine, line_of
+from .bodies import CheckpointLine, ResetLine, line_of, to_json
 
 LINES = "application/x-ndjson"
 _encode = msgspec.json.Encoder().encode
+_RESET = to_json(ResetLine())
 
 
 class FeedLines:
@@ -25,6 +26,9 @@ class FeedLines:
     def __init__(self, tokens: ClientTokens) -> None:
         self._tokens = tokens
         self._texts: WeakKeyDictionary[Followed, bytes] = WeakKeyDictionary()
+        self._parts: WeakKeyDictionary[Followed, tuple[bytes, CheckpointLine]] = (
+            WeakKeyDictionary()
+        )
 
     def stream(self, watch: Watch) -> Stream:
         return Stream(_Pages(watch, self.of), LINES)
@@ -33,22 +37,30 @@ class FeedLines:
         """Return the lines of a page; the last one is its checkpoint."""
         text = self._texts.get(page)
         if text is None:
-            text = self._texts[page] = self._write(page)
+            keys, end = self._write(page)
+            text = self._texts[page] = _RESET * page.reset + keys + to_json(end)
         return text
 
-    def _write(self, page: Followed) -> bytes:
-        lines = [_encode(ResetLine())] if page.reset else []
-        for entry in page.entries:
-            line = _encode(line_of(entry))
+    def parts_of(self, page: Followed) -> tuple[bytes, CheckpointLine]:
+        """Return the lines about the keys of a page, and its checkpoint."""
+        parts = self._parts.get(page)
+        if parts is None:
+            parts = self._parts[page] = self._write(page)
+        return parts
+
+    def _write(self, page: Followed) -> tuple[bytes, CheckpointLine]:
+        lines = [
             # Only between the parts of a stored value: in texts they are escaped.
-            lines.append(line.replace(b"\n", b" ").replace(b"\r", b" "))
+            _encode(line_of(entry)).replace(b"\n", b" ").replace(b"\r", b" ")
+            for entry in page.entries
+        ]
         end = CheckpointLine(
             checkpoint=page.checkpoint,
             live=page.live,
             causal_payload=self._tokens.encode(page.payload),
             stale=msgspec.UNSET if page.fresh else True,
         )
-        return b"\n".join([*lines, _encode(end), b""])
+        return b"\n".join([*lines, b""]), end
 
 
 class _Pages(NamedTuple):

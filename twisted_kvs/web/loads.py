@@ -18,18 +18,14 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 import msgspec
-from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
+from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, gatherResults
 from twisted.internet.defer import TimeoutError as LockTimeoutError
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_kvs.commands.keyspace import not_updated
 from twisted_kvs.core.access_tokens import AccessToken
-from twisted_kvs.core.causality import actor_name
-from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import (
-    BadRequest,
     ConditionFailed,
     InternalError,
     KVSError,
@@ -37,27 +33,22 @@ from twisted_kvs.core.errors import (
     TooLarge,
 )
 from twisted_kvs.core.merging.draft import ITEMS_MAX
-from twisted_kvs.core.payload import Payload, join_payloads
-from twisted_kvs.core.protocol import ALL_PROTOCOL, STEPS_PROTOCOL
 from twisted_kvs.core.requests import (
     KEYS_MAX,
-    NOTHING_TO_DELETE,
     WRITES_MAX,
     Hidden,
-    Operation,
     RequestOptions,
     Selection,
     Write,
 )
-from twisted_kvs.core.results import Changed, Listed, Rejected
-from twisted_kvs.core.values import merges
-from twisted_kvs.node import Node
+from twisted_kvs.core.settings import Settings
 
 from .answers import error_answer
 from .api import Answer
 from .batches import count_items
 from .bodies import Loaded, to_json
 from .bulk_lines import LINE_BYTES_MAX, LineSplitter, check_line_nesting, parse_line
+from .load_target import LoadTarget
 from .port.incoming import IncomingBody
 
 BATCH_BYTES = 2**20
@@ -89,7 +80,7 @@ class _Batch:
         self.versions = self.size = self.items = 0
         self.until = 0.0
         """How long it waits for more lines."""
-        self.written: Deferred[None] | None = None
+        self.written: Deferred[list[None]] | None = None
 
     def takes(self, write: Write, *, versions: int, size: int, items: int) -> bool:
         """Return whether one more line fits."""
@@ -106,12 +97,12 @@ class Load:
 
     def __init__(
         self,
-        node: Node,
+        target: LoadTarget,
         clock: IReactorTime,
         body: IncomingBody,
         *,
         wall_us: Callable[[], int],
-        payload: Payload,
+        settings: Settings,
         token: AccessToken | None,
         only_new: bool,
         client_left: Callable[[], bool],
@@ -119,15 +110,12 @@ class Load:
     ) -> None:
         """
         :param wall_us: wall clock; a value that has expired counts as a deletion.
-        :param payload: of the client: all writes come after it.
         :param token: must allow all keys; None: the client needs none.
         :param only_new: whether to skip keys that have a value of another writer.
         :param long_line: of this node; held while a load has a long line.
         """
-        self._node, self._clock, self._body = node, clock, body
-        self._wall_us = wall_us
-        self._payload = payload
-        """Covers everything that was written, too."""
+        self._target, self._clock, self._body = target, clock, body
+        self._wall_us, self._settings = wall_us, settings
         self._token, self._only_new = token, only_new
         self._client_left = client_left
         self._long_line, self._has_long_line = long_line, False
@@ -141,7 +129,6 @@ class Load:
         self._own: set[tuple[int, int]] = set()
         """Node and time of each batch, if that is needed to know its writes again: some
         bytes for each."""
-        self._stale = False
 
     async def run(self) -> Answer:
         """Write everything, or as far as possible, and answer."""
@@ -158,7 +145,7 @@ class Load:
             await self._write_batch()
         await self._end_long_line()
         error = self._failed or error
-        token = self._node.tokens.encode(self._payload)
+        token = self._target.token()
         if error is None:
             loaded = Loaded(
                 lines=self._number,
@@ -175,17 +162,17 @@ class Load:
         return answer._replace(headers=(*self._flags(token), *answer.headers))
 
     def _flags(self, token: str) -> Iterator[tuple[str, str]]:
-        bytes_max = self._node.settings.payload_header_sent_bytes_max
+        bytes_max = self._settings.payload_header_sent_bytes_max
         if 0 < len(token) <= bytes_max:
             yield "KVS-Causal-Payload", token
-        if self._stale:
+        if self._target.stale:
             yield "KVS-Stale", "true"
 
     # Lines.
 
     async def _read(self) -> None:
         """Read to the end, or raise an error that names a line."""
-        splitter, usual = LineSplitter(), self._node.settings.body_bytes_max
+        splitter, usual = LineSplitter(), self._settings.body_bytes_max
         bytes_max = max(usual, LINE_BYTES_MAX)
         while True:
             limit_s = None
@@ -236,7 +223,7 @@ class Load:
             parsed = parse_line(
                 line,
                 first=number == 1,
-                value_bytes_max=self._node.settings.value_bytes_max,
+                value_bytes_max=self._settings.value_bytes_max,
             )
             if self._token is not None and parsed is not None:
                 self._token.check_key(parsed.write.key)
@@ -278,7 +265,9 @@ class Load:
         if self._failed is not None:
             raise self._failed
         if batch.writes:
-            batch.written = ensureDeferred(self._write(batch))
+            pieces = self._target.divide(tuple(batch.writes.values()))
+            writing = [ensureDeferred(self._write(batch, some)) for some in pieces]
+            batch.written = gatherResults(writing, consumeErrors=True)
             self._in_flight.append(batch)
 
     async def _wait(self, in_flight: int) -> None:
@@ -287,16 +276,15 @@ class Load:
             assert written is not None
             await written
 
-    async def _write(self, batch: _Batch) -> None:
+    async def _write(self, batch: _Batch, writes: tuple[Write, ...]) -> None:
         try:
-            await self._try(batch)
+            await self._try(batch, writes)
         except KVSError as error:
             if self._failed is None or batch.first < (self._failed.at or 0):
                 self._failed = _at(batch.first, error)
 
-    async def _try(self, batch: _Batch) -> None:
-        """Write a batch; try again while the node is overloaded."""
-        writes: tuple[Write, ...] = tuple(batch.writes.values())
+    async def _try(self, batch: _Batch, writes: tuple[Write, ...]) -> None:
+        """Make writes of a batch; try again while the node is overloaded."""
         until, wait_s = self._clock.seconds() + RETRY_S, RETRY_FIRST_S
         chosen: tuple[Write, ...] | None = None
         while True:
@@ -331,40 +319,12 @@ class Load:
         name: str,
     ) -> None:
         hidden = {w.key: hidden[w.key] for w in writes if w.key in hidden}
-        omitted = 0
-        new = any(merges(write.value) or is_marked(write.key) for write in writes)
-        if hidden or new:
-            # A new node knows the version of its cluster only then (R29).
-            await self._node.forwarder.ready()
-            if new and self._node.forwarder.version < STEPS_PROTOCOL:
-                # Not 503: the load would try again for a long time.
-                raise BadRequest(str(not_updated()))
-            if self._node.forwarder.version < ALL_PROTOCOL:
-                hidden, omitted = {}, sum(map(len, hidden.values()))
-        options = RequestOptions(id=name, hidden=hidden or None)
-        result = await self._node.writes.change(
-            Operation.BATCH,
-            writes,
-            self._payload,
-            options,
-            client_left=self._client_left,
-        )
-        if isinstance(result, Rejected):
-            raise result.error
-        assert isinstance(result, Changed), result
-        self._stale |= not result.fresh
-        payload, done = result.payload, result.executed
-        written = 0
-        if done is not None:
-            written = len(writes) - done.statuses.count(NOTHING_TO_DELETE)
-            if self._only_new:
-                numbers = self._node.members.view.numbers
-                number = numbers.get(actor_name(done.first[0]), 0)
-                self._own.add((number, done.ts))
-        self._written += written
-        self._omitted += omitted
-        self._skipped += len(writes) - written
-        self._payload = join_payloads([self._payload, payload])
+        done = await self._target.change(writes, hidden, name)
+        if self._only_new and done.origin is not None:
+            self._own.add(done.origin)
+        self._written += done.versions
+        self._omitted += done.omitted
+        self._skipped += len(writes) - done.versions
 
     async def _choose(self, writes: tuple[Write, ...]) -> tuple[Write, ...]:
         """
@@ -377,11 +337,7 @@ class Load:
             some = writes[start : start + KEYS_MAX]
             keys = tuple(write.key for write in some)
             options = RequestOptions(selection=Selection(keys=keys, values=False))
-            result = await self._node.reads.look(
-                Operation.KEYS, "", self._payload, options
-            )
-            assert isinstance(result, Listed), result
-            self._stale |= not result.fresh
+            result = await self._target.look(options)
             found = {entry.key: entry for entry in result.entries}
             for write in some:
                 state = found[write.key]

@@ -24,6 +24,7 @@ from .port.client_gate import ClientGate
 from .port.request import HttpRequest
 from .port.site import Site
 from .routes import Operators, Routes
+from .siblings import Siblings, TokenParts
 from .status_api import describe
 
 
@@ -38,6 +39,8 @@ def make_port(
     origins: Sequence[str] = (),
     logs_requests: bool = False,
     certificates: Certificates | None = None,
+    parts: TokenParts | None = None,
+    siblings: Siblings | None = None,
 ) -> Site:
     """
     Return the site that listens on a node's port.
@@ -50,6 +53,7 @@ def make_port(
     :param certificates: for TLS; None: the port speaks plain HTTP only.
     :param origins: web origins whose pages may use the node; ``*``: all.
     :param auth_file: verifies the access tokens of clients; None: they need none.
+    :param parts: with ``siblings``, as for ``ClientApi``.
     """
     state = PortState(node.settings, node.runtime.clock)
 
@@ -80,7 +84,14 @@ def make_port(
         activity=activity.answer,
     )
     routes = Routes(
-        ClientApi(node, answers, node.runtime.clock, wall_us=node.runtime.wall_us),
+        ClientApi(
+            node,
+            answers,
+            node.runtime.clock,
+            wall_us=node.runtime.wall_us,
+            parts=parts,
+            siblings=siblings,
+        ),
         PeerApi(node, gate=gate),
         operators,
     )

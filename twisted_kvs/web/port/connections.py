@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Self
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.web.http import datetimeToString
@@ -38,6 +39,7 @@ class Connections(Port):
         certificates: Certificates | None = None,
         origins: Sequence[str] = (),
         logs_requests: bool = False,
+        line: str = "",
     ) -> None:
         """
         :param match: finds the route of a request.
@@ -46,7 +48,9 @@ class Connections(Port):
         :param certificates: for TLS; None: the port speaks plain HTTP only.
         :param origins: web origins whose pages may use the node; ``*``: all.
         :param logs_requests: whether to log each request of a client.
+        :param line: a header line for all answers.
         """
+        self._allowed, self._line = origins, line
         self._origins = Origins(origins) if origins else None
         if self._origins is not None:
             match = self._origins.answer_preflights(match)
@@ -55,7 +59,21 @@ class Connections(Port):
         self.gate, self.client_gate = gate, client_gate
         self.certificates, self.logs_requests = certificates, logs_requests
         self.date = ""
-        """The header line ``Date``, updated every second."""
+        """The header line ``Date``, updated every second, and ``line``."""
+
+    def beside(self, match: Match, line: str) -> Self:
+        """Return another port with other routes; the limits count for both."""
+        return type(self)(
+            match,
+            state=self.state,
+            gate=self.gate,
+            reactor=self.reactor,
+            client_gate=self.client_gate,
+            certificates=self.certificates,
+            origins=self._allowed,
+            logs_requests=self.logs_requests,
+            line=line,
+        )
 
     def admit(self, request: HttpRequest, connection: Seated, *, unread: bool) -> None:
         """
@@ -108,5 +126,5 @@ class Connections(Port):
 
     def sweep(self) -> None:
         """Check all connections, and update the date."""
-        self.date = f"Date: {datetimeToString().decode()}\r\n"
+        self.date = f"Date: {datetimeToString().decode()}\r\n{self._line}"
         super().sweep()

@@ -1,0 +1,53 @@
+"""
+The routes of a process that has siblings (G2).
+
+Both of its HTTP ports answer for all keys.  The public port also speaks for the whole
+machine where the group's own port speaks for the group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TypeAlias
+
+from twisted.internet.defer import Deferred
+
+from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.slots import slot_of_key
+from twisted_kvs.web.api import Answer
+from twisted_kvs.web.port.request import HttpRequest, Match, Route
+
+from .links import Links
+from .relay import relay
+
+OfMachine: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]
+"""Operations by path."""
+
+
+class Front:
+    """Finds the process that answers a request."""
+
+    def __init__(self, links: Links, match: Match, of_machine: OfMachine) -> None:
+        """:param match: finds the routes of this group."""
+        self._share, self._match, self._of_machine = links.share, match, of_machine
+        self._relays = [partial(relay, links, n) for n in range(links.share.groups)]
+
+    def match_own(self, request: HttpRequest) -> Route:
+        """Return the route of a request at the port of the group."""
+        route, key = self._match(request), request.key
+        if key and key not in RESERVED:
+            owner = self._share.owner(slot_of_key(key))
+            if owner != self._share.number:
+                return Route(self._relays[owner], *route[1:])
+        return route
+
+    def match_public(self, request: HttpRequest) -> Route:
+        """Return the route of a request at the port of the machine."""
+        route = self.match_own(request)
+        # A client may have escaped letters of a reserved name.
+        path = request.path
+        if request.key in RESERVED:
+            path = b"/kv-store/" + request.key.encode()
+        operation = self._of_machine.get(path)
+        return route if operation is None else route._replace(operation=operation)

@@ -1,0 +1,193 @@
+"""
+The ports, the directory, the keys and the first view of each group (G2).
+
+Invariant: a machine whose ports overlap or are taken is refused before its data
+directory is touched.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import combinations
+from pathlib import Path
+from typing import NamedTuple
+
+from twisted.internet.interfaces import IReactorCore
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.names import PORT_MAX, split_name
+from twisted_kvs.core.settings import MIB, Settings
+from twisted_kvs.core.view import Member, View
+from twisted_kvs.service.announcing import address_of
+from twisted_kvs.service.listening import (
+    BACKLOG,
+    endpoint,
+    find_endpoint,
+    find_redis_endpoint,
+)
+from twisted_kvs.service.options import Configuration
+from twisted_kvs.service.variables import (
+    GROUPS,
+    IN_CONTAINER,
+    IPPORT,
+    LISTEN,
+    REDIS_ANNOUNCE,
+    REDIS_LISTEN,
+    Variable,
+)
+from twisted_kvs.slots import Share
+
+from .splitting import directory_of
+
+BODY_BYTES_LEAST = 32 * MIB
+
+
+class PortRange(NamedTuple):
+    """Consecutive ports of one address."""
+
+    setting: Variable
+    interface: str
+    ports: range
+
+    def __str__(self) -> str:
+        return (
+            f"{self.setting.name} needs the ports {self.ports[0]} to {self.ports[-1]}"
+        )
+
+    def endpoint(self, offset: int) -> str:
+        return endpoint(self.interface, self.ports[offset])
+
+    def listen(self, port: int, *, shared: bool = False) -> socket.socket:
+        """
+        Return a listening socket, or raise ``BadConfiguration``.
+
+        :param shared: whether the kernel divides connections among all such sockets.
+        """
+        is_ipv6 = ":" in self.interface
+        try:
+            return socket.create_server(
+                (self.interface, port),
+                family=socket.AF_INET6 if is_ipv6 else socket.AF_INET,
+                backlog=BACKLOG,
+                reuse_port=shared,
+                dualstack_ipv6=self.interface == "::",
+            )
+        except OSError as error:
+            raise BadConfiguration(
+                f"{GROUPS.shown}: {self}, but the node cannot listen on {port} of "
+                f"{self.interface} ({str(error.strerror).partition(' (')[0]})"
+            ) from None
+
+
+class GroupLayout(NamedTuple):
+    """What the process of one group is started with."""
+
+    configuration: Configuration
+    """Name and VIEW are those of the machine."""
+    share: Share
+    http: PortRange
+    """Begins with the public port."""
+    redis: PortRange | None
+
+    def check_ports(self) -> None:
+        """Raise ``BadConfiguration`` unless all ports of the machine are free."""
+        for needed in filter(None, (self.http, self.redis)):
+            for port in needed.ports:
+                needed.listen(port).close()
+
+
+def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
+    """
+    Return the layout of each group.
+
+    :raises BadConfiguration: with one line, if ports overlap.
+    """
+    groups = machine.groups
+    _check_names([machine.me, *machine.first_view, *machine.join], groups)
+    setting = IPPORT if machine.listen in (None, IN_CONTAINER) else LISTEN
+    http = _ports(setting, find_endpoint(machine, reactor), 1 + groups)
+    redis_listen = find_redis_endpoint(machine, reactor)
+    redis = _ports(REDIS_LISTEN, redis_listen, groups) if redis_listen else None
+    if redis is not None and not {*http.ports}.isdisjoint(redis.ports):
+        raise BadConfiguration(
+            f"{GROUPS.shown}: got {groups}, so {http} and {redis}; expected ports that "
+            "do not overlap"
+        )
+    root, announced = machine.directory, machine.redis_announce
+    if announced is not None:
+        _check_last(REDIS_ANNOUNCE, split_name(announced)[1] + groups - 1)
+    return [
+        GroupLayout(
+            replace(
+                machine,
+                listen=http.endpoint(share.port_offset),
+                redis_listen=redis and redis.endpoint(share.number),
+                redis_announce=announced and _above(announced, share.number),
+                directory=root and str(directory_of(Path(root), share)),
+                secrets=machine.secrets.labelled(share.label),
+                warnings=() if share.number else machine.warnings,
+                settings=_divided(machine.settings, groups),
+            ),
+            share,
+            http,
+            redis,
+        )
+        for share in Share.all_of(groups)
+    ]
+
+
+def _ports(setting: Variable, listen: str, count: int) -> PortRange:
+    address = address_of(listen)
+    if address is None or not int(address[1]):
+        raise BadConfiguration(
+            f"{setting.shown}: got {listen!r}, expected a TCP port, because "
+            f"{GROUPS.name} needs the ports above it, too"
+        )
+    first = int(address[1])
+    _check_last(setting, first + count - 1)
+    return PortRange(setting, str(address[0]), range(first, first + count))
+
+
+def _check_last(setting: Variable, port: int) -> None:
+    if port > PORT_MAX:
+        raise BadConfiguration(
+            f"{setting.shown}: {GROUPS.name} needs the ports above it, up to {port}; "
+            f"expected at most {PORT_MAX}"
+        )
+
+
+def _check_names(names: Sequence[Name], groups: int) -> None:
+    for one, other in combinations(dict.fromkeys(names), 2):
+        (host, port), (other_host, other_port) = split_name(one), split_name(other)
+        if host == other_host and abs(port - other_port) <= groups:
+            raise BadConfiguration(
+                f"{GROUPS.shown}: got {groups}, so the ports of {one} and {other} "
+                f"overlap; expected at least {groups + 1} between nodes of one host"
+            )
+
+
+def _above(name: Name, offset: int) -> Name:
+    host, _, port = name.rpartition(":")
+    return Name(f"{host}:{int(port) + offset}")
+
+
+def _divided(settings: Settings, groups: int) -> Settings:
+    """Let the groups share the memory for request bodies, unless that limit is set."""
+    usual = Settings().body_bytes_in_flight_max
+    if settings.body_bytes_in_flight_max != usual:
+        return settings
+    least = max(BODY_BYTES_LEAST, settings.body_bytes_max)
+    return replace(settings, body_bytes_in_flight_max=max(usual // groups, least))
+
+
+def first_view(names: Sequence[Name], share: Share, k: int | None) -> View:
+    """Return VIEW, turned so that the groups have different replicas if they can."""
+    if k is None or k >= len(names):
+        return View.start(names)
+    entries = View.start(names).entries
+    turned = names[: share.number * k % len(names)]
+    # Not by changes of the view: their greater numbers would beat a later removal.
+    return View(entries | {x: Member(2, True, entries[x].first) for x in turned})

@@ -1,0 +1,179 @@
+"""
+Lists and bulk loads over all groups of a machine (G6).
+
+Invariant: a merged page leaves out no key up to its ``next``.  It shows each group at
+one moment, but not all at the same one.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple, TypeVar
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.errors import Overloaded, TooLarge
+from twisted_kvs.core.listing import PAGE_BYTES_MAX
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.requests import (
+    Hidden,
+    Operation,
+    RequestOptions,
+    Selection,
+    Write,
+)
+from twisted_kvs.core.results import Entry, Listed, Rejected
+from twisted_kvs.node import Node
+from twisted_kvs.slots import Share, slot_of_key
+from twisted_kvs.web.load_target import NodeTarget, Written
+
+from .links import Links, Procedure, gather
+from .parts import GroupParts
+
+_T = TypeVar("_T")
+
+
+class LoadedBatch(NamedTuple):
+    """The arguments of ``LoadTarget.change``, and the group's token."""
+
+    token: str
+    writes: tuple[Write, ...]
+    hidden: dict[str, tuple[Hidden, ...]]
+    name: str
+
+
+LOOK: Procedure[tuple[str, RequestOptions], tuple[Listed, str]] = Procedure(
+    "look", tuple[str, RequestOptions], tuple[Listed, str]
+)
+LOAD: Procedure[LoadedBatch, tuple[Written, str, bool]] = Procedure(
+    "load", LoadedBatch, tuple[Written, str, bool]
+)
+
+
+def serve_lists(links: Links, node: Node) -> None:
+    """Let all processes list and load the keys of this group."""
+
+    async def look(asked: tuple[str, RequestOptions]) -> tuple[Listed, str]:
+        token, options = asked
+        payload = node.payloads.decode(token)
+        found = await node.reads.look(Operation.KEYS, "", payload, options)
+        if isinstance(found, Rejected):
+            raise found.error
+        assert isinstance(found, Listed), found
+        return replace(found, payload=EMPTY_PAYLOAD), node.tokens.encode(found.payload)
+
+    async def load(batch: LoadedBatch) -> tuple[Written, str, bool]:
+        assert all(links.share.has(write.key) for write in batch.writes)
+        target = NodeTarget(node, node.payloads.decode(batch.token))
+        written = await target.change(batch.writes, batch.hidden, batch.name)
+        return written, target.token(), target.stale
+
+    links.serve(LOOK, look)
+    links.serve(LOAD, load)
+
+
+class AllGroups:
+    """The keys of all groups, for one list or load; it keeps the client's payload."""
+
+    def __init__(
+        self,
+        links: Links,
+        parts: GroupParts,
+        tokens: Sequence[str],
+        client_left: Callable[[], bool] = bool,
+    ) -> None:
+        """:raises KVSError: as ``GroupParts.cut`` does."""
+        self._links, self._parts, self._client_left = links, parts, client_left
+        self._tokens = parts.cut(tokens)
+        self.stale = False
+
+    def token(self) -> str:
+        return self._parts.glue(self._tokens)
+
+    def _advance(self, group: int, sent: str, received: str) -> None:
+        if (held := self._tokens.get(group, "")) != sent:
+            # Another batch of the load was answered meanwhile.
+            both = [self._parts.glue({group: one}) for one in (held, received)]
+            received = self._parts.cut(both).get(group, "")
+        self._tokens[group] = received or held
+
+    async def look(self, options: RequestOptions) -> Listed:
+        """Return a page of keys, without a payload."""
+        wanted, share = options.selection, self._links.share
+        asked = dict.fromkeys(range(share.groups), options)
+        if wanted.keys:
+            asked = {
+                group: replace(options, selection=replace(wanted, keys=keys))
+                for group, keys in _by_group(share, wanted.keys, str).items()
+            }
+        sent = {group: self._tokens.get(group, "") for group in asked}
+        calls = [self._links.call(n, LOOK, (sent[n], asked[n])) for n in asked]
+        found = dict(zip(asked, await gather(calls), strict=True))
+        for group, (_, token) in found.items():
+            self._advance(group, sent[group], token)
+        page = merge_pages([page for page, _ in found.values()], wanted)
+        self.stale |= not page.fresh
+        return page
+
+    def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
+        return _by_group(self._links.share, writes, lambda write: write.key).values()
+
+    async def change(
+        self,
+        writes: tuple[Write, ...],
+        hidden: Mapping[str, tuple[Hidden, ...]],
+        name: str,
+    ) -> Written:
+        if self._client_left():
+            raise Overloaded("the client no longer waits")
+        group = self._links.share.owner(slot_of_key(writes[0].key))
+        batch = LoadedBatch(self._tokens.get(group, ""), writes, dict(hidden), name)
+        written, token, stale = await self._links.call(group, LOAD, batch)
+        self._advance(group, batch.token, token)
+        self.stale |= stale
+        return written
+
+
+def _by_group(
+    share: Share, items: Iterable[_T], key_of: Callable[[_T], str]
+) -> dict[int, tuple[_T, ...]]:
+    found = defaultdict(list)
+    for item in items:
+        found[share.owner(slot_of_key(key_of(item)))].append(item)
+    return {group: tuple(some) for group, some in found.items()}
+
+
+def merge_pages(pages: Sequence[Listed], wanted: Selection) -> Listed:
+    """
+    Return one page for those of several groups.
+
+    :raises TooLarge: if the keys that are named do not fit into one.
+    """
+    entries = {entry.key: entry for page in pages for entry in page.entries}
+    folders = {folder for page in pages for folder in page.folders}
+    # Beyond the end of its page, a group may have keys that it has left out.
+    last = min((page.next for page in pages if page.next is not None), default=None)
+    names = wanted.keys or sorted(
+        name for name in {*entries, *folders} if last is None or name <= last
+    )
+    room = PAGE_BYTES_MAX
+    for at, name in enumerate(names):
+        room -= len(name) + len(entries.get(name, Entry(name)).value or b"")
+        if wanted.keys and at and room < 0:
+            raise TooLarge(
+                f"these keys have more than {PAGE_BYTES_MAX} bytes together, so ask "
+                "for fewer keys, or with values=false"
+            )
+        if not wanted.keys and at and (room < 0 or at == wanted.limit):
+            names, last = names[:at], names[at - 1]
+            break
+    ages = [page.staleness_s for page in pages if page.staleness_s is not None]
+    return Listed(
+        entries=[entries[name] for name in names if name in entries],
+        folders=[name for name in names if name in folders],
+        next=last,
+        payload=EMPTY_PAYLOAD,
+        fresh=all(page.fresh for page in pages),
+        staleness_s=max(ages, default=None),
+    )

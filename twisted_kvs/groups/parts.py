@@ -1,0 +1,118 @@
+"""
+Payloads and checkpoints with a part for each group (G5).
+
+A part is an ordinary token of its group, signed with the key of the group's label.  The
+whole is ``v2.`` or ``c2.``, and ``<label>.<packed>.<signature>`` for each part.
+
+Invariants: no part is lost or goes back.  A part from before a split becomes one for
+each of the groups that were cut from it.  A part of a finer label is never used: its
+dots must not enter a store that is still to be split.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
+
+from twisted_kvs.core.errors import NotServing
+from twisted_kvs.core.payload import Payload, PayloadCodec, join_payloads
+from twisted_kvs.core.secrets import Secrets
+from twisted_kvs.slots import COUNTS, Share
+
+PAYLOAD, CHECKPOINT = "v", "c"
+"""The letters with which tokens begin."""
+_LABELS = {str(label): label for label in range(2, 2 * COUNTS[-1])}
+_is_plain = re.compile(r"[A-Za-z0-9_.-]+").fullmatch
+"""Parts of other groups are handed back unverified, in headers and in JSON."""
+
+
+class GroupParts:
+    """Takes tokens apart and puts them together, for the process of one group."""
+
+    def __init__(self, share: Share, secrets: Secrets, own: PayloadCodec) -> None:
+        """:param own: the codec of this group."""
+        self._share, self._own = share, own
+        self._codec: Callable[[int], PayloadCodec] = lru_cache(2 * COUNTS[-1])(
+            lambda label: (
+                own if label == share.label else PayloadCodec(secrets.labelled(label))
+            )
+        )
+
+    def cut(self, tokens: Iterable[str]) -> dict[int, str]:
+        """
+        Return the join of payloads, as a token for each group that they name.
+
+        :raises KVSError: if one is invalid, or of a machine with more groups.
+        """
+        groups, parts = self._share.groups, {}
+        for token in tokens:
+            for label, part in _labelled(token, PAYLOAD):
+                if groups <= label < 2 * groups and label - groups not in parts:
+                    parts[label - groups] = part
+                    continue
+                payload = self._codec(label).decode(part)
+                for group in self._cut_from(label):
+                    codec = self._codec(groups + group)
+                    earlier = codec.decode(parts.get(group, ""))
+                    parts[group] = codec.encode(join_payloads([earlier, payload]))
+        return parts
+
+    def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
+        """Like ``cut``, for a checkpoint of a feed of keys with a prefix."""
+        parts = {}
+        for label, part in _labelled(token, CHECKPOINT):
+            checkpoint = self._codec(label).decode_checkpoint(part, prefix=prefix)
+            for group in self._cut_from(label):
+                codec = self._codec(self._share.groups + group)
+                parts[group] = codec.encode_checkpoint(checkpoint)
+        return parts
+
+    def _cut_from(self, label: int) -> list[int]:
+        groups = self._share.groups
+        if label >= 2 * groups:
+            raise NotServing(
+                f"the causal_payload or checkpoint is of a machine with "
+                f"{1 << (label.bit_length() - 1)} groups, but this one has {groups}; "
+                "ask a machine that has been split, see KVS_GROUPS"
+            )
+        return [one.number for one in Share.all_of(groups) if label in one.lineage]
+
+    def open(self, tokens: Iterable[str]) -> tuple[Payload, Callable[[str], str]]:
+        """
+        Return the payload for this group, and what makes its answer's token whole.
+
+        :raises KVSError: as ``cut`` does.
+        """
+        parts, number = self.cut(tokens), self._share.number
+        own = parts.get(number, "")
+
+        def complete(token: str) -> str:
+            return self.glue({**parts, number: token or own})
+
+        return self._own.decode(own), complete
+
+    def glue(self, parts: Mapping[int, str], letter: str = PAYLOAD) -> str:
+        """Return one token for those of the groups; empty if all of them are."""
+        groups = self._share.groups
+        if groups == 1:
+            return parts.get(0, "")
+        # The slice keeps the dot after "v1".
+        words = [
+            f".{groups + n}{part[2:]}" for n, part in sorted(parts.items()) if part
+        ]
+        return f"{letter}2{''.join(words)}" if words else ""
+
+
+def _labelled(token: str, letter: str) -> list[tuple[int, str]]:
+    """Return the labels and the parts of a token, unverified."""
+    words = token.split(".")
+    if words[0] == f"{letter}2" and len(words) % 3 == 1 and _is_plain(token):
+        found = [
+            (_LABELS.get(words[at], 0), f"{letter}1.{words[at + 1]}.{words[at + 2]}")
+            for at in range(1, min(len(words), 3 * COUNTS[-1] + 1), 3)
+        ]
+        if len(found) == len(words) // 3 > 0 and min(found)[0]:
+            return found
+    # Of a cluster without groups; the codec finds the words for anything else.
+    return [(1, token)] if token else []

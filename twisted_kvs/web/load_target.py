@@ -1,0 +1,117 @@
+"""Where a bulk load reads and writes: here at one node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple, Protocol
+
+from twisted_kvs.commands.keyspace import not_updated
+from twisted_kvs.core.causality import actor_name
+from twisted_kvs.core.databases import is_marked
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.payload import Payload, join_payloads
+from twisted_kvs.core.protocol import ALL_PROTOCOL, STEPS_PROTOCOL
+from twisted_kvs.core.requests import (
+    NOTHING_TO_DELETE,
+    Hidden,
+    Operation,
+    RequestOptions,
+    Write,
+)
+from twisted_kvs.core.results import Changed, Listed, Rejected
+from twisted_kvs.core.values import merges
+from twisted_kvs.node import Node
+
+
+class Written(NamedTuple):
+    """What a batch has done."""
+
+    versions: int
+    omitted: int
+    """Hidden versions that were left out."""
+    origin: tuple[int, int] | None
+    """Node and time of its versions, as a list shows them."""
+
+
+class LoadTarget(Protocol):
+    """Reads and writes keys for one client, and keeps its payload."""
+
+    stale: bool
+    """Whether a result was flagged."""
+
+    def token(self) -> str:
+        """Return a payload that covers the client's, and all that was written."""
+
+    def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
+        """Return writes in batches that ``change`` takes."""
+
+    async def look(self, options: RequestOptions) -> Listed:
+        """Return a page of keys."""
+
+    async def change(
+        self,
+        writes: tuple[Write, ...],
+        hidden: Mapping[str, tuple[Hidden, ...]],
+        name: str,
+    ) -> Written:
+        """Write a batch, once for each name; raise a ``KVSError`` if that fails."""
+
+
+class NodeTarget:
+    """The ``LoadTarget`` for the keys of a node."""
+
+    def __init__(
+        self,
+        node: Node,
+        payload: Payload,
+        client_left: Callable[[], bool] | None = None,
+    ) -> None:
+        self._node, self._payload, self._client_left = node, payload, client_left
+        self.stale = False
+
+    def token(self) -> str:
+        return self._node.tokens.encode(self._payload)
+
+    def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
+        return (writes,)
+
+    async def look(self, options: RequestOptions) -> Listed:
+        result = await self._node.reads.look(Operation.KEYS, "", self._payload, options)
+        assert isinstance(result, Listed), result
+        self.stale |= not result.fresh
+        return result
+
+    async def change(
+        self,
+        writes: tuple[Write, ...],
+        hidden: Mapping[str, tuple[Hidden, ...]],
+        name: str,
+    ) -> Written:
+        node, omitted = self._node, 0
+        new = any(merges(write.value) or is_marked(write.key) for write in writes)
+        if hidden or new:
+            # A new node knows the version of its cluster only then (R29).
+            await node.forwarder.ready()
+            if new and node.forwarder.version < STEPS_PROTOCOL:
+                # Not 503: the load would try again for a long time.
+                raise BadRequest(str(not_updated()))
+            if node.forwarder.version < ALL_PROTOCOL:
+                hidden, omitted = {}, sum(map(len, hidden.values()))
+        result = await node.writes.change(
+            Operation.BATCH,
+            writes,
+            self._payload,
+            RequestOptions(id=name, hidden=dict(hidden) or None),
+            client_left=self._client_left,
+        )
+        if isinstance(result, Rejected):
+            raise result.error
+        assert isinstance(result, Changed), result
+        self.stale |= not result.fresh
+        self._payload = join_payloads([self._payload, result.payload])
+        done = result.executed
+        if done is None:
+            return Written(0, omitted, None)
+        number = node.members.view.numbers.get(actor_name(done.first[0]), 0)
+        versions = len(writes) - done.statuses.count(NOTHING_TO_DELETE)
+        return Written(versions, omitted, (number, done.ts))
