@@ -39,7 +39,7 @@ _PROGRAM = (
 )
 
 
-class Child(ProcessProtocol):
+class GroupChild(ProcessProtocol):
     """The process of one group."""
 
     transport: Any
@@ -79,7 +79,7 @@ class Launcher(Service):
 
     def __init__(self, reactor: Any, layouts: Sequence[GroupLayout]) -> None:
         self._reactor, self._layouts = reactor, layouts
-        self._children: list[Child] = []
+        self._children: list[GroupChild] = []
         self._has_failed = False
 
     def startService(self) -> None:
@@ -108,7 +108,7 @@ class Launcher(Service):
                     files[a][LINK_FD + b] = near.fileno()
                     files[b][LINK_FD + a] = far.fileno()
                 for layout, given in zip(self._layouts, files, strict=True):
-                    child = Child(layout, self._ended)
+                    child = GroupChild(layout, self._ended)
                     self._reactor.spawnProcess(
                         child, command[0], command, env=environment, childFDs=given
                     )

@@ -69,7 +69,7 @@ class _Frame(msgspec.Struct, array_like=True, gc=False):
     content: msgspec.Raw
 
 
-class _Waiting(NamedTuple):
+class _OpenCall(NamedTuple):
     answered: Deferred[Any]
     procedure: Procedure[Any, Any]
     until: float
@@ -90,7 +90,7 @@ class Link(Protocol):
     def __init__(self, clock: IReactorTime, group: int, served: _Served) -> None:
         self._clock, self._group, self._served = clock, group, served
         self._numbers = count(1)
-        self._waiting: dict[int, _Waiting] = {}
+        self._waiting: dict[int, _OpenCall] = {}
         self._sweeping: IDelayedCall | None = None
         self._input = bytearray()
         self._output: list[_Frame] = []
@@ -118,7 +118,7 @@ class Link(Protocol):
         number, until = next(self._numbers), self._clock.seconds() + procedure.limit_s
         answered: Deferred[_R] = Deferred()
         self.send(number, procedure.name, argument)
-        self._waiting[number] = _Waiting(answered, procedure, until)
+        self._waiting[number] = _OpenCall(answered, procedure, until)
         if self._sweeping is None:
             self._sweeping = self._clock.callLater(SWEEP_S, self._sweep)
         return answered
@@ -165,7 +165,7 @@ class Link(Protocol):
                 elif waiting := self._waiting.pop(-frame.number, None):
                     self._take(frame, waiting)
 
-    def _take(self, frame: _Frame, waiting: _Waiting) -> None:
+    def _take(self, frame: _Frame, waiting: _OpenCall) -> None:
         if frame.name:
             message, at = _decode_error(frame.content)
             waiting.answered.errback(error_of(frame.name)(message, at=at))

@@ -26,7 +26,7 @@ from twisted_kvs.core.requests import (
 from twisted_kvs.core.results import Entry, Listed, Rejected
 from twisted_kvs.node import Node
 from twisted_kvs.slots import Share, slot_of_key
-from twisted_kvs.web.load_target import NodeTarget, Written
+from twisted_kvs.web.load_target import BatchResult, NodeTarget
 
 from .links import Links, Procedure, gather
 from .parts import GroupParts
@@ -46,8 +46,8 @@ class LoadedBatch(NamedTuple):
 LOOK: Procedure[tuple[str, RequestOptions], tuple[Listed, str]] = Procedure(
     "look", tuple[str, RequestOptions], tuple[Listed, str]
 )
-LOAD: Procedure[LoadedBatch, tuple[Written, str, bool]] = Procedure(
-    "load", LoadedBatch, tuple[Written, str, bool]
+LOAD: Procedure[LoadedBatch, tuple[BatchResult, str, bool]] = Procedure(
+    "load", LoadedBatch, tuple[BatchResult, str, bool]
 )
 
 
@@ -63,7 +63,7 @@ def serve_lists(links: Links, node: Node) -> None:
         assert isinstance(found, Listed), found
         return replace(found, payload=EMPTY_PAYLOAD), node.tokens.encode(found.payload)
 
-    async def load(batch: LoadedBatch) -> tuple[Written, str, bool]:
+    async def load(batch: LoadedBatch) -> tuple[BatchResult, str, bool]:
         assert all(links.share.has(write.key) for write in batch.writes)
         target = NodeTarget(node, node.payloads.decode(batch.token))
         written = await target.change(batch.writes, batch.hidden, batch.name)
@@ -124,7 +124,7 @@ class AllGroups:
         writes: tuple[Write, ...],
         hidden: Mapping[str, tuple[Hidden, ...]],
         name: str,
-    ) -> Written:
+    ) -> BatchResult:
         if self._client_left():
             raise Overloaded("the client no longer waits")
         group = self._links.share.owner(slot_of_key(writes[0].key))

@@ -23,7 +23,7 @@ from twisted_kvs.core.values import merges
 from twisted_kvs.node import Node
 
 
-class Written(NamedTuple):
+class BatchResult(NamedTuple):
     """What a batch has done."""
 
     versions: int
@@ -53,7 +53,7 @@ class LoadTarget(Protocol):
         writes: tuple[Write, ...],
         hidden: Mapping[str, tuple[Hidden, ...]],
         name: str,
-    ) -> Written:
+    ) -> BatchResult:
         """Write a batch, once for each name; raise a ``KVSError`` if that fails."""
 
 
@@ -86,7 +86,7 @@ class NodeTarget:
         writes: tuple[Write, ...],
         hidden: Mapping[str, tuple[Hidden, ...]],
         name: str,
-    ) -> Written:
+    ) -> BatchResult:
         node, omitted = self._node, 0
         new = any(merges(write.value) or is_marked(write.key) for write in writes)
         if hidden or new:
@@ -111,7 +111,7 @@ class NodeTarget:
         self._payload = join_payloads([self._payload, result.payload])
         done = result.executed
         if done is None:
-            return Written(0, omitted, None)
+            return BatchResult(0, omitted, None)
         number = node.members.view.numbers.get(actor_name(done.first[0]), 0)
         versions = len(writes) - done.statuses.count(NOTHING_TO_DELETE)
-        return Written(versions, omitted, (number, done.ts))
+        return BatchResult(versions, omitted, (number, done.ts))
