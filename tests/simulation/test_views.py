@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest, NotServing, Overloaded, Removed
+from twisted_kvs.core.messages import Standing
 from twisted_kvs.core.names import parse_name
 
 FRESH = parse_name("10.0.0.99:8080")
@@ -85,6 +86,16 @@ class ViewTests(ClusterCase):
         self.cluster.advance(35)
         self.assertFalse(self.node(0).group.replica.durable.vv)
         self.assertRaises(BadRequest, self.change_view, 0, "last", FRESH)
+
+    def test_no_node_catches_up_with_a_replica_that_was_moved(self) -> None:
+        """Found by `kvs simulate --groups`: it still said that it serves."""
+        self.start(3, k=1)
+        one, two, three = self.names
+        self.change_view(0, "last", one)
+        self.assertEqual(self.node(0).standing.level, Standing.LAGGING)
+        self.client().put(two, "k0", "v")
+        self.change_view(0, "last", two)
+        self.assertEqual(self.client().get(three, "k0"), "v")
 
     def test_a_move_does_not_undo_a_removal_that_its_node_has_missed(self) -> None:
         """It is refused during the partition, and until the views are equal again."""

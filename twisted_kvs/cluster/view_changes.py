@@ -29,6 +29,8 @@ class ViewChange(NamedTuple):
     """Whether this node was added, and so lacks what the members have written."""
     removed: bool
     """Whether other nodes were removed; they may have writes that no member has."""
+    moved: bool
+    """Whether members have changed places; a former replica may have later writes."""
 
 
 class ViewChanges:
@@ -173,6 +175,8 @@ class ViewChanges:
         # to catch up on.
         added = members.me not in mine.members and (by_peer or bool(mine.entries))
         removed = bool(mine.members - view.members - {members.me})
+        stayed = (mine.members & view.members).__contains__
+        moved = [*filter(stayed, mine.order)] != [*filter(stayed, view.order)]
         self._replica.membership.set_view(view, count)
         commit = self._replica.last_commit
         self._log.info(
@@ -190,7 +194,7 @@ class ViewChanges:
             )
         members.follow_view()
         joined = added and members.me in view.members
-        return ViewChange(commit, joined=joined, removed=removed)
+        return ViewChange(commit, joined=joined, removed=removed, moved=moved)
 
 
 def _list(view: View) -> str:

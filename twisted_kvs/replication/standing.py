@@ -197,7 +197,9 @@ class OwnStanding:
         self._group.forget_strangers()
         self._group.committer.kick()
         late = self.level is not Standing.SERVING and self._members.is_replica
-        if change.joined or (change.removed and late):
+        # At once, or its successor's successor would catch up with it.
+        demoted = change.moved and self.was_replica and not self._members.is_replica
+        if change.joined or demoted or (late and (change.removed or change.moved)):
             self.lag()
         self.settle()
 
@@ -223,8 +225,9 @@ class OwnStanding:
         """
         Set the level to lagging, and look for a serving replica.
 
-        Called after a start, a promotion, an addition to the view and a rollback.  All
-        members are asked at once, and removed ones that may have unique writes.
+        Called after a start, a promotion, an addition to the view, a move and a
+        rollback.  All members are asked at once, and removed ones that may have unique
+        writes.
         """
         members = self._members
         self.level = Standing.LAGGING
