@@ -11,6 +11,9 @@ import copy
 
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.feed import Feed
+from twisted_kvs.core.keys import NO_KEY
+from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.simulation.disk import SimulatedDisk
@@ -202,6 +205,29 @@ class ReturnTests(LostWriteCase):
         chain = self.cluster.disks[self.names[0]].versions("key")
         self.assertEqual({v.value for v in chain}, {b'"new"', b'"newer"'})
         self.assertEqual(self.shown("key"), {"newer"})
+
+    def test_the_last_seal_deletes_no_value(self) -> None:
+        """Found by `kvs simulate --groups`: with nothing to copy, it had the key -."""
+        self.start(3, lost_after_s=AFTER_S, leaving_s=AFTER_S)
+        gone, client = self.names[2], self.client()
+        for value in ("old", "kept"):
+            self.client().put(self.names[0], "-", value)
+        self.cluster.advance(5)
+        self.storm.weather.partition(0b100)
+        client.put(gone, "key", "lost")
+        self.storm.weather.restart(2)
+        self.client().put(gone, "key", "later")
+        client.put(self.names[0], "other", "names the lost write")
+        self.remove(gone)
+        self.come_back(gone)
+        self.assertEqual(self.storm.events["returned"], 1)
+        self.assertEqual(self.shown("-"), {"kept"})
+        self.assertEqual(self.shown("key"), {"later"})
+        replica = self.node(0).replica
+        since = Checkpoint("", replica.durable.horizon, replica.durable.vv)
+        self.assertNotIn(
+            NO_KEY, dict(Feed("", since).read(replica.chains, replica.durable).keys)
+        )
 
     def test_one_of_several_nodes_writes_again(self) -> None:
         """Else there would be as many copies of each write; here two sides part."""

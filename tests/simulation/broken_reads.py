@@ -220,7 +220,7 @@ READS = (
     Mutation(
         "R28",
         "what such writes had deleted is not removed elsewhere",
-        (("copied.returned.end(copied.key)", "assert copied.key"),),
+        (("copied.returned.end()", "assert copied"),),
     ),
     Mutation(
         "R28",

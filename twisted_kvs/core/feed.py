@@ -22,6 +22,7 @@ from typing import NamedTuple
 from .causality import Dot, VersionVector, join, leq, restrict
 from .cuts import below
 from .databases import FIRST_PLAIN, in_all_databases, is_marked, ranges_of
+from .keys import NO_KEY
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
 from .outcomes import Frontier
 from .payload import Checkpoint
@@ -231,6 +232,7 @@ class Feed:
             for dot, key in changes:
                 prefixes = self.prefixes if key >= self._least else self._marked
                 wanted = key.startswith(prefixes) and key not in page.keys
+                wanted = wanted and key != NO_KEY
                 # Values count even if the reader does not want them: they are read.
                 if wanted and not page.add(key, chains.durable(key), values=True):
                     return done if before is None else join(done, until(upto, before))

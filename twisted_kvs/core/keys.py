@@ -11,6 +11,8 @@ RESERVED = frozenset(
     {"get_node_details", "get_all_replicas", "update_view", "update-view"}
 )
 """Names that are no keys.  Add none: clients may have a value under any other name."""
+NO_KEY = "update_view"
+"""One of them, for a version that must not touch the key of any client (R28)."""
 
 
 def check_key(key: str) -> str:

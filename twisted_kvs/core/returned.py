@@ -11,6 +11,7 @@ from __future__ import annotations
 import random
 
 from .causality import VersionVector, join
+from .keys import NO_KEY
 from .replica import Replica
 from .versions import SEAL_TS, Version
 from .writers import Writer, Writers
@@ -57,19 +58,18 @@ class Returned:
             replica.add_concurrent(copies[-1])
         return copies
 
-    def end(self, key: str) -> None:
+    def end(self) -> None:
         """
         Let the others remove what these writes had deleted.
 
         Nothing may be left of such a delete here.  A seal that replaces nothing raises
         the floor, and so the others take a full join (R10).
-
-        :param key: any one.
         """
         replica, writer = self._replica, self._draw()
         # A push of it has a gap, so it comes with everything else that is here (R8).
         writer.counter = 1
-        seal = writer.mint((key, None, 0), ts=SEAL_TS, past=replica.applied.floor)
+        # Under a client's key it would replace the versions below the floor.
+        seal = writer.mint((NO_KEY, None, 0), ts=SEAL_TS, past=replica.applied.floor)
         replica.add_concurrent(seal)
         replica.raise_floor(seal.upto)
 

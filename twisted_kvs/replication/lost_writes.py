@@ -45,7 +45,6 @@ class _Copied(NamedTuple):
     cuts: VersionVector
     """Everything above these was written again."""
     returned: Returned
-    key: str
     at: float
 
 
@@ -136,7 +135,7 @@ class LostWrites:
             return  # The next beat tries again.
         await committer.durable(replica.last_commit)
         heard, upto = replica.cuts.heard, replica.durable.vv
-        done, last, key = below(upto, replica.cuts.new), None, "-"
+        done = below(upto, replica.cuts.new)
         returned = Returned(replica, self.runtime.rng)
         self._log.info("writing again what other nodes have given up")
         while True:
@@ -151,8 +150,7 @@ class LostWrites:
             if last is None:
                 break
             done = join(done, until(upto, last))
-        at = self.runtime.now()
-        self._copied = _Copied(heard, returned, key, at)
+        self._copied = _Copied(heard, returned, self.runtime.now())
 
     def _finish(self, copied: _Copied) -> None:
         """Take over the cuts, once other replicas have no reason to write again."""
@@ -165,7 +163,7 @@ class LostWrites:
             if name != members.me and group.of(name).cuts == cuts.known
         ):
             self._copied = None
-            copied.returned.end(copied.key)
+            copied.returned.end()
             cuts.take_over()
             group.clashed = False
             group.committer.kick()
