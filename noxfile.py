@@ -392,7 +392,8 @@ def kubernetes(session: nox.Session) -> None:
 def worst(session: nox.Session) -> None:
     """Kill nodes and cut their power; needs a C compiler."""
     switch = ("env", "KVS_WORST_TESTS=1", "KVS_POWER_CUTS=150")
-    paths = ("tests.process.worst.test_kills", "tests.process.worst.test_power_cut")
+    modules = ("test_kills", "test_power_cut", "test_split_power_cut")
+    paths = [f"tests.process.worst.{module}" for module in modules]
     run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *paths)
 
 

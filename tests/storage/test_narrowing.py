@@ -18,7 +18,7 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.storage import narrowing
 from twisted_kvs.storage.api import Storage
 from twisted_kvs.storage.directory import DATABASE_FILE
-from twisted_kvs.storage.narrowing import Keeps, narrow_database, narrow_memory
+from twisted_kvs.storage.narrowing import narrow_database, narrow_memory
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 
@@ -33,18 +33,21 @@ def store_in(directory: Path) -> SqliteStorage:
     )
 
 
-def narrowed(whole: Path, directory: Path, keeps: Keeps) -> SqliteStorage:
-    """Copy the closed store in a directory to a new one."""
-    store = store_in(directory)
-    store.open()
-    store.close()
+def narrowed(
+    whole: Path, places: list[Path], second: frozenset[str]
+) -> list[SqliteStorage]:
+    """Copy a closed store to two new directories; some keys go to the second."""
+    stores = [store_in(place) for place in places]
+    for store in stores:
+        store.open()
+        store.close()
     narrow_database(
         whole / DATABASE_FILE,
-        directory / DATABASE_FILE,
-        keeps,
-        on_progress=lambda rows: None,
+        [place / DATABASE_FILE for place in places],
+        place_of=second.__contains__,
+        on_progress=lambda versions: None,
     )
-    return store
+    return stores
 
 
 def run_sql(directory: Path, statement: str) -> list[tuple[object, ...]]:
@@ -108,10 +111,7 @@ class HalvesTests(SynchronousTestCase):
         stores.finish(replace(stores.commits.of(), burials=burials))
         stores.sqlite.close()
         places = [stores.directory / name for name in ("left", "right")]
-        on_disk = [
-            narrowed(stores.path, place, keys.__contains__)
-            for place, keys in zip(places, halves, strict=True)
-        ]
+        on_disk = narrowed(stores.path, places, halves[1])
         for place in places:
             query = "PRAGMA user_version"
             self.assertEqual(run_sql(place, query), run_sql(stores.path, query))
@@ -153,7 +153,8 @@ class DamagedOriginalTests(SynchronousTestCase):
 
     def narrow(self, damage: str) -> SqliteStorage:
         run_sql(self.whole, damage)
-        return narrowed(self.whole, Path(self.mktemp()), lambda key: key != "b")
+        places = [Path(self.mktemp()), Path(self.mktemp())]
+        return narrowed(self.whole, places, frozenset("b"))[0]
 
     def test_damaged_value_stays_damaged(self) -> None:
         """The copy notices it as the original does, so its node asks other replicas."""

@@ -13,7 +13,8 @@ It holds three files, and those that SQLite makes beside its database:
 
 Invariant: before anything is stored in the database, ``kvs.identity`` records that it
 exists.  So if one of the two files is missing, the store is known to be incomplete, and
-is not mistaken for a new one.  Both files contain the store's id.
+is not mistaken for a new one.  Both files contain the store's id.  A store that was
+*divided* into others keeps its identity, so that no program uses it or makes a new one.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ DATABASE_FILE = "kvs.sqlite"
 DIRECTORY_MODE = 0o700
 
 
-class Identity(msgspec.Struct, frozen=True, kw_only=True):
+class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The owner of a store; the content of ``kvs.identity``, as JSON."""
 
     format: int
@@ -51,6 +52,8 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     """Fingerprint of the secret that the node signed with at its last start."""
     made: bool
     """Whether the database exists; if not, nothing was stored yet."""
+    parts: int = 1
+    """Above one: so many other stores have the data, and the database is void."""
 
 
 class _Format(msgspec.Struct):
@@ -61,13 +64,19 @@ class StoreDirectory:
     """The data directory of one node."""
 
     def __init__(
-        self, path: Path, *, name: Name, fingerprints: tuple[str, ...]
+        self,
+        path: Path,
+        *,
+        name: Name,
+        fingerprints: tuple[str, ...],
+        may_be_divided: bool = False,
     ) -> None:
         """
         Remember the path; the directory is not accessed yet.
 
         :param name: of the node that wants to use the directory.
         :param fingerprints: of the node's secrets, the one that it signs with first.
+        :param may_be_divided: whether a store that was divided is accepted.
         """
         assert fingerprints
         # Absolute, because twistd changes its working directory later.
@@ -78,6 +87,7 @@ class StoreDirectory:
         self._identity_path = path / IDENTITY_FILE
         self._name = name
         self._fingerprints = fingerprints
+        self._may_be_divided = may_be_divided
         self._lock: int | None = None
         self._found: tuple[int, int] | None = None
         """Device and inode of the database; known after the first commit."""
@@ -98,6 +108,12 @@ class StoreDirectory:
             database = self.database.exists()
         except OSError as error:
             raise self._refused(error) from error
+        if identity is not None and identity.parts > 1:
+            if self._may_be_divided:
+                return identity
+            raise StoreRefused(
+                f"{self._identity_path}: was divided into {identity.parts} stores"
+            )
         made = identity is not None and identity.made
         if database and identity is None:
             raise StoreRefused(
@@ -152,6 +168,20 @@ class StoreDirectory:
                 if error.errno not in FULL:
                     raise self._refused(error) from error
                 self._outdated = identity
+
+    def divide(self, identity: Identity, parts: int) -> None:
+        """
+        Record in one durable step that other stores have the data from now on.
+
+        :raises OSError: if that fails; it may still have been recorded.
+        """
+        assert self._lock is not None
+        # Releases that do not know the field refuse this format.
+        self._write_identity(
+            msgspec.structs.replace(
+                identity, format=STORE_FORMAT, secret=self._fingerprints[0], parts=parts
+            )
+        )
 
     def hold(self) -> Identity | None:
         """

@@ -37,7 +37,7 @@ from .api import (
     Storage,
     part_bytes,
 )
-from .memory_rows import ActorRows, Content, Row, Rows
+from .memory_rows import ActorRows, Durable, Row, Rows
 from .tally import Tally
 
 EXAMINED_PER_REMOVED = 20
@@ -52,7 +52,7 @@ class MemoryStorage(Storage):
     Its content lives as long as the object: it can be closed and opened again.
     """
 
-    def __init__(self, *, manual: bool = False, content: Content | None = None) -> None:
+    def __init__(self, *, manual: bool = False, content: Durable | None = None) -> None:
         """
         :param manual: whether commits become durable only when ``flush`` is called;
             otherwise they do at once.
@@ -99,9 +99,9 @@ class MemoryStorage(Storage):
     # For simulations.
 
     @property
-    def content(self) -> Content:
+    def content(self) -> Durable:
         rows = [row for of_key in self._keys.values() for row in of_key]
-        return Content(self._state, self._tally, rows, self._graves)
+        return Durable(self._state, self._tally, rows, self._graves)
 
     @property
     def waiting(self) -> Commit | None:

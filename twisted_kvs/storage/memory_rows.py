@@ -37,7 +37,7 @@ class Row:
     """Serial of the commit that made it visible; 0 while its stage is not valid."""
 
 
-class Content(NamedTuple):
+class Durable(NamedTuple):
     """All that an in-memory store has durably."""
 
     state: ReplicaState | None

@@ -12,26 +12,28 @@ copied.  The copy of a database has the format of the original (R29).
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from pathlib import Path
-from typing import TypeAlias
 
 import msgspec
 
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.fence import Fence
+from twisted_kvs.core.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 
 from .faults import explain
 from .fresh import select_stored
 from .memory import MemoryStorage
-from .memory_rows import Content
+from .memory_rows import Durable
 from .rows import HASH_MASK
 from .schema import (
     START_BUSY_MS,
+    Record,
     bring_up_to_date,
     connect,
     decode_record,
@@ -40,22 +42,19 @@ from .schema import (
 )
 from .tally import ActiveFence, Tally
 
-Keeps: TypeAlias = Callable[[str], bool]
-"""Whether the copy gets a stored key."""
-
 SLICE_ROWS = 2000
 """The rows of one statement; the caller hears of the progress after each."""
 CACHE_KIB = 64 * 1024
-"""Keys reach their index in random order.  This holds that of about two million."""
+"""For all copies together: keys reach their index in random order."""
 
 _COLUMNS = "dot, CAST(key AS BLOB), key_hash, stage, hash"
 _SLICE = select_stored(_COLUMNS, "dot > ?1") + " ORDER BY dot LIMIT ?2"
-_GRAVES = "SELECT dot, key FROM gone"
 _AMONG = "IN (SELECT value FROM json_each(?1))"
-_COPY = " UNION ALL ".join(
+_ROWS = " UNION ALL ".join(
     f"SELECT * FROM whole.{table} WHERE dot {_AMONG}"  # noqa: S608  # constants
     for table in ("version", "fresh")
 )
+_LISTS = f"SELECT * FROM whole.listed WHERE stage {_AMONG}"  # noqa: S608  # constant
 
 
 class _Count:
@@ -88,11 +87,12 @@ class _Count:
 
 
 def narrow_memory(
-    whole: MemoryStorage, keeps: Keeps, *, manual: bool = False
+    whole: MemoryStorage, keeps: Callable[[str], bool], *, manual: bool = False
 ) -> MemoryStorage:
     """
     Return a copy of what a store has durably; call its ``open`` next.
 
+    :param keeps: whether the copy gets a stored key.
     :param manual: as for ``MemoryStorage``.
     """
     state, tally, rows, graves = whole.content
@@ -101,90 +101,124 @@ def narrow_memory(
     for row in rows:
         count.add(row.stage, row.hash)
     graves = {dot: key for dot, key in graves.items() if keeps(key)}
-    content = Content(state, count.tally(tally), rows, graves)
+    content = Durable(state, count.tally(tally), rows, graves)
     return MemoryStorage(manual=manual, content=content)
 
 
 def narrow_database(
-    whole: Path, empty: Path, keeps: Keeps, *, on_progress: Callable[[int], None]
+    whole: Path,
+    copies: Sequence[Path],
+    *,
+    place_of: Callable[[str], int],
+    on_progress: Callable[[int], None],
 ) -> None:
     """
-    Fill a new database from another one.  No store may have either of them open.
+    Fill new databases from one, which is read once; no store may have them open.
 
-    The copy is on disk when this returns.  After a failure or a crash it is useless,
-    and nothing shows that: give it its final name afterwards.
+    The copies are on disk when this returns.  After a failure or a crash they are
+    useless, and nothing shows that: give them their final names afterwards.
 
     :param whole: has passed ``look_over``.  It is upgraded as when a store opens it.
-    :param empty: made by ``create_database``.
-    :param on_progress: gets the number of rows examined since its last call; it may
-        raise to end the work.
+    :param copies: made by ``create_database``.
+    :param place_of: returns the index of the copy that gets a stored key.
+    :param on_progress: gets the number of versions copied since its last call.
     :raises DiskFull: if the disk is full.
     :raises StoreRefused: if ``whole`` is damaged, or the disk fails.
     """
     try:
-        with closing(connect(whole, busy_ms=START_BUSY_MS)) as source:
+        with ExitStack() as opened:
+            source = connect(whole, busy_ms=START_BUSY_MS)
+            opened.callback(source.close)
             bring_up_to_date(source)
-            with closing(sqlite3.connect(empty, isolation_level=None)) as copy:
-                # A journal would only take space: a failed copy is thrown away.
-                copy.execute("PRAGMA journal_mode = OFF")
-                copy.execute("PRAGMA synchronous = FULL")
-                copy.execute("PRAGMA fullfsync = 1")
-                copy.execute("PRAGMA temp_store = MEMORY")
-                copy.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-                copy.execute("ATTACH ? AS whole", (str(whole),))
-                copy.execute("BEGIN")
-                for examined in _fill(copy, source, keeps):
-                    on_progress(examined)
-                copy.execute("COMMIT")
+            parts = []
+            for path in copies:
+                connection = sqlite3.connect(path, isolation_level=None)
+                opened.callback(connection.close)
+                parts.append(_Copy(connection, whole, CACHE_KIB // len(copies)))
+            if stored := read_meta(source, "record"):
+                record = decode_record(stored)
+                for copied in _fill(source, record, parts, place_of):
+                    on_progress(copied)
+            for part in parts:
+                part.commit()
     except sqlite3.Error as error:
         unknown = StoreRefused(f"{whole}: cannot be copied: {error}")
         raise explain(error, whole) or unknown from error
 
 
+class _Copy:
+    """A new database, in the one transaction that fills it."""
+
+    def __init__(
+        self, connection: sqlite3.Connection, whole: Path, cache_kib: int
+    ) -> None:
+        self._execute = execute = connection.execute
+        self._count = _Count()
+        self._dots: list[int] = []
+        # A journal would only take space: a failed copy is thrown away.
+        execute("PRAGMA journal_mode = OFF")
+        execute("PRAGMA synchronous = FULL")
+        execute("PRAGMA fullfsync = 1")
+        execute("PRAGMA temp_store = MEMORY")
+        execute(f"PRAGMA cache_size = -{cache_kib}")
+        execute("ATTACH ? AS whole", (str(whole),))
+        execute("BEGIN")
+        (format_,) = execute("PRAGMA whole.user_version").fetchone()
+        execute(f"PRAGMA main.user_version = {format_}")
+        execute("INSERT INTO main.meta SELECT * FROM whole.meta WHERE name != 'store'")
+        execute("INSERT INTO main.actor SELECT * FROM whole.actor")
+
+    def add_grave(self, dot: int, key: str) -> None:
+        self._execute("INSERT INTO main.gone VALUES (?, ?)", (dot, key))
+
+    def add_row(self, dot: int, stage: int, version_hash: int) -> None:
+        """Choose a row for the next ``copy_rows``."""
+        self._dots.append(dot)
+        self._count.add(stage, version_hash)
+
+    def copy_rows(self) -> None:
+        self._execute(f"INSERT INTO main.version {_ROWS}", (json.dumps(self._dots),))
+        self._dots.clear()
+
+    def store_record(self, state: ReplicaState, whole: Tally) -> None:
+        fenced = json.dumps(list(whole.active_fences))
+        self._execute(f"INSERT INTO main.listed {_LISTS}", (fenced,))
+        record = msgspec.msgpack.encode(make_record(state, self._count.tally(whole)))
+        self._execute("UPDATE main.meta SET value = ? WHERE name = 'record'", (record,))
+
+    def commit(self) -> None:
+        self._execute("COMMIT")
+
+
 def _fill(
-    copy: sqlite3.Connection, source: sqlite3.Connection, keeps: Keeps
+    source: sqlite3.Connection,
+    record: Record,
+    copies: Sequence[_Copy],
+    place_of: Callable[[str], int],
 ) -> Iterator[int]:
-    """Copy everything; yield how many rows each slice has examined."""
-    (format_,) = source.execute("PRAGMA user_version").fetchone()
-    copy.execute(f"PRAGMA main.user_version = {format_}")
-    if not (stored := read_meta(source, "record")):
-        return
-    record = decode_record(stored)
+    """Give each row to its copy; yield how many each slice had."""
     # A record has only the claim of a fence; the table "listed" has the rest.
     tally = record.tally({stage: Fence(claim) for stage, _, claim in record.fences})
-    copy.execute("INSERT INTO main.meta SELECT * FROM whole.meta WHERE name != 'store'")
-    copy.execute("INSERT INTO main.actor SELECT * FROM whole.actor")
-    copy.execute(
-        f"INSERT INTO main.listed SELECT * FROM whole.listed WHERE stage {_AMONG}",  # noqa: S608  # constant
-        (_as_json(list(tally.active_fences)),),
-    )
-    copy.executemany(
-        "INSERT INTO main.gone VALUES (?, ?)",
-        (grave for grave in source.execute(_GRAVES) if keeps(grave[1])),
-    )
-    found, kept, last = _Count(), _Count(), 0
+    for dot, key in source.execute("SELECT dot, key FROM gone"):
+        copies[place_of(key)].add_grave(dot, key)
+    count, last = _Count(), 0
     while rows := source.execute(_SLICE, (last, SLICE_ROWS)).fetchall():
-        dots = []
-        for last, encoded, checksum, stage, hash_ in rows:
-            if not tally.shows(stage):
-                continue
-            found.add(stage, hash_)
-            if keeps(key := encoded.decode(errors="replace")):
-                if key_hash(key) != checksum:
-                    raise _damage("a key does not match its checksum")
-                kept.add(stage, hash_)
-                dots.append(last)
-        copy.execute(f"INSERT INTO main.version {_COPY}", (_as_json(dots),))
-        yield len(rows)
-    there = found.tally(tally)
-    if (there.result, there.visible) != (tally.result, tally.visible):
+        last = rows[-1][0]
+        visible = [row for row in rows if tally.shows(row[3])]
+        for dot, encoded, checksum, stage, hash_ in visible:
+            key = encoded.decode(errors="replace")
+            if key_hash(key) != checksum:
+                raise _damage("a key does not match its checksum")
+            count.add(stage, hash_)
+            copies[place_of(key)].add_row(dot, stage, hash_)
+        for copy in copies:
+            copy.copy_rows()
+        yield len(visible)
+    found = count.tally(tally)
+    if (found.result, found.visible) != (tally.result, tally.visible):
         raise _damage("the versions do not match the checksum of the store")
-    narrowed = msgspec.msgpack.encode(make_record(record.state, kept.tally(tally)))
-    copy.execute("UPDATE main.meta SET value = ? WHERE name = 'record'", (narrowed,))
-
-
-def _as_json(numbers: list[int]) -> str:
-    return msgspec.json.encode(numbers).decode()
+    for copy in copies:
+        copy.store_record(record.state, tally)
 
 
 def _damage(what: str) -> sqlite3.DatabaseError:

@@ -283,6 +283,31 @@ int unlink(const char *path)
     return result;
 }
 
+/* Python's shutil.rmtree removes all but the top by a directory and a name in it. */
+int unlinkat(int at, const char *name, int flags)
+{
+    char link[64], path[8192] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", at);
+    if (name[0] != '/' && readlink(link, path, 4095) > 0)
+        strcat(path, "/");
+    strncat(path, name, 4095);
+    if (!below(path))
+        return REAL(unlinkat)(at, name, flags);
+    pthread_mutex_lock(&lock);
+    if (last("unlink", path))
+        die();
+    int result = REAL(unlinkat)(at, name, flags);
+    if (!result)
+        record(UNLINK, -1, 0, path, strlen(path));
+    pthread_mutex_unlock(&lock);
+    return result;
+}
+
+int rmdir(const char *path)
+{
+    return unlinkat(AT_FDCWD, path, AT_REMOVEDIR);
+}
+
 int mkdir(const char *path, mode_t mode)
 {
     if (!below(path))

@@ -175,6 +175,11 @@ class _Renaming:
     def do(self, names: dict[str, _Entry]) -> None:
         if self.before is not None:
             names.pop(self.before, None)
+            # What is in a directory goes with it.
+            for path in [x for x in names if x.startswith(f"{self.before}/")]:
+                entry = names.pop(path)
+                if self.after is not None:
+                    names[self.after + path.removeprefix(self.before)] = entry
         if self.after is not None:
             names[self.after] = self.entry
 
@@ -267,9 +272,9 @@ class Disk:
                 if chance.random() < 0.5:
                     renaming.do(names)
         for path in sorted(names):
-            if path != self._root and _parent(path) not in names:
-                continue
             place = target / os.path.relpath(path, self._root)
+            if not place.parent.exists():
+                continue
             entry = names[path]
             if entry is None:
                 place.mkdir()
