@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from twisted_kvs.client.http1 import BODY_BYTES_MAX
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.payload import checkpoint_prefix
+from twisted_kvs.groups.parts import prefix_of
 
 from .foreign_files import EXPECTED, HEAD_BYTES, describe
 
@@ -54,7 +54,7 @@ class Backup(NamedTuple):
     @property
     def prefix(self) -> str:
         """All of its keys begin with this."""
-        return checkpoint_prefix(self.checkpoint)
+        return prefix_of(self.checkpoint)
 
 
 def read_backup(path: str) -> Backup:

@@ -154,6 +154,9 @@ def merge_pages(pages: Sequence[Listed], wanted: Selection) -> Listed:
     folders = {folder for page in pages for folder in page.folders}
     # Beyond the end of its page, a group may have keys that it has left out.
     last = min((page.next for page in pages if page.next is not None), default=None)
+    if last is not None:
+        # It may be a deleted key of a folder that another group shows.
+        last = next(filter(last.startswith, folders), last)
     names = wanted.keys or sorted(
         name for name in {*entries, *folders} if last is None or name <= last
     )

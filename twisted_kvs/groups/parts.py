@@ -16,7 +16,12 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 
 from twisted_kvs.core.errors import NotServing
-from twisted_kvs.core.payload import Payload, PayloadCodec, join_payloads
+from twisted_kvs.core.payload import (
+    Payload,
+    PayloadCodec,
+    checkpoint_prefix,
+    join_payloads,
+)
 from twisted_kvs.core.secrets import Secrets
 from twisted_kvs.slots import COUNTS, Share
 
@@ -114,5 +119,13 @@ def _labelled(token: str, letter: str) -> list[tuple[int, str]]:
         ]
         if len(found) == len(words) // 3 > 0 and min(found)[0]:
             return found
-    # Of a cluster without groups; the codec finds the words for anything else.
+    if words[0] in (f"{PAYLOAD}2", f"{CHECKPOINT}2"):
+        # The codec refuses it, and says what it is.
+        token = f"{token[0]}1."
     return [(1, token)] if token else []
+
+
+def prefix_of(checkpoint: str) -> str:
+    """Return the prefix that a checkpoint is for, unverified; empty if it is none."""
+    parts = _labelled(checkpoint, CHECKPOINT)
+    return checkpoint_prefix(parts[0][1]) if parts else ""
