@@ -10,6 +10,7 @@ Which writes nodes have given up, and which of these have returned (R28).
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable
 
@@ -60,6 +61,8 @@ class GivenUp:
         """When a process was last seen with these cuts."""
         self._grown_at: dict[tuple[Name, Actor], float] = {}
         """When a node's VV last grew for an actor."""
+        self.last_at = -math.inf
+        """When a write was last given up that no node had given up before."""
 
     def minted(self, node: Node, version: Version) -> None:
         """Record what the node of a new write knows."""
@@ -149,6 +152,7 @@ class GivenUp:
         ]
         self._oracle.gone.add(dot)
         self._events["given up"] += 1
+        self.last_at = self._cluster.clock.seconds()
         if self._cluster.twinned or self._events["restored"]:
             return  # What a node had when it was asked may be on another disk.
         with checking("durability"):

@@ -392,9 +392,11 @@ class Storm:
             left = still_kept(self.cluster, [*self.clients.keys, *merged])
             if left is None:
                 break
-        if any(node.replica.durable.cuts for node in self.cluster.nodes.values()):
-            # A replica may just have given up writes (R28), which only gossip spreads.
-            self.cluster.advance(CONVERGE_S, until=self._together)
+        # A replica may just have given up writes (R28), which only gossip spreads.
+        agreed_at = self.witness.given_up.last_at + CONVERGE_S
+        self.cluster.advance(
+            agreed_at - self.cluster.clock.seconds(), until=self._together
+        )
         self._let_commits_end()
         with checking("convergence"):
             self.demand_converged()
