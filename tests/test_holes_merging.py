@@ -112,6 +112,32 @@ class RemovedNodeTests(MergingCase):
         self.take_back()
         self.assert_everywhere("GET k", b"11")
 
+    def test_not_within_30_s_of_the_removal(self) -> None:
+        """However long the node had been silent, and although the others restart."""
+        self.ask(0, "SET k 10")
+        self.cut_off()
+        self.ask(2, "INCR k")
+        self.ask(0, "DEL k")
+        self.cluster.advance(REMOVED_S)
+        self.remove()
+        self.cluster.advance(10)
+        for at in (0, 1):
+            self.weather.restart(at)
+        self.cluster.advance(10)
+        self.take_back()
+        self.assert_everywhere("GET k", b"1")
+
+    def test_a_value_that_has_expired_returns_with_a_change(self) -> None:
+        """The same limit: else all rate limits of a day would be kept."""
+        self.ask(0, "SADD k old")
+        self.cut_off()
+        self.ask(2, "SADD k new")
+        self.remove()
+        self.ask(0, "EXPIRE k 1")
+        self.cluster.advance(REMOVED_S)
+        self.take_back()
+        self.assert_everywhere("SMISMEMBER k old new", [1, 1])
+
     def count_meanwhile(self) -> None:
         self.ask(0, "SET other value")
         self.cut_off()

@@ -109,7 +109,7 @@ class CompactionTests(DeleteCase):
         self.assertEqual(list(held), [self.names[3]])
         self.assertEqual(client.put(self.names[0], "other", "v").status, 201)
         self.change_view(0, "remove", self.names[3])
-        self.cluster.advance(REST_S)
+        self.cluster.advance(self.cluster.settings.leaving_s + REST_S)
         self.assertEqual(self.stored(), {1})
         self.assertEqual(self.node(0).compactor.blocked_by(), {})
         self.assertEqual(self.values("k"), {None})

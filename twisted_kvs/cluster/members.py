@@ -224,16 +224,16 @@ class Members:
 
     def leaving(self) -> list[Name]:
         """
-        List members that were removed a moment ago, and heard shortly before.
+        List removed members whose last writes may still be on their way (R12).
 
-        Their last writes may still be on their way.
+        The time of a removal is not stored, so each start of this node counts as one.
         """
         view, since = self.view, self._runtime.now() - self._runtime.settings.leaving_s
         return [
             name
             for name in view.entries
             if view.removed(name)
-            and self.peer(name).heard_at > since
+            and name != self.me
             and (self.peer(name).removed_at or 0.0) > since
         ]
 
