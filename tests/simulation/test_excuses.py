@@ -7,12 +7,18 @@ from contextlib import contextmanager
 from itertools import combinations
 
 from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.core import compaction, replica
+from twisted_kvs.core.causality import COUNTER_MAX
+from twisted_kvs.core.merging import joining
+from twisted_kvs.core.merging.state import State
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica import Replica
+from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.deciders import Deciders
-from twisted_kvs.simulation.merges import COUNTER
+from twisted_kvs.simulation.ledger import WRITTEN
+from twisted_kvs.simulation.merges import COUNTER, HASH
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.storage.memory import MemoryStorage
 
@@ -172,6 +178,63 @@ class TwoWinnersTests(ExcuseCase):
         self.patch(Deciders, "queue", lambda self, *_: [self._members.me])
         with self.caught("conditions", "both won"):
             self.storm.clients.contest(0, 0)
+
+
+class OutdatedValueTests(ExcuseCase):
+    """Only the nodes that the guarantees name may bring back what was removed."""
+
+    def setUp(self) -> None:
+        """Start three replicas, each of which runs the commands of its own clients."""
+        self.start(3, redis_local=True).clients.healthy = False
+        self.cluster.advance(1)
+        self.weather, self.ask = self.storm.weather, self.storm.counting.ask
+
+    def count_while_removed(self, first: str, *, away_s: float) -> None:
+        """Let the last node increment a value that the others delete."""
+        self.ask(0, first, COUNTER)
+        self.cluster.advance(1)
+        self.weather.partition(0b100)
+        self.cluster.advance(4)
+        self.ask(2, "INCRBY key power", COUNTER)
+        self.change_view(0, "remove", self.names[2])
+        self.ask(0, "DEL key", COUNTER)
+        self.cluster.advance(away_s)
+        self.weather.regroup()
+        self.cluster.advance(10)
+
+    def test_a_plain_value_after_30_s_is_excused(self) -> None:
+        """Its delete was compacted."""
+        self.count_while_removed("SET key number", away_s=45)
+        self.assertEqual(self.ask(0, "GET key", COUNTER), b"%d" % (WRITTEN + 1))
+
+    def test_a_plain_value_before_is_not(self) -> None:
+        """Here no member waits for the last writes of the removed one."""
+        self.patch(Members, "leaving", lambda _: [])
+        with self.caught("merging", "shows w1+2^0"):
+            self.count_while_removed("SET key number", away_s=15)
+
+    def test_the_old_disk_of_another_node_excuses_nothing(self) -> None:
+        """Here nothing is kept for the removed node."""
+        self.weather.rollback(1)
+        self.cluster.advance(5)
+        self.patch(Compactor, "_kept_from_us", lambda _: COUNTER_MAX)
+        with self.caught("merging", "shows 2^0+2^1"):
+            self.count_while_removed("INCRBY key power", away_s=45)
+
+    def test_a_wrong_clock_does_not_excuse_the_earlier_field(self) -> None:
+        """Here a join shows the one that was written first."""
+        self.weather.skew(1, 3600)
+        self.weather.partition(0b001)
+        self.cluster.advance(4)
+        for node in (0, 1):
+            self.ask(node, "HSET key name number", HASH)
+        self.patch(joining, "_join_tags", _keep_the_other)
+        with self.caught("merging", "shows w1,"):
+            self.weather.heal()
+
+
+def _keep_the_other(joined: State, names: object, one: State, other: State) -> None:
+    joined.items, joined.marks = other.items, other.marks
 
 
 class LateWriteTests(ClusterCase):

@@ -32,6 +32,7 @@ from .one_redis import Words
 from .racing import Racing
 from .redis_client import RedisLine, RefusedCommand, encode_command
 from .scene import Scene, operation
+from .scripts import renews
 from .violation import Violation, checking
 
 FORMS = {
@@ -59,6 +60,9 @@ class _Connection:
     pauses: int = 0
     """How often its node had been suspended when it sent the commands."""
     reply: object = None
+    began: float = 0.0
+    refusable: bool = False
+    """Whether its commands may be refused by nodes that are well."""
 
 
 class Counting:
@@ -191,6 +195,8 @@ class Counting:
         else:
             one.awaited += [(words, [words]) for words in commands]
         one.since, one.reply = self._cluster.clock.seconds(), None
+        one.began = one.since
+        one.refusable = not self._racing.is_updated() or any(map(renews, commands))
         one.pauses = self._scene.pauses.get(process.boot_id, 0)
         self._busy.append(one)
         one.line.write(b"".join([encode_command(*words) for words, _ in one.awaited]))
@@ -214,6 +220,8 @@ class Counting:
             self._answered(one, one.awaited.popleft()[1])
             one.since = now
         if one.line.closed:
+            if one.awaited and not process.node.running.stopping:
+                raise Violation("answers", f"{process.name} hung up: {one.awaited[0]}")
             return False
         if not one.awaited:
             self._idle[process].append(one)
@@ -228,9 +236,18 @@ class Counting:
         for words in self._replies.keys() & set(commands):
             self._replies[words] = one.reply
         self._scene.events["merging command"] += len(commands)
-        refused = isinstance(one.reply, RefusedCommand)
-        if refused and self._clients.healthy and self._racing.is_updated():
+        if isinstance(one.reply, RefusedCommand) and not self._may_fail(one):
             raise Violation("answers", line)
+
+    def _may_fail(self, one: _Connection) -> bool:
+        """Return whether the guarantees allow the error that a client has got."""
+        if self._clients.healthy and self._racing.is_updated():
+            return False
+        return (
+            one.refusable
+            or str(one.reply).startswith("UNKNOWN")
+            or self._racing.may_refuse(one.process, one.began)
+        )
 
     def conclude(self) -> list[str]:
         """
@@ -261,13 +278,12 @@ class Counting:
             lost = any(write.dot in witness.lost for _, write in made)
             assert kept or lost, f"{words} was acknowledged, and is lost"
             self._scene.events["increment acknowledged"] += 1
-        if self._cluster.network.traffic.duplicated:
-            # A node executes the second copy of a request if it knows of no first one.
-            counts = Counter(process for process, w in made if w.dot in kept)
-            assert max(counts.values(), default=0) < 2, f"{words} counts in {kept}"
-        else:
-            limit = not refused or str(reply).startswith("UNKNOWN")
-            assert len(kept) <= limit, f"{words} got {reply!r}, and counts in {kept}"
+        limit = int(not refused or str(reply).startswith("UNKNOWN"))
+        if limit and self._cluster.network.traffic.duplicated:
+            # The copies of a request go to one name, but may reach two processes.
+            processes = {process for process, w in made if w.dot in kept}
+            limit += len(processes) == 2 and len({p.name for p in processes}) == 1
+        assert len(kept) <= limit, f"{words} got {reply!r}, and counts in {kept}"
 
     def _check_shown(self, key: str) -> None:
         """Check that all nodes answer and list what the replicas store."""

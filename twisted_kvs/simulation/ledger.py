@@ -45,6 +45,8 @@ class Effect:
     counts: bool
     """Whether it is an increment."""
     origin: Write
+    latest_us: int
+    """It ranks as if it was made between its timestamp and this time."""
 
 
 @dataclass(slots=True, eq=False)
@@ -52,6 +54,10 @@ class Booking:
     """A version, with all effects that it has seen."""
 
     write: Write
+    latest_us: int = 0
+    """For its effects."""
+    made_at: float = 0.0
+    """In virtual time."""
     added: set[Effect] = field(default_factory=set)
     removed: set[Effect] = field(default_factory=set)
     unsure: set[Effect] = field(default_factory=set)
@@ -85,7 +91,8 @@ class Booking:
             self.remove(None if name in _WHOLE else cell)
         if name not in _REMOVES:
             number = int(rest[0]) if rest else 0
-            self.added.add(Effect(cell, number, name in _COUNTS, self.write))
+            counts = name in _COUNTS
+            self.added.add(Effect(cell, number, counts, self.write, self.latest_us))
 
 
 class Bounds(NamedTuple):
@@ -94,7 +101,7 @@ class Bounds(NamedTuple):
     must: set[Effect]
     may: set[Effect]
 
-    def demand(self, shown: Numbers, *, clocks_agree: bool) -> None:
+    def demand(self, shown: Numbers) -> None:
         """
         Check what a value shows.
 
@@ -107,9 +114,9 @@ class Bounds(NamedTuple):
                 continue
             assert may, f"{cell!r} shows {shown[cell]}, and was removed"
             written = [e for e in must if not e.counts]
-            since = max([e.origin.ts for e in written], default=0) * clocks_agree
+            since = max([e.origin.ts for e in written], default=0)
             bases = [
-                e.number for e in may if not e.counts and e.origin.ts >= since - TIE_US
+                e.number for e in may if not e.counts and e.latest_us >= since - TIE_US
             ]
             left = shown[cell] - sum(e.number for e in must if e.counts)
             spare = [e.number for e in may if e.counts and e not in must]

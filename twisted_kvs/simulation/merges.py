@@ -11,17 +11,24 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from twisted_kvs.core.causality import Dot, VersionVector
+from twisted_kvs.core.causality import (
+    Actor,
+    Dot,
+    VersionVector,
+    actor_name,
+    both_actors,
+)
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.values import EMPTIED
-from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.core.versions import Antichain, Version, visible, winner
 from twisted_kvs.requests.minting import OpenBatch
 from twisted_kvs.requests.request import KeyRequest
 
 from .cluster import Process, SimulatedCluster
 from .ledger import Booking, Bounds, Effect, ends_whole, is_plain, numbers_of
 from .one_redis import Words
-from .oracle import Oracle, Write, above, covered, joined
+from .oracle import Oracle, Write, above, after, covered, joined
+from .outdated import Outdated
 from .scripts import renews
 from .violation import Violation, checking
 
@@ -29,8 +36,6 @@ KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
 """The keys whose commands the ledger knows."""
 RACED_KEYS = "m.r0", "m.r1"
 """Those that racing clients increment; ``one_redis.py`` knows their commands."""
-_ASTRAY = ("recruited", "restored", "twin", "told of its removal")
-"""After these events a node may have a value whose history the others have dropped."""
 
 
 class Merges:
@@ -51,12 +56,16 @@ class Merges:
         self._stable: dict[Process, VersionVector] = {}
         self._settled: set[Booking] = set()
         """The entries that have been stable at any node."""
+        self._outdated = Outdated(cluster)
+        self._ahead: set[Actor] = set()
+        """Processes whose stamps a value may have raised to another clock (R34)."""
         self._judged: set[tuple[object, ...]] = set()
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
         """The versions that each command has gone into."""
 
     def watch(self, process: Process) -> None:
         """See the requests that a process executes; its versions do not name them."""
+        self._outdated.started(process)
         minting = process.node.writes._execution._minting
         vars(minting)["mint"] = partial(self._execute, process, minting.mint)
 
@@ -95,9 +104,13 @@ class Merges:
         )
         kept = any(map(renews, run)) and write.ts in [old.ts for old in chain]
         assert kept or write.ts == now, f"{write} was made at {now}"
+        if self._has_many_writers(self._oracle.by_key[write.key]):
+            self._ahead.update(both_actors(write.actor))
         if write.key not in KEYS:
             return
-        entry = Booking(write)
+        entry = Booking(write, latest_us=self._cluster.latest_us[process.name])
+        if write.actor in self._ahead:
+            entry.latest_us = self._oracle.latest_us()
         for old in chain:
             entry.take(self._entry(old.dot))
         replica, had = process.node.replica, set(entry.added)
@@ -110,10 +123,10 @@ class Merges:
         for words in run:
             entry.run(words)
             self.executions.setdefault(words, []).append((process, write))
-        if all(map(renews, run)) or ends_whole(run):
+        if ends_whole(run):
             # It also replaces what its client knows and its node lacks.
             for other in self._known(write.key, write.past, but=write):
-                if other not in known or above(other.write.dot, replica.cuts.known):
+                if other not in known:
                     entry.unsure |= other.added - had
         lives = [now + 1000 * int(words[2]) for words in run if renews(words)]
         lives += [0, EMPTIED, shown.expires if shown else 0]
@@ -121,7 +134,19 @@ class Merges:
         self._add(entry)
         self._events["merged"] += len(chain) > 1
 
+    def _has_many_writers(self, writes: Iterable[Write]) -> bool:
+        """Return whether a value with these writes does not keep all writers apart."""
+        writers: set[object] = set()
+        for write in writes:
+            if is_plain(write):
+                # All plain values count as one writer, and so does each expiry (R32).
+                writers.update(["plain", write.expires])
+            elif write.ts >= 0:
+                writers.add(both_actors(write.actor))
+        return len(writers) > self._cluster.settings.writers_kept
+
     def _add(self, entry: Booking) -> None:
+        entry.made_at = self._cluster.clock.seconds()
         entry.missed |= {e for e in self._settled if e.write.key == entry.write.key}
         self._entries[entry.write.dot] = entry
 
@@ -136,7 +161,7 @@ class Merges:
                     entry.take(self._entry(old.dot))
             if write.ts < 0:
                 sealed = self._oracle.live(write.key, write.past)
-                for old in sealed if any(map(self._has_expired, sealed)) else ():
+                for old in sealed if _expired(sealed, self._oracle.latest_us()) else ():
                     entry.unsure |= self._entry(old.dot).live
             self._add(entry)
         return self._entries[dot]
@@ -194,40 +219,47 @@ class Merges:
             for effect in values - entry.live:
                 if effect.origin.ts <= entry.write.ts:
                     lost.add(effect)
-                elif effect in entry.removed:
+                elif effect in entry.removed and any(
+                    effect in other.live
+                    and other.write is not effect.origin
+                    and not after(entry.write, other.write)
+                    for other in known
+                ):
                     back.add(effect)
         return lost, back
 
     def _too_late(self, known: Sequence[Booking]) -> tuple[set[Effect], set[Effect]]:
         """Return what may be ignored, and come back, when history was dropped (R34)."""
         lost, back = set[Effect](), set[Effect]()
-        astray = any(map(self._events.get, _ASTRAY))
-        folds_early = astray or self._cluster.set_back
-        regrouped = self._events["view change asked"]
-        if not (folds_early or regrouped):
+        outdated, set_back = self._outdated, self._cluster.set_back
+        if not (outdated.revivable or outdated.late or set_back):
             return lost, back
+        # It takes a seal or another write to drop history.
+        last = max([entry.made_at for entry in known], default=0.0)
+        revivable = {e for e, since in outdated.revivable.items() if since <= last}
         for entry in known:
             missed = entry.missed.intersection(known)
             for other in missed:
-                # No plain delete is kept for a removed node.
-                if astray or (regrouped and is_plain(other.write)):
-                    back |= entry.live & other.removed
-            writers = {other.write.actor for other in missed}
-            if folds_early and len(writers) > self._cluster.settings.writers_kept:
+                back |= entry.live & other.removed & revivable
+            late = entry in outdated.late or actor_name(entry.write.actor) in set_back
+            if late and self._has_many_writers([other.write for other in missed]):
                 lost |= {e for e in entry.added if e.origin is entry.write}
                 back |= {e for o in missed for e in o.live & entry.removed}
         return lost, back
 
     def look(self, changed: Iterable[Replica]) -> None:
         """Check the replicas that have changed in this step."""
+        self._outdated.look()
         if not self._entries:
             return
         for process in self._cluster.processes:
-            self._events["told of its removal"] += process.node.members.removed
             stable = process.node.replica.editor._known.stable
             if stable != self._stable.get(process):
                 self._stable[process] = stable
                 self._settle(process, stable)
+        for process in self._cluster.processes:
+            if self._outdated.concerns(process.name):
+                self._note_copies(process)
         with checking("merging"):
             for replica in changed:
                 for key in KEYS:
@@ -243,6 +275,15 @@ class Merges:
                 if not covered(write, state.vv) or above(write.dot, state.cuts):
                     self._entry(write.dot).missed.update(settled)
 
+    def _note_copies(self, process: Process) -> None:
+        """Note which stable writes a node lacks that the others may not wait for."""
+        state = process.node.replica.applied
+        for key in KEYS:
+            held = self._known(key, state.vv)
+            lacked = [e for e in self._settled.difference(held) if e.write.key == key]
+            if held and lacked:
+                self._outdated.note(process.name, held, lacked)
+
     def _judge(self, replica: Replica, key: str) -> None:
         state, chain = replica.applied, replica.chains.applied(key)
         known = self._known(key, state.vv)
@@ -253,8 +294,7 @@ class Merges:
         shown = visible(chain)
         try:
             self.bounds(known, state.cuts, chain).demand(
-                numbers_of(shown.value if shown else None),
-                clocks_agree=not self._cluster.skew_us,
+                numbers_of(shown.value if shown else None)
             )
         except AssertionError as error:
             raise AssertionError(f"{key} at {replica.name}: {error}") from None
@@ -266,10 +306,20 @@ class Merges:
         self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
     ) -> list[Dot]:
         """Return the writes that must still be shown, of those that a seal replaces."""
-        if seal.key not in KEYS or any(EMPTIED < w.expires <= passed_us for w in live):
+        if seal.key not in KEYS or _expired(live, passed_us):
             return []
         must = self.bounds(self._known(seal.key, seal.past), cuts, live).must
         return sorted(effect.origin.dot for effect in must)
+
+
+def _expired(siblings: Sequence[Write], wall_us: int) -> bool:
+    """Return whether a value has expired; the ledger does not know times to live."""
+    chain = [
+        Version(w.actor, w.counter, w.key, w.value, w.ts, {}, w.expires)
+        for w in siblings
+    ]
+    won = winner(tuple(chain))
+    return won is not None and EMPTIED < won.expires <= wall_us
 
 
 def _commands(request: KeyRequest, key: str) -> list[Words]:
