@@ -40,14 +40,14 @@ MERGES = (
     _broken(
         "R32",
         "a join brings back a member that was never counted",
-        "kept = other.spared(kept)",
-        "assert other.spared",
+        "if not their or one_saw(their):",
+        "if not their:",
     ),
     _broken(
         "R32",
         "a removal wins against a member that was never counted",
-        "if tag > unseen.get(tag[STAMP_BYTES:], horizon) or marks",
-        "if marks",
+        "if own and other_saw(own):",
+        "if own:",
     ),
     _broken(
         "R32",

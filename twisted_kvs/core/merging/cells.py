@@ -20,6 +20,8 @@ PLAIN = bytes(8)
 """The writer of all plain values; their stamp is their timestamp."""
 FOLDED = b""
 """The writer of the share that stands for all forgotten writers (R34)."""
+_ZSET = ValueKind.ZSET
+"""An attribute of an enum is slow to look up for each member of a join."""
 
 
 def make_tag(stamp: int, writer: bytes) -> bytes:
@@ -82,8 +84,7 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
         if amount is None or base is None:
             return self.entries[0][TAG_BYTES:] if self.entries else None, False
         total = plus(base, amount)
-        is_score = kind is ValueKind.ZSET
-        return spell_score(float(total)) if is_score else spell(total), True
+        return spell_score(float(total)) if kind is _ZSET else spell(total), True
 
     def add(self, amount: Number, stamp: int, writer: bytes) -> None:
         """Add to the share of a writer."""

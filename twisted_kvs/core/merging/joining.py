@@ -6,8 +6,8 @@ The result depends only on their values and timestamps, so it is the same on all
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import chain, filterfalse
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache, partial, reduce
 from typing import NamedTuple
 
 from .cells import FOLDED, TAG_BYTES, Cell, Share, is_process, pack_cell
@@ -48,10 +48,11 @@ def join_values(siblings: Sequence[Dated]) -> Joined:
             if state.kind.type != kind.type or _has_ended(state, dated)
         ]:
             state.clear(max(ts, 1))
-        joined = _join(kind, states)
-        if joined.state.items:
+        joined = reduce(partial(_join, kind), states)
+        if joined.items:
             break
-    return joined
+    _join_lifetimes(joined, states)
+    return Joined(joined, _doubted([state.history for state in states]))
 
 
 def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
@@ -75,122 +76,140 @@ def _supersedes(one: State, other: State) -> bool:
     return tag != one.history.lifetime.tag and one.history.has_seen(tag)
 
 
-def _join(kind: ValueKind, states: list[State]) -> Joined:
-    histories = [state.history for state in states]
+def _join(kind: ValueKind, one: State, other: State) -> State:
+    """Return the items of two siblings, and what they have seen."""
+    histories = one.history, other.history
     writers = sorted({writer for history in histories for writer in history.seen})
     history = History(
         seen={w: max([h.seen.get(w, h.horizon) for h in histories]) for w in writers},
         horizon=max([history.horizon for history in histories]),
+        removed=one.history.leaving | one.history.removed,
     )
-    # A sibling that has seen the last folded writer has seen all folded writers.
-    kin = [
-        not history.horizon or history.horizon in (one.horizon, *one.seen.values())
-        for one in histories
-    ]
-    first = states[0]
-    history.removed = first.history.leaving | first.history.removed
-    joined = State(kind, dict(first.items), dict(first.marks), history)
-    tagged, others = _differing(kind, states)
-    _join_tags(joined, tagged, states)
-    for name in others:
-        cells = [state.cell(name) for state in states]
-        cell = Cell(_join_entries(cells, histories))
-        _join_shares(cell, cells, histories, kin)
-        joined.store(name, cell)
+    joined = State(kind, dict(one.items), dict(one.marks), history)
+    tagged, others = _differing(kind, one, other)
+    _join_tags(joined, tagged, one, other)
+    cells = _join_cells(map(one.cell, others), map(other.cell, others), *histories)
+    _store(joined, zip(others, cells, strict=True), other)
     joined.measure()
-    _join_lifetimes(joined, states)
-    return Joined(joined, _doubted(histories, kin))
+    return joined
 
 
-def _differing(kind: ValueKind, states: list[State]) -> tuple[set[bytes], list[bytes]]:
+def _differing(
+    kind: ValueKind, one: State, other: State
+) -> tuple[list[bytes], list[bytes]]:
     """Return the items in which siblings differ: those with only tags, and the rest."""
-    first, *rest = records = [
-        state.marks | state.history.leaving | state.history.removed for state in states
-    ]
-    differ: set[bytes] = set()
-    for other in rest:
-        differ.update([name for name, mark in first.items() if other.get(name) != mark])
-        differ.update(filterfalse(first.__contains__, other))
+    own, theirs = one.records(), other.records()
+    tagged: list[bytes] = []
+    others: list[bytes] = []
+    for name, mark in own.items():
+        if mark != (their := theirs.pop(name, b"")):
+            has_more = len(mark) > TAG_BYTES or len(their) > TAG_BYTES
+            (others if has_more else tagged).append(name)
+    for name, their in theirs.items():
+        (others if len(their) > TAG_BYTES else tagged).append(name)
     # Plain values with one timestamp have the same tag.
-    others = {ONLY: b""} if kind.is_string else {}
-    for one in records:
-        others |= {n: m for n, m in one.items() if len(m) > TAG_BYTES and n in differ}
-    return differ.difference(others), list(others)
+    if kind.is_string and ONLY not in others:
+        return [name for name in tagged if name != ONLY], [*others, ONLY]
+    return tagged, others
 
 
-def _join_tags(joined: State, names: set[bytes], states: list[State]) -> None:
+def _join_tags(joined: State, names: list[bytes], one: State, other: State) -> None:
     """
     Join the items of which no sibling has more than a tag.
 
     Most items are such, and cells would take several times as long.
     """
     items, marks = joined.items, joined.marks
-    for name in list(filter(names.__contains__, marks)):
-        del items[name], marks[name]
-    for state in states:
-        kept = {name: tag for name, tag in state.marks.items() if name in names}
-        for other in states:
-            if other is not state:
-                kept = other.spared(kept)
-        for name, tag in kept.items():
-            if name not in marks:
-                items[name], marks[name] = state.items[name], tag
-                continue
-            cell, entry = joined.cell(name), tag + state.items[name]
-            if entry not in cell.entries:
-                cell.entries = sorted([*cell.entries, entry], reverse=True)
-                items[name], marks[name] = cell.entries[0][TAG_BYTES:], pack_cell(cell)
+    # All items that one command has written have the same tag.
+    one_saw = lru_cache(maxsize=16)(one.history.has_seen)
+    other_saw = lru_cache(maxsize=16)(other.history.has_seen)
+    for name in names:
+        own, their = marks.get(name), other.marks.get(name)
+        if own and other_saw(own):
+            own = None
+            del items[name], marks[name]
+        if not their or one_saw(their):
+            continue
+        if own:
+            entries = [own + items[name], their + other.items[name]]
+            if their > own:
+                entries.reverse()
+                items[name] = other.items[name]
+            marks[name] = pack_cell(Cell(entries))
+        else:
+            items[name], marks[name] = other.items[name], their
 
 
-def _join_entries(cells: list[Cell], histories: list[History]) -> list[bytes]:
-    """Return the entries that no sibling has seen and removed."""
-    lists = [cell.entries for cell in cells]
-    if lists.count(lists[0]) == len(lists):
-        return lists[0]
-    kept = set(chain(*lists))
-    for entries, history in zip(lists, histories, strict=True):
-        # By tag: plain values with one timestamp have the same.
-        own = [entry[:TAG_BYTES] for entry in entries]
-        kept = {e for e in kept if e[:TAG_BYTES] in own or not history.has_seen(e)}
-    return sorted(kept, reverse=True)
-
-
-def _join_shares(
-    joined: Cell, cells: list[Cell], histories: list[History], kin: list[bool]
-) -> None:
+def _join_cells(
+    own: Iterable[Cell], theirs: Iterable[Cell], one: History, other: History
+) -> Iterator[Cell]:
     """
-    Take the shares of one sibling, and add what that has not seen.
+    Take the shares of the sibling with the later removal, and add what it has not seen.
 
-    Siblings may have folded different writers.  Each one has seen all that any other
+    Siblings may have folded different writers.  Each one has seen all that the other
     has folded, so nothing is counted twice or left out.
     """
-    first, rank, without = None, (False, -1), []
-    for at, cell in enumerate(cells):
-        if not cell.shares:
-            without.append(histories[at])
-        elif (kin[at], cell.cleared) > rank:
-            first, rank = at, (kin[at], cell.cleared)
-    if first is None:
-        return
-    own = cells[first].shares
-    shares = joined.shares = dict(own)
-    for cell in cells:
-        joined.cleared = max(joined.cleared, cell.cleared)
-        for writer, share in cell.shares.items() if cell.shares is not own else ():
+    horizon = max(one.horizon, other.horizon)
+    lead = _is_kin(other, horizon) - _is_kin(one, horizon)
+    for cell, rest in zip(own, theirs, strict=True):
+        history, rest_history = one, other
+        leads = lead or rest.cleared - cell.cleared
+        if rest.shares and (leads > 0 or not cell.shares):
+            cell, rest, history, rest_history = rest, cell, other, one
+        if cell.entries != rest.entries:
+            kept = _spared(cell, rest, rest_history) | _spared(rest, cell, history)
+            cell.entries = sorted(kept, reverse=True)
+        if not (shares := cell.shares):
+            cell.cleared = 0
+        elif rest.cleared > cell.cleared:
+            cell.cleared = rest.cleared
+        if not rest.shares:
+            for writer in list(shares):
+                if _has_counted(rest_history, writer, shares[writer]):
+                    del shares[writer]
+        for writer, share in rest.shares.items():
             known = shares.get(writer)
-            if writer != FOLDED and share != known:
-                shares[writer] = share if known is None else _later(known, share)
-    for writer, share in list(shares.items()):
-        for history in without if writer in own else [histories[first], *without]:
-            if _has_counted(history, writer, share):
-                del shares[writer]
-                break
+            if writer == FOLDED or share == known:
+                continue
+            if known is not None:
+                shares[writer] = _later(known, share)
+            elif not _has_counted(history, writer, share):
+                shares[writer] = share
+        yield cell
+
+
+def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> None:
+    """Store cells, but leave the size; a sibling may know what one of them shows."""
+    items, marks, removed = joined.items, joined.marks, joined.history.removed
+    kind, has_one_item = joined.kind, joined.kind.is_string
+    for name, cell in cells:
+        if has_one_item or not cell.shares or name in removed:
+            joined.store(name, cell)
+        elif (mark := pack_cell(cell)) == other.marks.get(name):
+            items[name], marks[name] = other.items[name], mark
+        elif mark != marks.get(name):
+            if (content := cell.shown(kind)[0]) is None:
+                joined.store(name, cell)
+            else:
+                items[name], marks[name] = content, mark
+
+
+def _is_kin(history: History, horizon: int) -> bool:
+    """Return whether a sibling has seen the last folded writer, and so all of them."""
+    return not horizon or horizon in (history.horizon, *history.seen.values())
+
+
+def _spared(cell: Cell, other: Cell, history: History) -> set[bytes]:
+    """Return the entries of a cell that another sibling has, too, or has not seen."""
+    # By tag: plain values with one timestamp have the same.
+    own = [entry[:TAG_BYTES] for entry in other.entries]
+    return {e for e in cell.entries if e[:TAG_BYTES] in own or not history.has_seen(e)}
 
 
 def _later(one: Share, other: Share) -> Share:
     """Return the last total of a writer, with the last removal of it."""
     latest = other if other.last > one.last else one
-    if one.began != other.began:
+    if one.began != other.began or one.spent_at == other.spent_at:
         return latest
     spent = other if other.spent_at > one.spent_at else one
     return Share(latest.began, latest.last, latest.total, spent.spent_at, spent.spent)
@@ -227,7 +246,7 @@ def _join_lifetimes(joined: State, states: list[State]) -> None:
     joined.history.born = min([state.history.born for state in alive], default=0)
 
 
-def _doubted(histories: list[History], kin: list[bool]) -> list[int]:
+def _doubted(histories: list[History]) -> list[int]:
     """List the siblings with writers that another one takes for folded, but are not."""
     top = max(histories, key=lambda history: history.horizon)
     if not top.horizon:
@@ -235,7 +254,7 @@ def _doubted(histories: list[History], kin: list[bool]) -> list[int]:
     return [
         at
         for at, history in enumerate(histories)
-        if not kin[at]
+        if not _is_kin(history, top.horizon)
         and any(
             is_process(writer) and writer not in top.seen and stamp <= top.horizon
             for writer, stamp in history.seen.items()

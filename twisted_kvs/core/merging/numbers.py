@@ -18,7 +18,6 @@ Number: TypeAlias = int | Decimal
 
 TEXT_BYTES_MAX = 5 * 1024
 """As in Redis; no longer text is a number."""
-_INT64 = range(-(2**63), 2**63)
 _WHOLE = re.compile(rb"0|-?[1-9][0-9]{0,17}").fullmatch
 # Four digits of exponent keep a sum below 20,000 digits.
 _REAL = re.compile(
@@ -38,8 +37,8 @@ def parse(text: bytes) -> Number | None:
 
 def plus(one: Number, other: Number) -> Number:
     """Return a sum; as a decimal if MessagePack has no such integer."""
-    if type(one) is int and type(other) is int and one + other in _INT64:
-        return one + other
+    if type(one) is int is type(other) and -(2**63) <= (total := one + other) < 2**63:
+        return total
     return EXACT.add(one, other)
 
 

@@ -140,15 +140,9 @@ class State(Content):
             if len(marks.get(n, b"")) > TAG_BYTES or n in removed or n in leaving
         ]
 
-    def spared(self, tags: dict[bytes, bytes]) -> dict[bytes, bytes]:
-        """Return those tags of a sibling that this state has, too, or has not seen."""
-        marks, horizon = self.marks, make_tag(self.history.horizon + 1, b"")
-        unseen = {w: make_tag(stamp + 1, b"") for w, stamp in self.history.seen.items()}
-        return {
-            name: tag
-            for name, tag in tags.items()
-            if tag > unseen.get(tag[STAMP_BYTES:], horizon) or marks.get(name) == tag
-        }
+    def records(self) -> dict[bytes, bytes]:
+        """Return what is stored of each item and each removed one, to compare it."""
+        return self.marks | self.history.leaving | self.history.removed
 
     def cell(self, name: bytes) -> Cell:
         """Return a copy of a cell, which may be empty."""
