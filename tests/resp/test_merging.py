@@ -102,6 +102,8 @@ class LimitTests(OneNodeCase):
         self.assertEqual((shown[::2], shown[-1]), (members, b"9999.5"))
         self.assert_replies(("ZUNIONSTORE copy 1 k", ITEMS_MAX))
         self.assertEqual(self.ask("ZPOPMIN", "copy", ITEMS_MAX), shown)
+        self.assert_replies(("ZUNIONSTORE copy 3 k k k", ITEMS_MAX))
+        self.assert_refused(self.ask("ZINTER", 4, *["k"] * 4), "is 80000")
 
 
 class SharingTests(OneNodeCase):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import math
 import operator
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from twisted_kvs.core.merging.contents import Content, Items
 
@@ -20,8 +20,9 @@ from .zsets import ZSET, spelled
 
 _AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
     b"SUM": operator.add,
-    b"MIN": min,
-    b"MAX": max,
+    # Twice as fast as ``min`` and ``max``.
+    b"MIN": lambda old, new: new if new < old else old,
+    b"MAX": lambda old, new: new if new > old else old,
 }
 _NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
 
@@ -123,35 +124,46 @@ def _scored(
     if not weighs:
         names = _combine(args, how, sources)
         args.quota.visit(len(sources[0]) // 2)
-        return _weighed({name: sources[0][name] for name in names}, 1.0), scored
+        left = {name: sources[0][name] for name in names}
+        return dict(_weighed(left, 1.0, nan=0.0)), scored
     # The smallest first, as Redis does: the order changes the last digits of a sum.
     weighted = sorted(zip(sources, weights, strict=True), key=lambda one: len(one[0]))
-    args.quota.visit(sum(map(len, sources)) * 5 // 4)
-    scores = _without_nan(_weighed(*weighted[0]))
+    args.quota.visit(sum(map(len, sources)) * 3 // 2)
+    first, weight = weighted[0]
+    scores = dict(_weighed(first, weight, nan=0.0))
     for source, weight in weighted[1:]:
-        new = _weighed(source, weight)
         if how is Combination.UNION:
-            new = _without_nan(new)
-        both = {n: aggregate(old, new[n]) for n, old in scores.items() if n in new}
-        both = _without_nan(both)
-        if how is Combination.UNION:
-            scores |= new
-            scores |= both
+            for name, new in _weighed(source, weight, nan=0.0):
+                old = scores.get(name)
+                scores[name] = new if old is None else aggregate(old, new)
         else:
-            scores = both
+            scores = {
+                name: aggregate(old, new)
+                for name, new in _weighed(source, weight, nan=math.nan)
+                if (old := scores.get(name)) is not None
+            }
+        scores = _without_nan(scores)
     return scores, scored
 
 
-def _weighed(source: Items, weight: float) -> dict[bytes, float]:
-    """Return the members of a sorted set or a set, with multiples of their scores."""
+def _weighed(
+    source: Items, weight: float, *, nan: float
+) -> Iterator[tuple[bytes, float]]:
+    """
+    Return the members of a sorted set or a set, with multiples of their scores.
+
+    :param nan: stands for infinity times 0.
+    """
     numbers = doubles([text or b"1" for text in source.values()])
     if weight != 1:
         numbers = [number * weight for number in numbers]
-    return dict(zip(source, numbers, strict=True))
+    if not weight or math.isinf(weight):
+        numbers = [nan if math.isnan(number) else number for number in numbers]
+    return zip(source, numbers, strict=True)
 
 
 def _without_nan(scores: dict[bytes, float]) -> dict[bytes, float]:
-    """Return 0 for infinity times 0, and for infinity minus itself, as Redis does."""
+    """Return 0 for what is no number, such as infinity minus itself, as Redis does."""
     if not math.isnan(sum(scores.values())):
         return scores
     return {name: 0.0 if math.isnan(one) else one for name, one in scores.items()}

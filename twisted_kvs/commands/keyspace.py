@@ -37,7 +37,7 @@ _ABSENT = "-"
 """Begins the mark of a key without a value."""
 _UNPACKED_SHARE = 4
 """To decode or encode so many items takes as long as to visit one."""
-_COUNTED_VISITS = 8
+_COUNTED_VISITS = 12
 """To overwrite an item that was counted takes so many more."""
 
 
