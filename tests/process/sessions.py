@@ -11,16 +11,18 @@ import json
 import random
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from http.client import HTTPException
 from threading import Event
 
 from .asking import Answer, ask
+from .harness import wait_until
 from .timing import PATIENCE_S
 
 KEYS_EACH = 20
+STEPS = 25
 COUNTER, HASH = "hits", "latest"
 PAUSE_S = 0.02
 REFUSED, UNKNOWN = 503, 504
@@ -52,7 +54,8 @@ class CheckingSession:
 
     def _delete(self, key: str, number: int) -> None:
         if self._ask("DELETE", f"/kv-store/{key}").status == 200:
-            del self.values[key]
+            # A machine that lacks an earlier delete finds a value, too.
+            self.values.pop(key, None)
             self.counts["deletes"] += 1
         else:
             # A machine that lacks the value has deleted nothing.
@@ -112,13 +115,27 @@ class CheckingSession:
 
 
 @contextmanager
-def running(sessions: Sequence[CheckingSession]) -> Iterator[None]:
-    """Let sessions work meanwhile; raise what they have found."""
+def running(sessions: Sequence[CheckingSession]) -> Iterator[Callable[[], None]]:
+    """
+    Let sessions work meanwhile, and raise what they have found.
+
+    Yields a function that waits until each of them has made some more steps.
+    """
     stop = Event()
+
+    def wait_for_steps() -> None:
+        wanted = [(one, one.counts["steps"] + STEPS) for one in sessions]
+
+        def look() -> bool:
+            assert not any(work.done() for work in works), "a session has failed"
+            return all(one.counts["steps"] >= steps for one, steps in wanted)
+
+        wait_until("all sessions go on", look, PATIENCE_S)
+
     with ThreadPoolExecutor(len(sessions)) as pool:
         works = [pool.submit(session.run, stop) for session in sessions]
         try:
-            yield
+            yield wait_for_steps
         finally:
             stop.set()
             for work in works:

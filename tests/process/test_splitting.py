@@ -27,8 +27,6 @@ from .released import ReleasedCase
 from .sessions import COUNTER, HASH, CheckingSession, running
 
 OLD = {f"old/{number}": number for number in range(500)}
-STEPS = 25
-"""Of each session between two restarts, at least."""
 MANY_KEYS = 100_000
 """Their split lasts long enough to be interrupted."""
 
@@ -111,15 +109,16 @@ class RollingSplitTests(SplitMachinesCase):
         payloads = [self.fill(names[0])]
         sessions = [CheckingSession(f"any{n}", names) for n in range(2)]
         sessions += [CheckingSession(f"at{n}", [x]) for n, x in enumerate(names)]
-        with running(sessions):
+        with running(sessions) as wait_for_steps:
             for groups in (2, 4):
-                self.wait_for_steps(sessions)
+                wait_for_steps()
                 payloads += [session.payload for session in sessions]
                 for node in self.nodes:
                     (node.kill if node is self.nodes[1] else node.stop)()
                     self.start_with(node, groups)
-                    self.wait_for_steps(sessions)
+                    wait_for_steps()
                 self.wait_serving()
+            wait_for_steps()
         values = {k: v for session in sessions for k, v in session.values.items()}
         self.wait_until_compacted(len(OLD) + len(values) + len([COUNTER, HASH]))
         for name in names:
@@ -131,14 +130,6 @@ class RollingSplitTests(SplitMachinesCase):
         for session in sessions:
             print(session.tag, dict(session.counts))
             self.assertTrue(session.counts["checked"] and session.counts["deletes"])
-
-    def wait_for_steps(self, sessions: Sequence[CheckingSession]) -> None:
-        wanted = [(x, x.counts["steps"] + STEPS) for x in sessions]
-        wait_until(
-            "all sessions go on",
-            lambda: all(x.counts["steps"] >= steps for x, steps in wanted),
-            START_S,
-        )
 
     def wait_until_compacted(self, keys: int) -> None:
         """Wait until the replicas are equal, and have one version for each key."""
