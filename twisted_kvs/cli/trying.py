@@ -109,6 +109,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
     is_flag=True,
     help="Short histories of counters, hashes, sets and sorted sets.",
 )
+@click.option(
+    "--groups",
+    is_flag=True,
+    help="Short histories in which machines split into groups, and replicas move.",
+)
 @click.option("--faults", "list_faults", is_flag=True, help="List the faults and end.")
 @click.option(
     "--trace",
@@ -146,6 +151,7 @@ def simulate(
         jobs=jobs,
         faults=_allowed(chosen),
         merging=bool(chosen["merging"]),
+        groups=bool(chosen["groups"]),
     )
     if trace_file is not None:
         # Now, and not when hours have been spent.

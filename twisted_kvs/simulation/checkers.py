@@ -27,6 +27,7 @@ The checkers know nothing of the faults.  Each has a name, which a violation car
 * ``queues``: every queue is within its limit.
 * ``versions``: no member gets a message of a protocol version that its program refuses,
   unless it was put back to an older one.
+* ``groups``: groups stay apart; see ``separation.py``.
 * ``convergence``: ten seconds after the end of all faults all replicas know the same
   and show the right winner; nothing is left over.
 * ``errors``: no node has logged a critical error.
@@ -60,6 +61,7 @@ from .queues import check_queues
 from .races import Races
 from .renewals import Renewals
 from .repeats import Repeats
+from .separation import Separation
 from .sessions import Asking, ReadChecks
 from .stability import Stability
 from .unseen import UnseenChecks
@@ -84,6 +86,7 @@ CHECKERS = (
     "queues",
     "versions",
     "membership",
+    "groups",
     "convergence",
     "errors",
 )
@@ -161,6 +164,7 @@ class Witness:
         self.beyond_return: set[Dot] = set()
         """Writes whose last disk is gone, but not that of one which replaces them."""
         self.admissions = Admissions(cluster)
+        self.separation = Separation()
         self._looked_at = 0.0
         self._steps = 0
         cluster.committing, cluster.started = self._committing, self.merges.watch
@@ -215,7 +219,8 @@ class Witness:
         with checking("identity"):
             assert known is None, f"{version.dot} was minted twice"
             self._versions[version.dot] = version
-            self.oracle.mint(minted(version))
+            groups = self.cluster.groups.get(version.origin, 1)
+            self.oracle.mint(minted(version), self.cluster.placement.foreign(groups))
             if version.value is not None:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
@@ -294,15 +299,18 @@ class Witness:
         """Check everything that must hold after every step."""
         self.note()
         self.admissions.look()
-        replicas = [process.node.replica for process in self.cluster.processes]
+        check, processes = self.invariants.check, self.cluster.processes
         with checking("invariants"):
-            changed = list(filter(self.invariants.check, replicas))
-        self.merges.look(changed)
+            changed = [one for one in processes if check(one.node.replica, one.foreign)]
+        for process in changed:
+            self.separation.check(process)
+        self.merges.look([process.node.replica for process in changed])
         if self.exact:
             with checking("stability"):
                 self.stability.look()
                 if not self.events["killed"]:
-                    self.stability.look_who_serves()
+                    moved = bool(self.events["move asked"])
+                    self.stability.look_who_serves(moved=moved)
         if not any(map(self.events.get, OUTDATED)):
             with checking("versions"):
                 refused = self.cluster.network.traffic.refused
@@ -383,8 +391,9 @@ class Witness:
             assert before(asking.given, payload), "a payload must grow"
             assert leq(session.knows, payload.vector), "a payload lacks known writes"
         with checking("invariants"):
-            self.invariants.demand_closed(payload.vector)
+            self.invariants.demand_closed(payload.vector, asking.process.foreign)
         session.payload, session.token = payload, headers["KVS-Causal-Payload"]
+        session.groups = asking.process.share.groups
         if wrote:
             self._wrote(asking, dots, headers, payload)
         elif answer.status == 412:

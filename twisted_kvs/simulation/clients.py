@@ -6,7 +6,7 @@ The witness checks every answer.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from random import Random
 
 from msgspec.structs import replace
@@ -40,14 +40,13 @@ from twisted_kvs.web.api import Answer
 from .cluster import STEP_S, Process
 from .looking import tell
 from .oracle import joined
+from .placement import SPARE_KEYS
 from .readers import Readers
 from .scene import Scene, operation
 from .sessions import Asking, Session
 from .violation import Violation
 
 ROAM_STEPS_MAX = 1000
-SPARE_KEYS = ("spare", "spare1", "spare2")
-"""Writes share a batch only if their keys differ."""
 EXCUSED_S = 1.5
 """Requests may be refused for this long after a disk was full or slow: a full disk is
 tried once a second."""
@@ -168,6 +167,18 @@ class Clients:
         self._ask(client, self.at(node), Operation.BATCH, *writes, options=options)
 
     @operation
+    def stray(self, client: int, node: int, draw: int) -> None:
+        """A client reads, writes or deletes a key that may leave with a split."""
+        rng = Random(draw)
+        self.serial += 1
+        key = rng.choice(("k1", "k2", *SPARE_KEYS[:2]))
+        kind = rng.choice(
+            (Operation.PUT, Operation.PUT, Operation.DELETE, Operation.GET)
+        )
+        value = f'"{self.serial}"'.encode() if kind is Operation.PUT else None
+        self._ask(client, self.at(node), kind, Write(key, value))
+
+    @operation
     def swap(self, client: int, node: int, key: int) -> None:
         """A client writes only if a key is as this client has last read it."""
         session, name = self.sessions[client % len(self.sessions)], self.key(key)
@@ -269,6 +280,10 @@ class Clients:
     def key(self, number: int) -> str:
         return self.keys[number % len(self.keys)]
 
+    def narrow(self, foreign: Container[str]) -> None:
+        """Leave the keys of other groups to ``stray``: a machine has split."""
+        self.keys[:] = [key for key in self.keys if key not in foreign]
+
     def _ask(
         self,
         client: int,
@@ -279,7 +294,9 @@ class Clients:
     ) -> None:
         node = self._serving(at)
         free = [s for s in self.sessions if s.asking is None]
-        if node is not None and free:
+        if free and (process := node and self.cluster.process(node)):
+            # A client of a machine that has split leaves the other groups' keys out.
+            writes = tuple(w for w in writes if w.key not in process.foreign) or writes
             session = self.sessions[client % len(self.sessions)]
             if session.asking is not None:
                 session = free[client % len(free)]
@@ -287,7 +304,7 @@ class Clients:
             if not operation.reads and self.sessions.index(session) % 2:
                 self._ids += 1
                 options = replace(options, id=f"client-{self._ids}")
-            self._send(session, node, operation, writes, options)
+            self._send(session, process.node, operation, writes, options)
 
     def _serving(self, at: Name) -> Node | None:
         """Choose the process that answers under a name; there may be two."""
@@ -308,9 +325,11 @@ class Clients:
     ) -> None:
         process = self.cluster.process(node)
         assert process is not None
+        if any(write.key in process.foreign for write in writes):
+            return  # It goes to another group, or is refused for its slots.
         asking = Asking(
             session=session,
-            node=node,
+            process=process,
             operation=operation,
             writes=writes,
             options=options,
@@ -397,7 +416,7 @@ class Clients:
         self.witness.answered(asking, result)
 
     def _may_refuse(self, asking: Asking, error: BaseException) -> bool:
-        """Return whether a disk, the view or a stop explains a refusal."""
+        """Return whether a disk, the view, a split or a stop explains a refusal."""
         full, slow = self.scene.disks_were(asking.since - EXCUSED_S)
         match error:
             case Removed():
@@ -408,6 +427,8 @@ class Clients:
             case SlowDisk():
                 return full or slow or bool(self.scene.pauses)
             case NotServing() if asking.node.members.joining:
+                return True
+            case NotServing() if asking.session.groups > asking.process.share.groups:
                 return True
             case NotServing() | Unanswered():
                 # Only for conditions: no replica that serves can be reached, or one has

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TypeVar, overload
 
@@ -19,13 +19,14 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Seeds
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.payload import EMPTY_PAYLOAD, PayloadCodec
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.state import Commit
-from twisted_kvs.core.view import View
+from twisted_kvs.groups.layout import first_view
 from twisted_kvs.node import Node
+from twisted_kvs.slots import Share
 from twisted_kvs.storage.api import START
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
@@ -34,10 +35,12 @@ from twisted_kvs.web.protocol4 import TextReadingTransport, answer_peer
 from .disk import SimulatedDisk
 from .network import Network
 from .pausing import ProcessClock, SimulatedClock
+from .placement import GroupPayloads, Placement
 
 _T = TypeVar("_T")
 STEP_S = 0.001
 EPOCH_US = 1_700_000_000_000_000
+SECRETS = Secrets((DEFAULT_SECRET,))
 
 
 class Died(AssertionError):
@@ -55,10 +58,16 @@ class Process:
     disk: SimulatedDisk
     beat: float
     """When its next round of gossip is due."""
+    foreign: frozenset[str]
+    """The keys of the other groups of its machine."""
     paused_at: float | None = None
     """Since when it is suspended; None if it runs."""
     frozen: bool = False
     """Whether its clock stands still meanwhile."""
+
+    @property
+    def share(self) -> Share:
+        return self.disk.share
 
 
 class Client:
@@ -142,6 +151,9 @@ class SimulatedCluster:
         """Protocol versions of nodes that are started with an older program."""
         self.seeds: dict[Name, tuple[Name, ...]] = {}
         """``KVS_JOIN`` of nodes that are started with it."""
+        self.groups: dict[Name, int] = {}
+        """``KVS_GROUPS`` of machines that are started with it."""
+        self.placement = Placement(seed)
         self.deaths: list[Exception] = []
         """Fatal errors and failed checks; the first one is raised by the step in which
         it came."""
@@ -157,13 +169,13 @@ class SimulatedCluster:
     ) -> None:
         """Start nodes with VIEW and K.  They use their disks from the last start."""
         started = list(names)
-        first = View.start(tuple(started if view is None else view))
+        first = tuple(started if view is None else view)
         for name in started:
             self._start(name, first, self.k_given.get(name, self.k))
 
     def start_alone(self, name: Name) -> None:
         """Start a node with neither VIEW nor K."""
-        self._start(name, View(), None)
+        self._start(name, (), None)
 
     def start_twin(
         self, name: Name, *, view: Iterable[Name], disk: SimulatedDisk | None
@@ -174,17 +186,14 @@ class SimulatedCluster:
         :param disk: a copy of another one; None for an empty one.
         """
         disk = disk or self._new_disk(name)
-        first = View.start(tuple(view))
         k = self.k_given.get(name, self.k)
         self.twinned.add(name)
-        self.twins[name] = self._run(name, first, k, disk=disk, beside=True)
+        self.twins[name] = self._run(name, tuple(view), k, disk=disk, beside=True)
 
-    def _start(self, name: Name, view: View, k: int | None) -> None:
-        disk = self.disks.get(name)
-        if disk is None:
-            disk = self.disks[name] = self._new_disk(name)
-        beside = name in self.twins
-        self.nodes[name] = self._run(name, view, k, disk=disk, beside=beside).node
+    def _start(self, name: Name, view: Sequence[Name], k: int | None) -> None:
+        disk = self.disks.get(name) or self._new_disk(name)
+        process = self._run(name, view, k, disk=disk, beside=name in self.twins)
+        self.nodes[name], self.disks[name] = process.node, process.disk
 
     def _new_disk(self, name: Name) -> SimulatedDisk:
         return SimulatedDisk(
@@ -197,7 +206,7 @@ class SimulatedCluster:
     def _run(
         self,
         name: Name,
-        view: View,
+        view: Sequence[Name],
         k: int | None,
         *,
         disk: SimulatedDisk,
@@ -205,6 +214,10 @@ class SimulatedCluster:
     ) -> Process:
         boot_id = self.rng.getrandbits(64)
         clock = ProcessClock(self.clock)
+        share = self.placement.share(self.groups.get(name, 1))
+        foreign = self.placement.foreign(share.groups)
+        if disk.share != share:
+            disk = disk.narrowed(share, lambda key: key not in foreign)
         disk.clock = clock
 
         def fatal(failure: Failure) -> None:
@@ -223,15 +236,16 @@ class SimulatedCluster:
             rng=random.Random(self.rng.getrandbits(64)),
             speaks=self.speaks.get(name, PROTOCOL_VERSION),
         )
+        self.network.keys[boot_id] = SECRETS.labelled(share.label).peer_keys
         transport = self.network.transport(name, boot_id, clock)
-        payloads = PayloadCodec(Secrets((DEFAULT_SECRET,)))
+        payloads = GroupPayloads(share, SECRETS)
         node = Node(
             runtime,
             storage=disk,
             stored=disk.open(),
             transport=TextReadingTransport(transport, payloads),
             payloads=payloads,
-            first_view=view,
+            first_view=first_view(view, share, k),
             replica_count=k,
             fatal=fatal,
             seeds=Seeds(self.seeds.get(name, ())),
@@ -240,13 +254,18 @@ class SimulatedCluster:
         self.network.listen(name, boot_id, answer, speaks=runtime.speaks, beside=beside)
         node.start()
         beat = self.clock.seconds() + self.rng.random() * 0.5
-        process = Process(name, boot_id, node, clock, disk, beat)
+        process = Process(name, boot_id, node, clock, disk, beat, foreign)
         self.processes.append(process)
         self.started(process)
         return process
 
     def _commit_begins(self, name: Name, commit: Commit) -> None:
         self.committing(name, commit)
+
+    @property
+    def is_divided(self) -> bool:
+        """Whether running processes have different numbers of groups."""
+        return bool(self.groups) and len({p.share for p in self.processes}) > 1
 
     def wall_us(self, name: Name) -> int:
         """Return a node's wall clock: virtual time and the skew of the node."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 
 from twisted.internet.defer import maybeDeferred
@@ -127,8 +128,9 @@ class Counting:
         words = self._fill("SET key number", name)
         write = Write(name, f'"{words[2]}"'.encode() if name == COUNTER else None)
         kind = Operation.PUT if write.value else Operation.DELETE
-        payload = process.node.payloads.decode(self._token)
-        asking = maybeDeferred(Answers(process.node).change, kind, (write,), payload)
+        change = partial(Answers(process.node).change, kind, (write,))
+        asking = maybeDeferred(process.node.payloads.decode, self._token)
+        asking.addCallback(change)
         asking.addErrback(lambda failure: failure.trap(KVSError))
         asking.addErrback(self._scene.failed)
         self._witness.note()

@@ -15,7 +15,10 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.state import Commit, CommitResult
+from twisted_kvs.slots import WHOLE, Share
 from twisted_kvs.storage.memory import MemoryStorage
+from twisted_kvs.storage.memory_rows import Content
+from twisted_kvs.storage.narrowing import Keeps, narrow_memory
 
 SLOW_S = 0.02
 """A commit that takes this long counts as slow."""
@@ -31,16 +34,17 @@ class SimulatedDisk(MemoryStorage):
         *,
         delay_s: tuple[float, float],
         on_commit: Callable[[Commit], None],
+        content: Content | None = None,
     ) -> None:
         """
-        Make an empty disk.
+        Make a disk, by default an empty one.
 
         :param rng: draws how long each commit takes.
         :param delay_s: shortest and longest time of a commit.
         :param on_commit: called with every commit when it begins, before any other node
             can know of its writes.
         """
-        super().__init__(manual=True)
+        super().__init__(manual=True, content=content)
         self.clock = clock
         """Clock of the process that uses the disk: no commit ends while it is
         suspended."""
@@ -54,6 +58,8 @@ class SimulatedDisk(MemoryStorage):
         """Number of commits that failed so."""
         self.slow = 0
         """Number of commits that took ``SLOW_S`` or longer."""
+        self.share = WHOLE
+        """The group whose store it has."""
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
         self._on_commit(commit)
@@ -91,6 +97,19 @@ class SimulatedDisk(MemoryStorage):
         # Copied together, because the attributes share rows.
         own.update(copy.deepcopy(stored))
         made.full, made.refused, made.slow = False, 0, 0
+        return made
+
+    def narrowed(self, share: Share, keeps: Keeps) -> SimulatedDisk:
+        """Return the same disk after a split, with the store of one group."""
+        made = SimulatedDisk(
+            self.clock,
+            self._rng,
+            delay_s=self.delay_s,
+            on_commit=self._on_commit,
+            content=narrow_memory(self, keeps).content,
+        )
+        made.full, made.refused, made.slow = self.full, self.refused, self.slow
+        made.share = share
         return made
 
     def _end(self, commit: Commit) -> None:

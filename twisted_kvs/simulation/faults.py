@@ -329,3 +329,26 @@ _ROWS = (
     ),
 )
 FAULTS: Mapping[str, Fault] = MappingProxyType({row.name: row for row in _ROWS})
+GAPS_MS = (0, 0, 5, 60, 400, 1500, 4000)
+"""Between the splits of two machines."""
+GROUP_FAULTS = (
+    Fault(
+        "split",
+        "machines are started with more groups, together or one after the other",
+        "split",
+        {"divide": (NODE, (2, 4)), "roll": (NODE, (2, 4), GAPS_MS)},
+        (),
+    ),
+    Fault(
+        "move",
+        "a member is moved to the end of the view",
+        "moved",
+        {
+            "move": (NODE, NODE),
+            "rotate": (NODE, KEY, (1, 2, 3)),
+            "oust": (NODE, YES_NO),
+        },
+        (),
+    ),
+)
+"""Only the histories of ``group_histories.py`` have these; they are never provoked."""

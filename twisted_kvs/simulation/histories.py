@@ -20,7 +20,7 @@ from zope.interface import implementer
 
 from twisted_kvs.core.settings import Settings
 
-from .faults import DRAW, FAULTS, KEY, NODE, YES_NO, Op, Ops
+from .faults import DRAW, FAULTS, GROUP_FAULTS, KEY, NODE, YES_NO, Op, Ops
 from .scene import OPERATIONS, spell
 from .storm import Storm
 from .violation import Violation
@@ -152,7 +152,7 @@ def draw(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     settings = rng.choice(
         ("ordinary", "ordinary", "small limits", "small limits", "spread", "local")
     )
-    faults = _draw_faults(rng, sorted(allowed), k=k, spare=nodes - k)
+    faults = draw_faults(rng, sorted(allowed), k=k, spare=nodes - k)
     size = rng.choice((8, 12, 12, 18, 18, 25, 25, 60))
     if rng.random() < 0.02:
         size = 200
@@ -179,9 +179,9 @@ def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     rng = random.Random(seed)
     nodes = rng.choice((2, 2, 3, 3, 3, 3, 4))
     k = rng.choice((1, 2, 2, 3))
-    faults = _draw_faults(rng, sorted(allowed), k=k, spare=nodes - k)
+    faults = draw_faults(rng, sorted(allowed), k=k, spare=nodes - k)
     faults = tuple(rng.sample(faults, min(len(faults), 4)))
-    able = _operations(faults, allowed)
+    able = operations_of(faults, allowed)
     # Stories about plain values take long.
     names = [
         name
@@ -214,9 +214,10 @@ def _is_of(operation: str, *parts: str) -> bool:
     return OPERATIONS[operation].__qualname__.partition(".")[0] in parts
 
 
-def _operations(
+def operations_of(
     faults: Sequence[str], allowed: Collection[str]
 ) -> dict[str, tuple[Sequence[object], ...]]:
+    """Return the operations of these faults that need no forbidden one."""
     able: dict[str, tuple[Sequence[object], ...]] = {}
     for fault in faults:
         able |= FAULTS[fault].ops
@@ -225,9 +226,10 @@ def _operations(
     return able
 
 
-def _draw_faults(
+def draw_faults(
     rng: random.Random, allowed: Sequence[str], *, k: int, spare: int
 ) -> tuple[str, ...]:
+    """Return some faults that can happen with ``k`` replicas and ``spare`` proxies."""
     if not allowed or rng.random() < 0.05:
         return ()
     share = rng.choice((0.1, 0.2, 0.4))
@@ -246,7 +248,7 @@ def _draw_faults(
 def _draw_history(
     rng: random.Random, faults: Sequence[str], size: int, allowed: Collection[str]
 ) -> list[Op]:
-    able = {**CLIENTS, **_operations(faults, allowed)}
+    able = {**CLIENTS, **operations_of(faults, allowed)}
     names = sorted(able)
     weights = [rng.choice((1, 1, 2, 4)) for _ in names]
     chosen = rng.choices(names, weights, k=size)
@@ -391,7 +393,7 @@ def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     for nodes in range(2, plan.nodes):
         yield partial(_smaller, nodes=nodes)
     every: dict[str, tuple[Sequence[object], ...]] = dict(CLIENTS)
-    for fault in FAULTS.values():
+    for fault in (*FAULTS.values(), *GROUP_FAULTS):
         for ops in (fault.ops, *fault.along.values()):
             every |= ops
     for place, (name, *arguments) in enumerate(plan.history):

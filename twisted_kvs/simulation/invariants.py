@@ -12,7 +12,8 @@ What always holds at a replica and its storage (R3, R6); checked after every ste
   it.
 
 Each is checked for the applied state, which includes commits under way, and for the
-durable state, which clients and peers see.
+durable state, which clients and peers see.  After a split it holds for the keys of the
+replica's group.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from twisted_kvs.core.versions import Antichain, Version
 from .oracle import Oracle, Write, after, covered, joined, reaped
 
 ReadKey = Callable[[str], Antichain]
+NO_KEYS = frozenset[str]()
 
 
 def minted(version: Version) -> Write:
@@ -61,14 +63,15 @@ class Invariants:
         self._shown: dict[tuple[object, ...], frozenset[Dot]] = {}
         """Results of checked keys: the live versions, by all that the check depends
         on."""
-        self._seen: dict[tuple[frozenset[Dot], ...], frozenset[Dot]] = {}
-        """By VV and cuts: all live versions of a replica that had these."""
-        self._closed: set[frozenset[Dot]] = set()
+        self._seen: dict[tuple[object, ...], frozenset[Dot]] = {}
+        """By VV, cuts and foreign keys: the live versions of a replica with these."""
+        self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
 
-    def check(self, replica: Replica) -> bool:
+    def check(self, replica: Replica, foreign: frozenset[str] = NO_KEYS) -> bool:
         """
         Check one replica, if it has changed; return whether it has.
 
+        :param foreign: the keys of other groups.
         :raises AssertionError: if an invariant does not hold.
         """
         # Identity tells whether something has changed: vectors and frontiers are
@@ -92,32 +95,38 @@ class Invariants:
         )
         self.checks += 1
         pending = replica.chains
-        self._check_state(replica.applied, pending.applied)
-        self._check_state(replica.durable, pending.durable)
-        self.demand_closed(joined(replica.applied.clock, replica.applied.vv))
-        self.demand_closed(replica.durable.clock)
+        self._check_state(replica.applied, pending.applied, foreign)
+        self._check_state(replica.durable, pending.durable, foreign)
+        self.demand_closed(joined(replica.applied.clock, replica.applied.vv), foreign)
+        self.demand_closed(replica.durable.clock, foreign)
         for actor, counter in replica.durable.vv.items():
             assert replica.applied.vv.get(actor, 0) >= counter or not replica.idle
         return True
 
-    def demand_closed(self, vector: VersionVector) -> None:
+    def demand_closed(
+        self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS
+    ) -> None:
         """Check that a vector which was handed out or stored is closed."""
-        frozen = frozenset(vector.items())
+        frozen = frozenset(vector.items()), foreign
         if frozen not in self._closed:
             # No need to check it again later: it cannot cover a write that is minted
             # later.
-            self.oracle.demand_closed(vector)
+            self.oracle.demand_closed(vector, foreign)
             self._closed.add(frozen)
 
-    def _check_state(self, state: Frontier, read: ReadKey) -> None:
+    def _check_state(
+        self, state: Frontier, read: ReadKey, foreign: frozenset[str]
+    ) -> None:
         assert leq(state.floor, state.vv), f"the floor is above VV: {state}"
         for dot in state.vv.items():
             assert dot not in self.oracle.unfinished, f"half a batch: {dot} (R21)"
-        self.demand_closed(state.floor)
+        self.demand_closed(state.floor, foreign)
         floor, get = frozenset(state.floor.items()), state.vv.get
         cuts = frozenset(state.cuts.items())
         live: set[Dot] = set()
         for key, writes in self.oracle.by_key.items():
+            if key in foreign:
+                continue
             chain = read(key)
             # All that the check of a key depends on.  Most keys are in a state that was
             # checked before, here or at another replica.
@@ -127,7 +136,7 @@ class Invariants:
             if shown is None:
                 shown = self._shown[looked_at] = self._check_key(key, chain, state)
             live |= shown
-        seen = frozenset(state.vv.items()), cuts
+        seen = frozenset(state.vv.items()), cuts, foreign
         known = self._seen.setdefault(seen, frozenset(live))
         assert known == live, f"equal VV {state.vv}, but different live versions"
 

@@ -127,6 +127,8 @@ class Network:
         """Kind of the last message sent over each link."""
         self.forwards: Counter[Name] = Counter()
         """Number of requests that each node has forwarded."""
+        self.keys: dict[int, tuple[bytes, ...]] = {}
+        """By boot id: the keys of its messages.  A process refuses other ones."""
         self._ports: dict[Name, list[_Port]] = {}
         self._unplugged: set[tuple[Name, int]] = set()
         self._held: dict[int, list[Callable[[], None]]] = {}
@@ -349,9 +351,7 @@ class _Asking:
             return
         port = network.port(self._peer)
         if port is None:
-            if network.carries(self._peer, self._me):
-                refused = PeerUnreachable(f"{self._peer} refused the connection")
-                self._return(lambda: self.fail(refused))
+            self._refuse(PeerUnreachable(f"{self._peer} refused the connection"))
             return
         if network.held_up(port.boot_id, lambda: self._late(packed, port)):
             return
@@ -370,6 +370,11 @@ class _Asking:
 
     def _answer(self, packed: bytes, port: _Port) -> None:
         network = self._network
+        if network.keys.get(port.boot_id) != network.keys.get(self._boot_id):
+            # Whether another group listens at that port depends on both machines.
+            kind = network.rng.choice((BadPeerMessage, PeerUnreachable))
+            self._refuse(kind(f"{self._peer} has other keys"))
+            return
         if network.spoils():
             self._back(Refused(BadPeerMessage.status, "bad signature"), port)
             return
@@ -377,13 +382,17 @@ class _Asking:
         if self._version > port.speaks:
             # Other requests may have a version that their sender only assumes (R29).
             network.traffic.refused += isinstance(request, AGREED_ONLY)
-            error = BadPeerMessage(f"{self._peer} speaks an older protocol version")
-            if network.carries(self._peer, self._me):
-                self._return(lambda: self.fail(error))
+            older = f"{self._peer} speaks an older protocol version"
+            self._refuse(BadPeerMessage(older))
             return
         network.heard.add(port.boot_id)
         answering = port.answer(self._me, self._boot_id, request, version=self._version)
         answering.addCallback(self._back, port)
+
+    def _refuse(self, error: Exception) -> None:
+        """Let the request fail, without a sign of life of the peer."""
+        if self._network.carries(self._peer, self._me):
+            self._return(lambda: self.fail(error))
 
     def _back(self, answer: PeerAnswer, port: _Port) -> None:
         network = self._network

@@ -7,7 +7,7 @@ the core is not repeated here.  The tests compare it with an even simpler defini
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
@@ -119,10 +119,11 @@ class Oracle:
         self.latest_us: Callable[[], int] = lambda: 0
         """Returns the latest time that the wall clock of any node has ever shown."""
 
-    def mint(self, write: Write) -> None:
+    def mint(self, write: Write, foreign: Container[str] = ()) -> None:
         """
         Record a write.
 
+        :param foreign: as for ``demand_closed``.
         :raises AssertionError: if its dot was used before (R1), or its past is not
             closed or names a write that was never made (R3).
         """
@@ -139,20 +140,24 @@ class Oracle:
             assert dot in self.writes, (
                 f"{write} comes after {dot}, which was never written"
             )
-        self.demand_closed(write.past)
+        self.demand_closed(write.past, foreign)
         self.writes[write.dot] = write
         if merges(write.value):
             self.merging.add(write.key)
         self.by_key.setdefault(write.key, []).append(write)
 
-    def demand_closed(self, vector: VersionVector) -> None:
+    def demand_closed(
+        self, vector: VersionVector, foreign: Container[str] = ()
+    ) -> None:
         """
         Check that a vector covers, with every write, the past of that write (R3, H7).
 
+        :param foreign: keys of other groups.  Their versions have left with a split, so
+            a node may cover one and never hear of its past.
         :raises AssertionError: if it does not.
         """
         for write in self.writes.values():
-            if covered(write, vector):
+            if covered(write, vector) and write.key not in foreign:
                 for actor, counter in write.past.items():
                     assert vector.get(actor, 0) >= counter, (
                         f"{dict(vector)} covers {write} but not its past"

@@ -4,8 +4,8 @@ Checks that one replica decides about conditional writes (R23).
 Two conditional writes of a key come after each other, wherever clients send them.  Only
 what ``docs/guarantees.md`` names excuses two winners: lost messages, a message or a
 process that stalls for more than a second, a process that dies, a change of the
-replicas, and two processes under one name.  A node that is still to be added is a store
-of its own: its writes race with no others.
+replicas, two processes under one name, and a split that is under way.  A node that is
+still to be added is a store of its own: its writes race with no others.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ EXCUSES = (
     "K changed",
     "crashed",
     "disk lost",
+    "move asked",
     "put back",
     "recruited",
     "restored",
@@ -68,7 +69,7 @@ class Races:
         cluster, seen = self._cluster, self._cluster.network.traffic
         now = cluster.clock.seconds()
         lost = seen.lost + seen.cut + seen.unplugged + seen.garbage + seen.refused
-        excuses = lost + sum(self._events[event] for event in EXCUSES)
+        excuses = lost + sum(filter(None, map(self._events.get, EXCUSES)))
         stands = cluster.network.faults.delay_s[1] > STOOD_S or any(
             process.paused_at is not None and now - process.paused_at > STOOD_S
             for process in cluster.processes
@@ -76,7 +77,8 @@ class Races:
         apart = {name for name, node in cluster.nodes.items() if _is_alone(node)}
         joined = self._apart - apart
         self._apart = apart if len(cluster.nodes) > 1 else set()
-        if excuses != self._excuses or stands or joined or cluster.twins:
+        lasts = stands or cluster.twins or cluster.is_divided
+        if excuses != self._excuses or joined or lasts:
             self._excuses, self._quiet_since = excuses, now
 
     @property

@@ -7,6 +7,9 @@ operation of a history.  It is away while its node is dead, suspended or not ser
 Each time that a reader moves, another one with the same copy stays away.  At the end of
 a run, all of them continue at every replica.
 
+A split resets real feeds.  These readers go on with the keys of their group, so that
+they would miss a grave that the split has lost.
+
 What is checked:
 
 * At every live checkpoint the copy is what the node shows.
@@ -46,6 +49,8 @@ class Reader:
     bytes_max: int = PAGE_BYTES_MAX
     copy: dict[str, bytes | None] = field(default_factory=dict)
     checkpoint: Checkpoint | None = None
+    groups: int = 1
+    """Of the machine that has made the checkpoint."""
     node: Node | None = None
     """The node that it follows; None while it is away."""
     feed: Feed = field(default_factory=lambda: Feed(""))
@@ -95,6 +100,12 @@ class Readers:
 
     def _follow(self, reader: Reader, node: Node | None, *, waits: bool) -> None:
         reader.node, reader.waits = node, waits
+        if process := node and self._cluster.process(node):
+            if process.share.groups < reader.groups:
+                reader.checkpoint = None
+            reader.groups = process.share.groups
+            for key in process.foreign:
+                reader.copy.pop(key, None)
         since = reader.checkpoint
         if since is not None and node is not None:
             since = from_reader(since, node.replica.durable)

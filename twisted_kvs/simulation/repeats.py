@@ -70,6 +70,9 @@ class Repeats:
         now, replica = self._cluster.clock.seconds(), process.node.replica
         if process.boot_id not in self._known:
             self._started = now
+        elif replica.idle:
+            self._known[process.boot_id] = replica.durable.vv
+            return
         versions = [v for v in replica.uncommitted() if v.dot not in self._seen]
         for request in replica.executed.of(versions):
             execution = _Execution(request.first, now)

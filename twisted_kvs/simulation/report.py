@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .checkers import CHECKERS
-from .faults import FAULTS
+from .faults import FAULTS, GROUP_FAULTS
 from .runner import Broken, Order, Result
 
 TRACE_SHOWN = 40
@@ -41,7 +41,7 @@ def summary(result: Result) -> list[str]:
         "",
         f"{'fault':<16}{'in histories':>14}{'times':>14}",
     ]
-    for fault in FAULTS.values():
+    for fault in (*FAULTS.values(), *[f for f in GROUP_FAULTS if events[f.event]]):
         happened = events[fault.event]
         lines.append(
             f"{fault.name:<16}{totals.planned[fault.name]:>14,}{happened:>14,}"
@@ -73,7 +73,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
 def command(order: Order, seed: int) -> str:
     """Return the command that runs one seed again."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
-    words += ["--merging"] * order.merging
+    words += ["--merging"] * order.merging + ["--groups"] * order.groups
     missing = [name for name in FAULTS if name not in order.faults]
     if not order.faults:
         words.append("--no-faults")

@@ -26,7 +26,8 @@ from typing import TypeAlias
 
 from twisted.logger import globalLogBeginner
 
-from .faults import FAULTS, Op
+from .faults import FAULTS, GROUP_FAULTS, Op
+from .group_histories import draw_groups
 from .histories import Plan, checker_of, draw, draw_merging, run, shrink
 from .storm import Storm
 from .violation import Violation
@@ -55,7 +56,7 @@ class Totals:
     converged: Longest = (0.0, 0)
     """Longest time until a cluster had converged."""
     planned: Counter[str] = field(default_factory=Counter)
-    """Runs in which each fault has happened; of ordinary ones, if it was planned."""
+    """Runs in which each fault has happened; if a run plans faults, only these."""
     events: Counter[str] = field(default_factory=Counter)
     trace: int = 0
     """Hash of all messages of all runs."""
@@ -69,7 +70,8 @@ class Totals:
         self.slowest = max(self.slowest, (storm.witness.slowest_s, plan.seed))
         self.converged = max(self.converged, (storm.converged_s, plan.seed))
         happened = [name for name, fault in FAULTS.items() if storm.events[fault.event]]
-        self.planned.update(happened if plan.brief else plan.faults)
+        self.planned.update(plan.faults or happened)
+        self.planned.update(f.name for f in GROUP_FAULTS if storm.events[f.event])
         self.events.update(storm.events)
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
@@ -107,6 +109,14 @@ class Order:
     faults: tuple[str, ...] = tuple(FAULTS)
     merging: bool = False
     """Whether the histories are short ones of values that merge."""
+    groups: bool = False
+    """Whether they have splits and moves."""
+
+    def plan(self, seed: int) -> Plan:
+        """Return the run that belongs to a seed."""
+        if self.groups:
+            return draw_groups(seed, self.faults, merging=self.merging)
+        return (draw_merging if self.merging else draw)(seed, self.faults)
 
 
 @dataclass(slots=True)
@@ -235,7 +245,7 @@ def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]
     """Run histories up to the first one that fails."""
     totals = Totals()
     for seed in seeds:
-        plan = (draw_merging if order.merging else draw)(seed, order.faults)
+        plan = order.plan(seed)
         try:
             totals.take(plan, run(plan))
         except Exception as error:
@@ -276,18 +286,21 @@ def explain(broken: Broken) -> tuple[Broken, list[str]]:
 
 
 def first_caught(
-    seeds: Iterable[int], history: Sequence[Op] = (), merging: bool = False
+    seeds: Iterable[int],
+    history: Sequence[Op] = (),
+    merging: bool = False,
+    groups: bool = False,
 ) -> tuple[int, str] | tuple[int]:
     """
     Return the number of runs up to the first violation, and the checker that found it.
 
     :param history: what every run does, instead of a drawn history.
-    :param merging: as in ``Order``.
+    :param merging: as in ``Order``; so is ``groups``.
     """
     _settle()
-    number = 0
+    number, order = 0, Order(seed=0, runs=None, merging=merging, groups=groups)
     for number, seed in enumerate(seeds, 1):
-        plan = (draw_merging if merging else draw)(seed)
+        plan = order.plan(seed)
         if history:
             plan = replace(plan, nodes=4, k=2, faults=(), history=tuple(history))
         checker = checker_of(plan)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import reduce
+from itertools import filterfalse
 from typing import TypeAlias
 
 import msgspec
@@ -37,6 +38,8 @@ class Session:
     token: str = ""
     """The payload as the client has received it, with markers of retired actors
     (R20)."""
+    groups: int = 1
+    """Of the machine that has issued it."""
     knows: VersionVector = field(default_factory=dict)
     """All writes that it has made and been shown, with their pasts."""
     etags: dict[str, str] = field(default_factory=dict)
@@ -53,7 +56,7 @@ class Asking:
     """A request that was not answered yet."""
 
     session: Session
-    node: Node
+    process: Process
     operation: Operation
     writes: tuple[RequestedWrite, ...]
     options: RequestOptions
@@ -70,6 +73,10 @@ class Asking:
     forwards: int | None
     """How many requests the node had forwarded when this one came; None if it forwards
     this one, too."""
+
+    @property
+    def node(self) -> Node:
+        return self.process.node
 
     @property
     def key(self) -> str:
@@ -256,7 +263,8 @@ class ReadChecks:
             for one in msgspec.json.decode(fields["keys"], type=list[Fields])
         }
         first = asking.options.selection.after
-        keys = [key for key in self._oracle.by_key if key > first]
+        own = filterfalse(asking.process.foreign.__contains__, self._oracle.by_key)
+        keys = [key for key in own if key > first]
         assert list(found) == sorted(found.keys() & set(keys)), answer
         self._events["listed"] += 1
         return {key: found.get(key, {}) for key in keys}

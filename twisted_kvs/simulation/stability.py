@@ -17,6 +17,7 @@ that, reports may promise too much, and full joins make up for it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import reduce
 from operator import is_
 
 from twisted_kvs.core.causality import Dot, Name, VersionVector, leq, meet
@@ -128,12 +129,15 @@ class Stability:
                     f"{write} is stable at {node.me}, which lacks {lacked}"
                 )
 
-    def look_who_serves(self) -> None:
+    def look_who_serves(self, *, moved: bool) -> None:
         """
         Check that a node which begins to serve has all that it must have.
 
         That is what all serving replicas had when it became a replica.  Only valid as
         long as no process was killed: all replicas that had it may be gone.
+
+        :param moved: whether members were moved.  Then a node may catch up with one
+            that became a replica shortly before it, and owes no more than that one.
         """
         low: VersionVector | None = None
         for process in self._cluster.processes:
@@ -144,7 +148,10 @@ class Stability:
                 self._owed.pop(process.boot_id, None)
                 self._serving.discard(process.boot_id)
                 continue
-            owed = self._owed.setdefault(process.boot_id, self._settled)
+            owed = self._owed.get(process.boot_id)
+            if owed is None:
+                others = self._sources() if moved else []
+                owed = self._owed[process.boot_id] = reduce(meet, others, self._settled)
             if node.standing.level is not Standing.SERVING:
                 self._serving.discard(process.boot_id)
                 continue
@@ -158,3 +165,11 @@ class Stability:
                 )
         if low is not None and not leq(low, self._settled):
             self._settled = joined(self._settled, low)
+
+    def _sources(self) -> list[VersionVector]:
+        """Return what each replica has at least, once it serves."""
+        return [
+            joined(self._owed[process.boot_id], process.node.replica.durable.vv)
+            for process in self._cluster.processes
+            if process.boot_id in self._owed
+        ]

@@ -34,6 +34,7 @@ from .faults import FAULTS, Fault, Op
 from .forgetting import Forgetting
 from .joins import Joins
 from .looking import at_ease, still_kept
+from .moves import Moves
 from .oracle import Write
 from .racing import Racing
 from .reconnecting import Reconnecting
@@ -41,6 +42,7 @@ from .renewing import Renewing
 from .returns import Returns
 from .scene import OPERATIONS, Scene, spell
 from .sessions import stamp_of
+from .splitting import Splitting
 from .stories import Stories
 from .violation import checking
 from .weather import Weather
@@ -96,6 +98,8 @@ class Storm:
         self.renewing = Renewing(scene, self.weather, self.racing)
         self.counting = Counting(scene, self.clients, self.racing)
         self.forgetting = Forgetting(scene, self.weather, self.counting)
+        self.splitting = Splitting(scene, self.clients, self.weather)
+        self.moves = Moves(scene, self.clients, self.weather)
         self.operations = 0
         self.converged_s = 0.0
         """Time until the cluster had converged after the end of all faults."""
@@ -139,12 +143,20 @@ class Storm:
         method = OPERATIONS[str(name)]
         clients = (self.clients, self.reconnecting, self.racing, self.counting)
         stories = (self.stories, self.returns, self.renewing, self.forgetting)
-        parts = (*clients, self.weather, self.joins, *stories)
+        parts = (
+            *clients,
+            self.weather,
+            self.joins,
+            self.splitting,
+            self.moves,
+            *stories,
+        )
         part = next(one for one in parts if method in vars(type(one)).values())
         self.clients.healthy = self.clients.healthy and part in clients
         if self.clients.observe is not None:
             self.clients.observe(f"* {spell(op)}")
-        method(part, *arguments)
+        with self.splitting.beside(str(name)):
+            method(part, *arguments)
         self.clients.readers.read()
 
     def _provoke(self, fault: Fault) -> None:
@@ -194,6 +206,7 @@ class Storm:
                 self.witness.check_waiting(asking)
             elif now - asking.since > PATIENCE_S:
                 self.clients.try_again(asking)
+        self.splitting.look()
 
     # The calm.
 
@@ -201,6 +214,7 @@ class Storm:
         """End all faults, and check that the cluster converges within ten seconds."""
         self.racing.finish()
         self.counting.finish()
+        self.splitting.finish()
         self.weather.heal()
         self._count_traffic()
         self.weather.quiet()

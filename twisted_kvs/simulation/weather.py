@@ -409,8 +409,8 @@ class Weather:
         kind = "add" if add else "remove"
         asked = self.cluster.clock.seconds()
         changing = node.update_view(kind, self.at(target))
-        changing.addCallbacks(self._changed, self._refused)
-        changing.addCallback(lambda _: self._look_at_time(node, asked))
+        changing.addCallbacks(self._changed, self.refused)
+        changing.addCallback(lambda _: self.look_at_time(node, asked))
         changing.addErrback(self.scene.failed)
 
     @operation
@@ -433,6 +433,8 @@ class Weather:
         name = parse_name(f"10.0.0.{100 - len(self.scene.recruits)}:8080")
         self.scene.recruits.append(name)
         self.names.append(name)
+        if self.cluster.groups:
+            self.cluster.groups[name] = max(self.cluster.groups.values())
         self.events["recruited"] += 1
         return name
 
@@ -447,7 +449,7 @@ class Weather:
         self.restart(node)
         self.events["K changed"] += self.cluster.nodes[name].members.k != before
 
-    def _look_at_time(self, node: Node, asked: float) -> None:
+    def look_at_time(self, node: Node, asked: float) -> None:
         """
         Check that an operator was answered within a second.
 
@@ -465,7 +467,8 @@ class Weather:
         if not 0 <= alive <= len(self.names):
             raise Violation("answers", f"{alive} of {len(self.names)} nodes are alive")
 
-    def _refused(self, failure: Failure) -> None:
+    def refused(self, failure: Failure) -> None:
+        """Check the error that an operator has got."""
         failure.trap(BadRequest, Overloaded, DiskFull, Removed)
         self.events["view change refused"] += 1
 
@@ -517,7 +520,7 @@ class Weather:
                 assert member is not None
                 added = True
                 adding = member.update_view("add", name)
-                adding.addErrback(self._refused).addErrback(self.scene.failed)
+                adding.addErrback(self.refused).addErrback(self.scene.failed)
             self.cluster.advance(0.5)
         return added
 

@@ -1,0 +1,105 @@
+"""
+Short histories in which machines split into groups (G8), and replicas move (R16).
+
+Each is a history of plain or of merging values with a few faults.  Splits and moves are
+put between its operations.  A fault that has no effect by itself is not provoked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from random import Random
+
+from .faults import DRAW, FAULTS, GAPS_MS, GROUP_FAULTS, NODE, Op, Ops
+from .histories import (
+    CLIENT,
+    CLIENTS,
+    Plan,
+    draw_faults,
+    draw_merging,
+    operations_of,
+)
+
+LEADS_TO: Mapping[str, tuple[str, ...]] = {
+    "commit": ("throng", "reload", "tally", "batch"),
+    "parts": ("recopy", "replace"),
+    "stage": ("recopy", "replace"),
+    "fence": ("relapse", "exile", "revert", "revenant"),
+    "seal": ("erase", "whisper", "hearsay", "relic"),
+    "grave": ("erase", "relapse", "rift"),
+    "retired": ("churn", "refold"),
+    "cut": ("funeral", "revenant", "divorce"),
+    "return": ("revenant", "divorce"),
+    "proxy": ("blind", "handover", "leftover", "straggle"),
+    "demoted": ("rotate", "handover", "strand"),
+    "removed": ("exile", "banish", "schism"),
+}
+"""For each of ``splitting.MOMENTS``: operations that often bring it about."""
+_SPLITS, _MOVES = (fault.ops for fault in GROUP_FAULTS)
+_STRAY: Ops = {"stray": (CLIENT, NODE, DRAW)}
+
+
+def draw_groups(
+    seed: int, allowed: Collection[str] = tuple(FAULTS), *, merging: bool = False
+) -> Plan:
+    """
+    Return the run that belongs to a seed.
+
+    :param merging: whether it is one of merging values; else three of five are.
+    """
+    rng = Random(f"groups {seed}")
+    merges = merging or rng.random() < 0.6
+    plan = draw_merging(seed, allowed) if merges else _draw_plain(seed, allowed)
+    able = {**CLIENTS, **_STRAY, **_SPLITS, **_MOVES}
+    able |= operations_of(sorted(allowed), allowed)
+
+    def drawn(name: str) -> Op:
+        return name, *map(rng.choice, able[name])
+
+    # Each of these stays together.
+    runs = [[op] for op in plan.history]
+    extra = rng.choices(("stray", "batch", "throng"), (4, 2, 1), k=rng.randint(1, 4))
+    extra += rng.choices(list(_MOVES), (6, 4, 1), k=rng.choice((0, 1, 1, 2)))
+    for name in extra:
+        if name != "oust" or {"partition", "views"} <= set(allowed):
+            runs.insert(rng.randint(0, len(runs)), [drawn(name)])
+    place = 1
+    for groups in rng.choice(((2,), (2,), (4,), (2, 4))):
+        moment = rng.choice(list(LEADS_TO))
+        causes = [name for name in LEADS_TO[moment] if name in able]
+        if causes and rng.random() < 0.4:
+            waylay = "waylay", moment, groups, rng.choice(GAPS_MS)
+            split = [waylay, drawn(rng.choice(causes))]
+        elif rng.random() < 0.6:
+            split = [("roll", rng.choice(NODE), groups, rng.choice(GAPS_MS))]
+        else:
+            split = [("divide", rng.choice(NODE), groups)]
+        place = rng.randint(place, len(runs))
+        runs.insert(place, split)
+    return replace(plan, history=tuple(op for ops in runs for op in ops))
+
+
+def _draw_plain(seed: int, allowed: Collection[str]) -> Plan:
+    rng = Random(seed)
+    nodes = rng.choice((2, 3, 3, 3, 4, 4))
+    k = rng.choice((1, 2, 2, 3))
+    faults = draw_faults(rng, sorted(allowed), k=k, spare=nodes - k)
+    faults = tuple(rng.sample(faults, min(len(faults), 3)))
+    able = operations_of(faults, allowed)
+    # The first operation of a fault causes it.
+    chosen = [next(iter(FAULTS[fault].ops)) for fault in faults]
+    chosen += rng.choices(sorted(able), k=rng.randint(0, 2)) if able else ()
+    chosen += rng.choices(sorted(CLIENTS), k=rng.randint(4, 9))
+    rng.shuffle(chosen)
+    able |= CLIENTS
+    return Plan(
+        seed=seed,
+        nodes=nodes,
+        k=k,
+        keys=rng.choice((1, 2, 3)),
+        settings=rng.choice((*["brisk", "small limits"] * 4, "spread")),
+        older="updates" in faults,
+        faults=(),
+        history=tuple((n, *map(rng.choice, able[n])) for n in ("batch", *chosen)),
+    )

@@ -1,0 +1,56 @@
+"""
+The one group that a history follows through the splits of its machines (G8).
+
+Groups exchange nothing, so a machine that has split runs only the process of this
+group.  Its keys are all keys of the history but a few, which leave with a split.
+"""
+
+from __future__ import annotations
+
+from random import Random
+
+from twisted_kvs.core.keys import NO_KEY
+from twisted_kvs.core.payload import TOKEN_BYTES_MAX, Payload, PayloadCodec
+from twisted_kvs.core.secrets import Secrets
+from twisted_kvs.groups.parts import GroupParts
+from twisted_kvs.slots import SLOTS, Share
+
+SPARE_KEYS = ("spare", "spare1", "spare2")
+"""Writes share a batch only if their keys differ.  Two of these leave the group."""
+
+
+class Placement:
+    """Gives each key a slot; the seed decides the group."""
+
+    def __init__(self, seed: int) -> None:
+        rng = Random(f"placement {seed}")
+        self._slot = rng.randrange(SLOTS)
+        leaves_at = {SPARE_KEYS[0]: 2, SPARE_KEYS[1]: 4, NO_KEY: 2}
+        leaves_at |= {key: rng.choice((2, 4, SLOTS, SLOTS)) for key in ("k1", "k2")}
+        self._slots = {key: self._slot ^ SLOTS // n for key, n in leaves_at.items()}
+
+    def share(self, groups: int) -> Share:
+        """Return the followed group of a machine with so many groups."""
+        return Share(Share(0, groups).owner(self._slot), groups)
+
+    def foreign(self, groups: int) -> frozenset[str]:
+        """Return the keys that the other groups of such a machine have."""
+        own = self.share(groups).slots
+        return frozenset(key for key, slot in self._slots.items() if slot not in own)
+
+
+class GroupPayloads(PayloadCodec):
+    """Reads and writes the tokens of clients as the ports of a group do (G5)."""
+
+    def __init__(self, share: Share, secrets: Secrets) -> None:
+        own = secrets.labelled(share.label)
+        super().__init__(own)
+        self._number = share.number
+        self._own = PayloadCodec(own)
+        self._parts = GroupParts(share, secrets, self._own)
+
+    def encode(self, payload: Payload) -> str:
+        return self._parts.glue({self._number: self._own.encode(payload)})
+
+    def decode(self, token: str, *, bytes_max: int = TOKEN_BYTES_MAX) -> Payload:
+        return self._parts.open([token])[0]
