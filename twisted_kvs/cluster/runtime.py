@@ -51,6 +51,8 @@ class Runtime:
     rng: random.Random
     speaks: int = PROTOCOL_VERSION
     """The newest protocol version of this program; simulations have older ones."""
+    holds: Callable[[str], bool] | None = None
+    """Returns whether a key belongs to this cluster; None: every key does."""
     now: Callable[[], float] = field(init=False)
     """Returns monotonic seconds."""
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from twisted_kvs.core.access_tokens import AccessToken
-from twisted_kvs.core.databases import FIRST_PLAIN, is_marked
+from twisted_kvs.core.databases import FIRST_PLAIN, in_words, is_marked
 from twisted_kvs.core.editor import Editor
 from twisted_kvs.core.errors import BadRequest, NotServing, TooLarge, ValueDamaged
 from twisted_kvs.core.merging.contents import (
@@ -100,6 +100,8 @@ class Stock:
     """None: scripts cannot run."""
     listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
     """For scripts: lists the keys from one on, without their values."""
+    holds: Callable[[str], bool] | None = None
+    """Whether a key may be used here; None: every key."""
     unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
     """The merging values that steps have used last, for the next ones."""
 
@@ -277,7 +279,9 @@ class Keyspace:
 
     def keys(self, prefix: str) -> list[str]:
         """Return the keys with a value that begin so, in their order."""
-        self._check(prefix, "read")
+        if self._token is not None:
+            self._token.check_right("read")
+            self._token.check_key(prefix)
         edited = {*self._earlier, *self._edits, *self._drafts}
         found = [
             key
@@ -394,6 +398,12 @@ class Keyspace:
         if self._token is not None:
             self._token.check_right(right)
             self._token.check_key(key)
+        if self._stock.holds is not None and not self._stock.holds(key):
+            # Only scripts get here.  Clients know the first words from Redis.
+            raise BadRequest(
+                "Script attempted to access a non local key in a cluster node: "
+                f"{in_words(key)}; nothing was written"
+            )
 
     def _load(self, key: str) -> int:
         """Count the stored bytes of a key; return them the first time, else 0."""

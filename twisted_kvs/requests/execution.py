@@ -21,7 +21,9 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.keyspace import Lua, Stock
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.core.causality import EMPTY, VersionVector, actor_name, join, leq
+from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import (
+    BadRequest,
     ConditionFailed,
     DiskFull,
     IdempotencyMismatch,
@@ -150,8 +152,11 @@ class Execution:
         """Let a request join a batch; return False if it has nothing to write."""
         if not accepted.values:
             return False
-        size = 0
-        for _, value, _ in accepted.values:
+        size, holds = 0, self._runtime.holds
+        for key, value, _ in accepted.values:
+            # The ports send keys elsewhere.  If one did not, no read would find them.
+            if holds is not None and not holds(key):
+                raise BadRequest(f"{in_words(key)} does not belong to this node")
             size += len(value or b"")
         self._group.committer.reserve(size, writes=len(accepted.values))
         batch.add(accepted, size)
@@ -236,7 +241,14 @@ class Execution:
         replica, rng = self._group.replica, self._runtime.rng
         chain, editor = replica.chains.applied, replica.editor
         stock = Stock(
-            chain, batch.wall_us, rng, self._may_renew, editor, self._lua, self._listed
+            chain,
+            batch.wall_us,
+            rng,
+            self._may_renew,
+            editor,
+            self._lua,
+            self._listed,
+            self._runtime.holds,
         )
         accepted.replies, edits = run_steps(request.options.steps, stock)
         accepted.values = [

@@ -54,6 +54,7 @@ class Lookups:
     ) -> None:
         self._lua = lua
         self._wall_us, self._rng = runtime.wall_us, runtime.rng
+        self._holds = runtime.holds
         self._members = members
         self._group = group
 
@@ -88,7 +89,12 @@ class Lookups:
 
         try:
             stock = Stock(
-                chain, self._wall_us(), self._rng, lua=self._lua, listed=listed
+                chain,
+                self._wall_us(),
+                self._rng,
+                lua=self._lua,
+                listed=listed,
+                holds=self._holds,
             )
             replies, _ = run_steps(request.options.steps, stock)
             upto = join_upto([*looked.values(), *examined])
