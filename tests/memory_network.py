@@ -120,7 +120,7 @@ class MemoryTransport:
 
     def getHost(self) -> IPv4Address:
         """Return the own address."""
-        return IPv4Address("TCP", "127.0.0.1", 1)
+        return self.other.getPeer()
 
     def getTcpNoDelay(self) -> bool:
         """Return whether small writes leave at once."""

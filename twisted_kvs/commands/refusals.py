@@ -21,7 +21,7 @@ _NOT_BUILT = (
 )
 _DUMPS = "values are not stored in the format of Redis; use COPY, or kvs export"
 _SCRIPTS = "there are no functions or modules; use a script with EVAL"
-_CHANNELS = "there are no shards; use PUBLISH and SUBSCRIBE"
+_CHANNELS = "channels have no shards; use PUBLISH and SUBSCRIBE"
 _ART = "nodes draw no pictures; INFO has the version"
 _OPERATORS = "use the options of the node, and the command kvs"
 _GROUPS = {

@@ -8,7 +8,7 @@ their order.  One batch is under way per member, and none is sent again.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass, field
 from itertools import count, zip_longest
 from typing import Protocol
@@ -134,13 +134,13 @@ class Publishing:
                 f"with protocol version {CHANNELS_PROTOCOL}"
             )
 
-    async def publish(self, channel: bytes, text: bytes, past: Payload) -> int:
+    def publish(self, channel: bytes, text: bytes, past: Payload) -> Awaitable[int]:
         """
-        Send a message; it has its place in the order before this waits.
+        Send a message; it has its place in the order when this returns.
 
         :param past: covers the writes that its subscribers must find.
         :returns: how many subscriptions have got it within ``read_try_s``.
-        :raises KVSError: if it was sent to no node.
+        :raises KVSError: at once, if it was sent to no node.
         """
         self.check()
         queues = self._live_queues()
@@ -157,6 +157,9 @@ class Publishing:
         for member, queue in queues.items():
             if not queue.flying:
                 ensureDeferred(self._send(member, queue))
+        return self._wait(message, queues)
+
+    async def _wait(self, message: _Message, queues: dict[Name, _Backlog]) -> int:
         if not message.done.called:
             limit_s = self._runtime.settings.read_try_s
             await message.done.addTimeout(limit_s, self._runtime.clock, lambda *_: None)

@@ -104,7 +104,7 @@ class Master:
     def _usable(self, reached: Address) -> dict[Name, Address]:
         """Return this node, and the live members that its client may be sent to."""
         members = self._node.members
-        usable = dict([self._answer(None, reached)])
+        usable = {members.me: self.address(reached)}
         for name in members.alive() & members.peers:
             other = self._destination(name)
             if other is not None and self._may_send(other, reached):
@@ -126,9 +126,13 @@ class Master:
     ) -> tuple[Name, Address]:
         if decider is not None and self._may_send(decider, reached):
             return decider.name, decider.address
+        return self._node.me, self.address(reached)
+
+    def address(self, reached: Address) -> Address:
+        """Return the address of this node for a client that has reached it so."""
         if self.own.announced and self.own.name is not None:
-            return self._node.me, split_name(self.own.name)
-        return self._node.me, _unmapped(reached)
+            return split_name(self.own.name)
+        return _unmapped(reached)
 
     def _may_send(self, other: Destination, reached: Address) -> bool:
         """Whether a client that has reached this node can also reach the other one."""

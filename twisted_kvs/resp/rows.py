@@ -52,6 +52,8 @@ class CommandRow:
             )
             if is_long(call):
                 return False
+            if client.shared.router is not None:
+                client.shared.router.check([call], client.own_address)
             step = plan([client.shared.scripts.resolve(call)], {}, client.token())
         except KVSError:
             return False

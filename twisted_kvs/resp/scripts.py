@@ -11,10 +11,10 @@ from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.scripts.source import SOURCE_BYTES_MAX, script_hash
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.recent import Recent
 from twisted_kvs.lua.process import LuaProcess
-from twisted_kvs.node import Node
+
+from .shards import Shards
 
 KEPT_BYTES_MAX = 16 * 2**20
 _ENTRY_BYTES = 300
@@ -65,14 +65,14 @@ class KnownScripts:
         return call
 
 
-async def publish_all(node: Node, messages: list[Reply], past: Payload) -> None:
+async def publish_all(shards: Shards, messages: list[Reply]) -> None:
     """Publish what the scripts of a step have left: a channel, its text, and so on."""
 
     async def publish(channel: Reply, text: Reply) -> None:
         assert isinstance(channel, bytes) and isinstance(text, bytes)
         # The script has written, so its client must not get an error (R36).
         with suppress(KVSError):
-            await node.publishing.publish(channel, text, past)
+            await shards.publish(channel, text)
 
     pairs = zip(messages[::2], messages[1::2], strict=True)
     await gatherResults([ensureDeferred(publish(*pair)) for pair in pairs])

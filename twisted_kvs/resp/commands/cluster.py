@@ -1,8 +1,7 @@
 """
-The commands by which clients of Redis Cluster find a master (R23).
+The commands by which clients of Redis Cluster find a master (R23, G7).
 
-The nodes appear as one shard that has all slots.  Each of them takes all commands
-(R30), so no client is ever redirected, and a command may name keys of several slots.
+Each group appears as a shard; a cluster without groups as one that has all slots.
 """
 
 from __future__ import annotations
@@ -10,17 +9,20 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from hashlib import blake2b
+from itertools import starmap
 from typing import NamedTuple
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Verbatim
 from twisted_kvs.core.causality import Name
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.slots import SLOTS, slot_of
+from twisted_kvs.resp.shards import Shard
+from twisted_kvs.slots import SLOTS, WHOLE, Share, slot_of
 
 _PROBING = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch
 """Libraries that ask every server whether it is a cluster.  If it is, they refuse
-databases and commands with keys of several slots, which their applications may use."""
+databases and commands with keys of several slots, which their applications may use.
+With groups they must learn of the cluster."""
 
 
 class ShardNode(NamedTuple):
@@ -31,22 +33,47 @@ class ShardNode(NamedTuple):
     id: bytes
 
 
-def _id_of(name: Name) -> bytes:
+class DescribedShard(NamedTuple):
+    """A group as cluster clients know it."""
+
+    first: int
+    last: int
+    """Of its slots."""
+    nodes: list[ShardNode]
+    """The master first."""
+
+
+def _id_of(name: Name, share: Share) -> bytes:
     """Return 40 hexadecimal digits that stay the same when the node restarts."""
-    return blake2b(name.encode(), digest_size=20).hexdigest().encode()
+    text = name if share == WHOLE else f"{name} {share.label}"
+    return blake2b(text.encode(), digest_size=20).hexdigest().encode()
 
 
-def _slots(client: RedisClient, nodes: list[ShardNode]) -> Reply:
-    described: list[Reply] = [[*node, {}] for node in nodes]
-    return [[0, SLOTS - 1, *described]]
+def _own_id(client: RedisClient) -> bytes:
+    return _id_of(client.shared.node.me, client.shared.shards.share)
 
 
-def _shards(client: RedisClient, nodes: list[ShardNode]) -> Reply:
+def _describe(share: Share, shard: Shard) -> DescribedShard:
+    nodes = [
+        ShardNode(host.encode(), port, _id_of(name, share))
+        for name, (host, port) in shard.items()
+    ]
+    return DescribedShard(share.slots[0], share.slots[-1], nodes)
+
+
+def _slots(client: RedisClient, shards: list[DescribedShard]) -> Reply:
+    return [
+        [first, last, *[[*node, {}] for node in nodes]] for first, last, nodes in shards
+    ]
+
+
+def _shards(client: RedisClient, shards: list[DescribedShard]) -> Reply:
     own = client.shared.master.own
     # Other nodes are listed only if they speak what this one does.
     ports = [b"port"] * own.plain + [b"tls-port"] * own.tls
-    described: list[Reply] = [
-        {
+
+    def fields(place: int, node: ShardNode) -> Reply:
+        return {
             b"id": node.id,
             **dict.fromkeys(ports, node.port),
             b"ip": node.host,
@@ -56,34 +83,37 @@ def _shards(client: RedisClient, nodes: list[ShardNode]) -> Reply:
             b"replication-offset": 1,
             b"health": b"online",
         }
-        for place, node in enumerate(nodes)
+
+    return [
+        {b"slots": [first, last], b"nodes": [*starmap(fields, enumerate(nodes))]}
+        for first, last, nodes in shards
     ]
-    return [{b"slots": [0, SLOTS - 1], b"nodes": described}]
 
 
-def _nodes(client: RedisClient, nodes: list[ShardNode]) -> Reply:
-    own_id, lines = _id_of(client.shared.node.me), []
-    for place, (host, port, node_id) in enumerate(nodes):
-        flags = b"myself," if node_id == own_id else b""
-        role = b"slave " + nodes[0].id if place else b"master -"
-        slots = b"" if place else b" 0-%d" % (SLOTS - 1)
-        # There is no cluster bus, whose port would follow the @.
-        lines.append(
-            b"%b %b:%d@0 %b%b 0 0 1 connected%b\n"
-            % (node_id, host, port, flags, role, slots)
-        )
+def _nodes(client: RedisClient, shards: list[DescribedShard]) -> Reply:
+    own_id, lines = _own_id(client), []
+    for first, last, nodes in shards:
+        for place, (host, port, node_id) in enumerate(nodes):
+            flags = b"myself," if node_id == own_id else b""
+            role = b"slave " + nodes[0].id if place else b"master -"
+            slots = b"" if place else b" %d-%d" % (first, last)
+            # There is no cluster bus, whose port would follow the @.
+            lines.append(
+                b"%b %b:%d@0 %b%b 0 0 1 connected%b\n"
+                % (node_id, host, port, flags, role, slots)
+            )
     return Verbatim(b"".join(lines))
 
 
-def _state(client: RedisClient, nodes: list[ShardNode]) -> Reply:
+def _state(client: RedisClient, shards: list[DescribedShard]) -> Reply:
     fields = {
         "state": "ok",
         "slots_assigned": SLOTS,
         "slots_ok": SLOTS,
         "slots_pfail": 0,
         "slots_fail": 0,
-        "known_nodes": len(nodes),
-        "size": 1,
+        "known_nodes": sum(len(shard.nodes) for shard in shards),
+        "size": len(shards),
         "current_epoch": 1,
         "my_epoch": 1,
     }
@@ -91,7 +121,7 @@ def _state(client: RedisClient, nodes: list[ShardNode]) -> Reply:
     return Verbatim("".join(lines).encode())
 
 
-_DESCRIPTIONS: dict[bytes, Callable[[RedisClient, list[ShardNode]], Reply]] = {
+_DESCRIPTIONS: dict[bytes, Callable[[RedisClient, list[DescribedShard]], Reply]] = {
     b"SLOTS": _slots,
     b"SHARDS": _shards,
     b"NODES": _nodes,
@@ -101,23 +131,20 @@ _DESCRIPTIONS: dict[bytes, Callable[[RedisClient, list[ShardNode]], Reply]] = {
 
 async def cluster(client: RedisClient, args: Args) -> Reply:
     """Answer as a node of Redis Cluster."""
-    if _PROBING(client.library.get(b"lib-name", b"")):
+    shared, groups = client.shared, client.shared.shards.share.groups
+    if groups == 1 and _PROBING(client.library.get(b"lib-name", b"")):
         raise RedisError("ERR This instance has cluster support disabled")
-    master = client.shared.master
     match args.take().upper(), args.rest():
         case b"KEYSLOT", [key]:
             return slot_of(key)
         case b"MYID", []:
-            return _id_of(client.shared.node.me)
+            return _own_id(client)
         case word, [] if word in _DESCRIPTIONS:
-            if obstacle := master.obstacle():
+            if obstacle := shared.master.obstacle():
                 raise RedisError(f"CLUSTERDOWN {obstacle}; ask another node")
-            shard = await master.shard(client.own_address)
-            nodes = [
-                ShardNode(host.encode(), port, _id_of(name))
-                for name, (host, port) in shard.items()
-            ]
-            return _DESCRIPTIONS[word](client, nodes)
+            shards = await shared.shards.describe(client.own_address)
+            described = list(map(_describe, Share.all_of(groups), shards))
+            return _DESCRIPTIONS[word](client, described)
     raise RedisError(
         "ERR this form of CLUSTER is not supported: expected SLOTS, SHARDS, NODES, "
         "INFO, MYID or KEYSLOT key; kvs add and kvs remove change the members"
@@ -125,5 +152,5 @@ async def cluster(client: RedisClient, args: Args) -> Reply:
 
 
 def asking(client: RedisClient, args: Args) -> Reply:
-    """Do nothing: this node takes the next command anyway."""
+    """Do nothing: no slot is ever on its way to another group."""
     return OK

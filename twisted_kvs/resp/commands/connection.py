@@ -108,7 +108,7 @@ def hello(client: RedisClient, args: Args) -> Reply:
         b"version": VERSION.encode(),
         b"proto": client.protocol,
         b"id": client.number,
-        b"mode": b"standalone",
+        b"mode": client.shared.mode.encode(),
         b"role": b"master" if client.shared.is_master else b"replica",
         b"modules": [],
     }

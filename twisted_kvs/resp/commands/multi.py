@@ -79,6 +79,8 @@ async def execute(client: RedisClient, args: Args) -> Reply:
     if queue is None:
         raise RedisError("ERR EXEC without MULTI")
     client.forget_transaction()
+    if client.shared.router is not None:
+        client.shared.router.check(queue, client.own_address)
     if spoilt:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
     replies: list[Reply] = []

@@ -37,14 +37,14 @@ def check_message(client: RedisClient, words: Sequence[bytes]) -> None:
 
 async def publish(client: RedisClient, args: Args) -> Reply:
     """Send a message to the subscribers at all nodes; return how many have got it."""
-    shared, (channel, text) = client.shared, args.rest()
+    channel, text = args.rest()
     check_message(client, (channel, text))
-    return await shared.node.publishing.publish(channel, text, shared.session.past)
+    return await client.shared.shards.publish(channel, text)
 
 
 async def pubsub(client: RedisClient, args: Args) -> Reply:
     """Describe the subscriptions at all nodes, as far as the token allows."""
-    token, count = client.token(), client.shared.node.publishing.count
+    token, count = client.token(), client.shared.shards.count
     allowed = literal(token.prefix if token else "") + b"*"
     match args.take().upper(), args.rest():
         case b"CHANNELS", ([] | [_]) as patterns:

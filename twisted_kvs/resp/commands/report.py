@@ -27,7 +27,7 @@ def _server(client: RedisClient) -> Fields:
     return {
         "redis_version": VERSION,
         "server_name": "twisted-kvs",
-        "redis_mode": "standalone",
+        "redis_mode": client.shared.mode,
         "arch_bits": 64,
         "process_id": os.getpid(),
         "run_id": f"{runtime.boot_id:040x}",
@@ -135,7 +135,7 @@ _SECTIONS: dict[str, Callable[[RedisClient], Fields]] = {
     "Stats": _stats,
     "Replication": _replication,
     "CPU": _cpu,
-    "Cluster": lambda client: {"cluster_enabled": 0},
+    "Cluster": lambda client: {"cluster_enabled": int(client.shared.mode == "cluster")},
 }
 
 

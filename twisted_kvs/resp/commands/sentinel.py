@@ -51,7 +51,12 @@ async def _master(client: RedisClient) -> Reply:
 
 async def sentinel(client: RedisClient, args: Args) -> Reply:
     """Answer as a Sentinel."""
-    master = client.shared.master
+    master, groups = client.shared.master, client.shared.shards.share.groups
+    if groups > 1:
+        raise RedisError(
+            f"ERR SENTINEL is not supported: the keys are divided among {groups} "
+            "groups, so no master has all of them; use a client for Redis Cluster"
+        )
     match args.take().upper(), args.rest():
         case b"GET-MASTER-ADDR-BY-NAME", [name]:
             if name != SERVICE or master.obstacle():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.command import Command, KeyPlaces
+from twisted_kvs.commands.command import Command
 from twisted_kvs.commands.globs import check_length, matcher
 from twisted_kvs.commands.replies import (
     OK,
@@ -13,16 +13,16 @@ from twisted_kvs.commands.replies import (
     Reply,
     Status,
 )
-from twisted_kvs.commands.table import KEY_COMMANDS, ONE_AND_COUNTED, UNNAMED
+from twisted_kvs.commands.table import UNNAMED
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.notifications import read_flags, write_flags
+from twisted_kvs.resp.routing import declared_keys, key_places
 
 _EVENTS = b"notify-keyspace-events"
 _CONFIG = {
     b"appendfsync": b"always",
     b"appendonly": b"yes",
-    b"cluster-enabled": b"no",
     b"databases": b"%d" % DATABASES,
     b"latency-monitor-threshold": b"0",
     b"latency-tracking": b"no",
@@ -61,6 +61,7 @@ def config(client: RedisClient, args: Args) -> Reply:
 def _options(client: RedisClient) -> dict[bytes, bytes]:
     settings = client.shared.node.settings
     return _CONFIG | {
+        b"cluster-enabled": b"yes" if client.shared.mode == "cluster" else b"no",
         b"maxclients": b"%d" % settings.connections_max,
         b"port": b"%d" % client.own_address[1],
         b"proto-max-bulk-len": b"%d" % settings.value_bytes_max,
@@ -126,25 +127,17 @@ def _describe(known: Command[Any, Any] | None) -> Reply:
     if known.name.endswith(("publish", "subscribe")):
         # Cluster clients then choose a node by the channel.
         flags.append(Status("pubsub"))
-    keys = _places(known)
+    keys = key_places(known)
     if keys and keys.counted:
         flags.append(Status("movablekeys"))
     places = keys[:3] if keys and keys.last and known.keys is not UNNAMED else (0, 0, 0)
     return [known.name.encode(), known.arity, flags, *places, [], [], [], []]
 
 
-def _places(known: Command[Any, Any]) -> KeyPlaces | None:
-    # A script stands where a first key would; ``_keys_of`` leaves it out.
-    if known.keys is UNNAMED:
-        return ONE_AND_COUNTED
-    # WATCH is a command of the client, and its step has the keys.
-    return KEY_COMMANDS.get(known.name.upper().encode(), known).keys
-
-
 def _keys_of(known: Command[Any, Any] | None, words: list[bytes]) -> Reply:
     if known is None:
         raise RedisError("ERR Invalid command specified")
-    if (places := _places(known)) is None:
+    if key_places(known) is None:
         raise RedisError("ERR The command has no key arguments")
     try:
         known.check(len(words) + 1)
@@ -152,4 +145,4 @@ def _keys_of(known: Command[Any, Any] | None, words: list[bytes]) -> Reply:
         raise RedisError(
             "ERR Invalid number of arguments specified for command"
         ) from None
-    return [*places.find(words)[known.keys is UNNAMED :]]
+    return [*declared_keys(known, words)]

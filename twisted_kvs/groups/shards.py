@@ -1,0 +1,168 @@
+"""
+Lets the Redis port of one group speak for all groups (G7).
+
+Invariant: a sibling that is silent delays a client once, briefly, and fails no command.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.errors import TooLarge, Unanswered
+from twisted_kvs.core.messages import CountSubscribers
+from twisted_kvs.core.recent import Recent
+from twisted_kvs.node import Node
+from twisted_kvs.resp.master import PROBE_KEPT_S, QUESTION_S, Address, Master
+from twisted_kvs.resp.session import RedisSession
+from twisted_kvs.resp.shards import Shard, Shards
+
+from .links import Links, Procedure, gather
+
+SHARD: Procedure[Address, Shard] = Procedure("shard", Address, Shard)
+PUBLISH: Procedure[tuple[bytes, bytes], int] = Procedure(
+    "publish", tuple[bytes, bytes], int
+)
+SUBSCRIBERS: Procedure[CountSubscribers, dict[bytes, int]] = Procedure(
+    "subscribers", CountSubscribers, dict[bytes, int]
+)
+MARGIN_S = 0.2
+"""How much longer a process waits for a sibling than that waits for its peers."""
+ADDRESSES_MAX = 16
+"""The shards are kept for so many addresses of this machine."""
+
+_A = TypeVar("_A")
+_R = TypeVar("_R")
+
+
+class LinkedShards(Shards):
+    """Asks the siblings what each of them would answer for its own group."""
+
+    def __init__(
+        self, links: Links, node: Node, master: Master, session: RedisSession
+    ) -> None:
+        super().__init__(node, master, session)
+        self._links, self.share = links, links.share
+        self._skipped_until = dict.fromkeys(links.siblings, 0.0)
+        """No client waits for a sibling until then, or until it answers."""
+        self._described: Recent[Address, tuple[float, list[Shard]]] = Recent(
+            ADDRESSES_MAX, size=lambda *_: 1
+        )
+        publish = super().publish
+        links.serve(SHARD, self._own_shard)
+        links.serve(PUBLISH, lambda message: publish(*message))
+        links.serve(SUBSCRIBERS, super().count)
+
+    async def describe(self, reached: Address) -> list[Shard]:
+        """Return the shards; like a probe, they count for ``PROBE_KEPT_S``."""
+        now, number = self._node.runtime.now, self.share.number
+        until, shards = self._described.get(reached) or (0.0, [])
+        if now() < until:
+            return shards
+        asked = self._ask_all(
+            SHARD, lambda group: _above(reached, group - number), wait_s=QUESTION_S
+        )
+        own = await self._master.shard(reached)
+        shards = [
+            told or self._guess(own, group)
+            for group, told in zip(self._links.siblings, await asked, strict=True)
+        ]
+        shards.insert(number, own)
+        self._described.put(reached, (now() + PROBE_KEPT_S, shards))
+        return shards
+
+    async def _own_shard(self, reached: Address) -> Shard:
+        return {} if self._master.obstacle() else await self._master.shard(reached)
+
+    def _guess(self, own: Shard, group: int) -> Shard:
+        """
+        Return the shard of a sibling that is silent or not ready.
+
+        Every machine has a process of that group, and each of these takes its commands.
+        """
+        others = [name for name in own if name != self._node.me]
+        distance = group - self.share.number
+        return {name: _above(own[name], distance) for name in others or own}
+
+    def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
+        """Let each group carry the message to its subscribers at all machines."""
+        # First here: after an error, no subscriber may have got the message.
+        here = super().publish(channel, text)
+        wait_s = self._node.settings.read_try_s
+        asked = self._ask_all(PUBLISH, lambda _: (channel, text), wait_s=wait_s)
+
+        async def add_up() -> int:
+            return await here + sum(filter(None, await asked))
+
+        return add_up()
+
+    async def count(self, question: CountSubscribers) -> Counter[bytes]:
+        """Add up the subscribers of all groups that answer."""
+        total = await super().count(question)
+        wait_s = self._node.settings.read_try_s
+        for told in await self._ask_all(SUBSCRIBERS, lambda _: question, wait_s=wait_s):
+            total.update(told)
+        return total
+
+    def _ask_all(
+        self,
+        procedure: Procedure[_A, _R],
+        argument: Callable[[int], _A],
+        *,
+        wait_s: float,
+    ) -> Deferred[list[_R | None]]:
+        """
+        Return the result of each sibling; None if it refuses, or is silent.
+
+        :param wait_s: how long a sibling may wait for its peers.
+        :raises TooLarge: if one does, since the client must then ask for less.
+        """
+        return gather(
+            [
+                self._wait(n, self._links.call(n, procedure, argument(n)), wait_s)
+                for n in self._links.siblings
+            ]
+        )
+
+    def _wait(
+        self, group: int, call: Deferred[_R], wait_s: float
+    ) -> Deferred[_R | None]:
+        runtime = self._node.runtime
+        waiting: Deferred[_R | None] = Deferred()
+
+        def skip(*_: object) -> None:
+            self._skipped_until[group] = runtime.now() + runtime.settings.dead_after_s
+
+        def ended(result: _R | Failure) -> None:
+            if not (isinstance(result, Failure) and result.check(Unanswered)):
+                self._skipped_until[group] = 0.0
+            if waiting.called:
+                return
+            if not isinstance(result, Failure):
+                waiting.callback(result)
+            elif result.check(TooLarge):
+                waiting.errback(result)
+            else:
+                waiting.callback(None)
+
+        if runtime.now() < self._skipped_until[group]:
+            waiting.callback(None)
+        else:
+            waiting.addTimeout(wait_s + MARGIN_S, runtime.clock, skip)
+        call.addBoth(ended)
+        return waiting
+
+
+def shards_of(links: Links | None) -> Callable[[Node, Master, RedisSession], Shards]:
+    """Return what ``RedisPort`` needs; ``links`` is None without groups."""
+    return partial(LinkedShards, links) if links else Shards
+
+
+def _above(address: Address, distance: int) -> Address:
+    """Return the Redis address of another group of the same machine (G2)."""
+    return address[0], address[1] + distance

@@ -1,0 +1,40 @@
+"""Counts the input that waits at a connection against the limit for request bodies."""
+
+from __future__ import annotations
+
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.limits.admission import PortState
+
+FREE_BYTES = 64 * 1024
+"""Up to this much waits without being counted."""
+PIPELINE_SHARE = 4
+"""A client that reads no replies may keep one such part of the limit."""
+
+
+class InputMemory:
+    """The memory of one connection's incomplete, waiting and queued commands."""
+
+    def __init__(self, state: PortState) -> None:
+        self._state = state
+        self.reserved = 0
+
+    def reserve(self, length: int) -> None:
+        """Hold so many bytes from now on, or raise ``Overloaded``."""
+        body_bytes = self._state.clients.body_bytes
+        length = length if length > FREE_BYTES else 0
+        if length > self.reserved:
+            body_bytes.take(length - self.reserved)
+        else:
+            body_bytes.give_back(self.reserved - length)
+        self.reserved = length
+
+    def check_pipeline(self, length: int) -> None:
+        """Raise ``TooLarge`` if that is too much for a client that does not read."""
+        settings = self._state.settings
+        share = settings.body_bytes_in_flight_max // PIPELINE_SHARE
+        most = max(share, settings.body_bytes_max)
+        if length > most:
+            raise TooLarge(
+                f"the limit for a pipeline whose replies are not read is {most} bytes; "
+                "this command and all later ones were not executed"
+            )

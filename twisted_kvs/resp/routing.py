@@ -1,0 +1,83 @@
+"""
+Sends Redis clients to the group that has their keys (G7).
+
+Invariant: a command or transaction runs only if all keys that it names have one slot,
+and that belongs to this process.  So no later split can separate them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from twisted_kvs.commands.command import Command, KeyPlaces, RedisCall
+from twisted_kvs.commands.replies import RedisError
+from twisted_kvs.commands.table import KEY_COMMANDS, ONE_AND_COUNTED, UNNAMED
+from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.slots import Share, slot_of
+
+from .master import Address, Master
+from .pace import TimeSlice
+
+CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
+_KEYS_AT_ONCE = 1000
+
+
+def key_places(command: Command[Any, Any]) -> KeyPlaces | None:
+    """Return where cluster clients look for the keys of a command."""
+    # A script stands where a first key would; ``declared_keys`` leaves it out.
+    if command.keys is UNNAMED:
+        return ONE_AND_COUNTED
+    # WATCH is a command of the client, and its step has the keys.
+    return command.keys or KEY_COMMANDS.get(command.name.upper().encode(), command).keys
+
+
+def declared_keys(command: Command[Any, Any], words: list[bytes]) -> list[bytes]:
+    """Return the keys among the arguments of a command; of a script, its KEYS."""
+    places = key_places(command)
+    return places.find(words)[command.keys is UNNAMED :] if places else []
+
+
+class SlotRouter:
+    """Checks the keys of commands at a process that has one of several groups."""
+
+    def __init__(self, share: Share, master: Master, pace: TimeSlice) -> None:
+        self._share, self._master, self._pace = share, master, pace
+
+    def __contains__(self, key: object) -> bool:
+        """Return whether the short path must leave a key to the long one."""
+        assert isinstance(key, str)
+        return key in RESERVED or not self._share.has(key)
+
+    def check(self, calls: Iterable[RedisCall], reached: Address) -> None:
+        """
+        Raise ``CROSSSLOT`` or ``MOVED`` unless these calls may run here together.
+
+        :param reached: the local address of the client's connection.
+        """
+        keys = [k for call in calls for k in declared_keys(call.command, call.words)]
+        self._check(keys, reached)
+
+    async def check_long(self, call: RedisCall, reached: Address) -> None:
+        """Like ``check``, for a call with so many keys that others need turns."""
+        keys = declared_keys(call.command, call.words)
+        for at in range(0, len(keys), _KEYS_AT_ONCE):
+            await self._pace.keep()
+            _only_slot([keys[0], *keys[at : at + _KEYS_AT_ONCE]])
+        self._check(keys[:1], reached)
+
+    def _check(self, keys: Sequence[bytes], reached: Address) -> None:
+        if not keys:
+            return
+        slot, share = _only_slot(keys), self._share
+        if distance := share.owner(slot) - share.number:
+            # The sibling lives as long as this process, and takes all commands (R30).
+            host, port = self._master.address(reached)
+            raise RedisError(f"MOVED {slot} {host}:{port + distance}")
+
+
+def _only_slot(keys: Sequence[bytes]) -> int:
+    slot, *others = set(map(slot_of, keys))
+    if others:
+        raise RedisError(CROSS_SLOT)
+    return slot

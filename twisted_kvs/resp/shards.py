@@ -1,0 +1,43 @@
+"""What Redis clients ask of the whole cluster: its shards, and its channels (G7)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.messages import CountSubscribers
+from twisted_kvs.node import Node
+from twisted_kvs.slots import WHOLE
+
+from .master import Address, Master
+from .session import RedisSession
+
+Shard = dict[Name, Address]
+"""The nodes that a client may use for the slots of one group, the master first."""
+
+
+class Shards:
+    """A cluster without groups; ``groups/shards.py`` extends this to one with them."""
+
+    share = WHOLE
+    """The slots of this process."""
+
+    def __init__(self, node: Node, master: Master, session: RedisSession) -> None:
+        self._node, self._master, self._session = node, master, session
+
+    async def describe(self, reached: Address) -> list[Shard]:
+        """
+        Return the shard of each group, in the order of the groups.
+
+        :param reached: the local address of the client's connection.
+        """
+        return [await self._master.shard(reached)]
+
+    def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
+        """Send a message to all subscribers, as ``Publishing.publish`` does."""
+        return self._node.publishing.publish(channel, text, self._session.past)
+
+    async def count(self, question: CountSubscribers) -> Counter[bytes]:
+        """Add up all subscribers, as ``Publishing.count`` does."""
+        return await self._node.publishing.count(question)
