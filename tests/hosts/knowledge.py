@@ -10,7 +10,7 @@ tells its time.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
@@ -90,15 +90,18 @@ class Known(Oracle):
         self.loose: dict[str, list[Request]] = {}
         """By key, the requests that may have left versions that no answer names."""
 
-    def mint(self, write: Write) -> None:
+    def mint(self, write: Write, foreign: Container[str] = ()) -> None:
         """Note a write; its past is checked when all writes are known."""
         assert write.dot not in self.writes, f"{write.dot} was minted twice"
         self.writes[write.dot] = write
         self.by_key.setdefault(write.key, []).append(write)
         insort(self._counters.setdefault(write.actor, []), write.counter)
 
-    def demand_closed(self, vector: VersionVector) -> None:
+    def demand_closed(
+        self, vector: VersionVector, foreign: Container[str] = ()
+    ) -> None:
         """See ``Oracle``; an actor's last write stands for those before it."""
+        assert not foreign, "the hosts have one group"
         for actor, counter in vector.items():
             counters = self._counters.get(actor, [])
             place = bisect_right(counters, counter)

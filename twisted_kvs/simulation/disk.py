@@ -17,8 +17,8 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.state import Commit, CommitResult
 from twisted_kvs.slots import WHOLE, Share
 from twisted_kvs.storage.memory import MemoryStorage
-from twisted_kvs.storage.memory_rows import Content
-from twisted_kvs.storage.narrowing import Keeps, narrow_memory
+from twisted_kvs.storage.memory_rows import Durable
+from twisted_kvs.storage.narrowing import narrow_memory
 
 SLOW_S = 0.02
 """A commit that takes this long counts as slow."""
@@ -34,7 +34,7 @@ class SimulatedDisk(MemoryStorage):
         *,
         delay_s: tuple[float, float],
         on_commit: Callable[[Commit], None],
-        content: Content | None = None,
+        content: Durable | None = None,
     ) -> None:
         """
         Make a disk, by default an empty one.
@@ -99,7 +99,7 @@ class SimulatedDisk(MemoryStorage):
         made.full, made.refused, made.slow = False, 0, 0
         return made
 
-    def narrowed(self, share: Share, keeps: Keeps) -> SimulatedDisk:
+    def narrowed(self, share: Share, keeps: Callable[[str], bool]) -> SimulatedDisk:
         """Return the same disk after a split, with the store of one group."""
         made = SimulatedDisk(
             self.clock,
