@@ -21,6 +21,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from resource import RUSAGE_CHILDREN, getrusage
 
+from twisted_kvs.slots import WHOLE, Share
+
 from .observing import cpu_s
 from .processes import Node, RunFailed
 from .wire import batch_request, get_request, key_path, put_request, with_header
@@ -76,6 +78,11 @@ class Order:
     token: str = ""
     """The access token; empty: none is sent."""
     tls: bool = False
+    payload: str = ""
+    """Replaces ``LAST_PAYLOAD`` until there are answers."""
+    groups: int = 1
+    """Above 1, each group gets the requests for its keys at its own port, over
+    ``connections`` of its own."""
 
     def cpu_s(self) -> float:
         """Return the CPU time of the servers so far."""
@@ -118,12 +125,13 @@ def fill(node: Node, keys: int = 10_000) -> None:
             client.succeed(request)
 
 
-def prepare(order: Order) -> list[bytes]:
+def prepare(order: Order, share: Share = WHOLE) -> list[bytes]:
     """Return HTTP requests for keys in random order, with values of 100 bytes."""
     assert not isinstance(order.request, str)
     rng = random.Random()
     numbers = rng.sample(range(order.keys), min(order.keys, PREPARED_MAX))
-    values = [(key_name(number), value_text(rng, 100)) for number in numbers]
+    keys = filter(share.has, map(key_name, numbers))
+    values = [(key, value_text(rng, 100)) for key in keys]
     if order.together > 1:
         starts = range(0, len(values), order.together)
         requests = [batch_request(values[at : at + order.together]) for at in starts]
@@ -142,20 +150,23 @@ def start(order: Order, requests: Sequence[bytes] = ()) -> Callable[[], Outcome]
     :param requests: from ``prepare``, if the load must start without delay.
     :returns: a function that stops it, to be called after the time of the order.
     """
-    server = order.servers[0]
-    prepared = server.sandbox.directory / "requests"
-    prepared.write_bytes(b"\0".join(requests or prepare(order)))
+    server, shares = order.servers[0], Share.all_of(order.groups)
+    files = [server.sandbox.directory / f"requests-{one.number}" for one in shares]
+    for share, file in zip(shares, files, strict=True):
+        file.write_bytes(b"\0".join(requests or prepare(order, share)))
+    host, port = server.address
+    connections = order.connections * order.groups
     arguments = [
-        "--threads=1",
-        f"--connections={order.connections}",
+        f"--threads={order.groups}",
+        f"--connections={connections}",
         f"--duration={math.ceil(order.warm_s + order.seconds) + STUCK_S}",
         f"--timeout={STUCK_S}",
         f"--script={Path(__file__).with_name('wrk.lua')}",
-        f"{'https' if order.tls else 'http'}://{server.address.name}",
-        *("--", str(prepared), str(order.warm_s)),
+        f"{'https' if order.tls else 'http'}://{host}:{port + shares[0].port_offset}",
+        *("--", str(order.warm_s), order.payload, *map(str, files)),
     ]
     wrk = server.sandbox.spawn(arguments, program="wrk", piped=True)
-    warm = _await_warm_up(wrk)
+    warm = sum(_await_warm_up(wrk) for _ in shares)
     began, spent, own = time.perf_counter(), order.cpu_s(), cpu_s(wrk.pid)
 
     def stop() -> Outcome:
@@ -168,7 +179,7 @@ def start(order: Order, requests: Sequence[bytes] = ()) -> Callable[[], Outcome]
         found = json.loads(server.sandbox.output(wrk, STUCK_S).splitlines()[-1])
         # Not answered in the warm-up: one for each connection, and one that wrk only
         # inspects.
-        answers = found["requests"] - (warm - order.connections - 1)
+        answers = found["requests"] - (warm - connections - 1)
         counted = answers * order.together
         if found["refused"] or found["broken"] or counted <= 0:
             raise RunFailed(
@@ -188,7 +199,7 @@ def start(order: Order, requests: Sequence[bytes] = ()) -> Callable[[], Outcome]
 
 
 def _await_warm_up(wrk: subprocess.Popen[bytes]) -> int:
-    """Return how many requests were sent in the warm-up."""
+    """Return how many requests one more thread has sent in the warm-up."""
     assert wrk.stdout is not None
     for line in wrk.stdout:
         if line.startswith(b"warm "):
@@ -198,7 +209,7 @@ def _await_warm_up(wrk: subprocess.Popen[bytes]) -> int:
 
 def _run_commands(order: Order, command: str) -> Outcome:
     """Each run tells the rate for the next: redis-benchmark has no limit of time."""
-    in_flight = order.connections * order.together
+    in_flight = order.connections * order.groups * order.together
     outcome = _redis_benchmark(order, command, 4 * in_flight)
     for seconds in (order.warm_s, order.seconds):
         rounds = math.ceil(outcome.per_s * seconds / in_flight)
@@ -210,8 +221,10 @@ def _redis_benchmark(order: Order, command: str, requests: int) -> Outcome:
     server = order.servers[0]
     assert server.redis is not None
     options = (
-        f"-h {server.redis.host} -p {server.redis.port} -c {order.connections} "
-        f"-P {order.together} -r {order.keys} -n {requests} --csv {command}"
+        f"-h {server.redis.host} -p {server.redis.port} "
+        f"{'--cluster' if order.groups > 1 else ''} "
+        f"-c {order.connections * order.groups} -P {order.together} "
+        f"-r {order.keys // order.groups} -n {requests} --csv {command}"
     )
     began, spent, own = time.perf_counter(), order.cpu_s(), _children_cpu_s()
     process = server.sandbox.spawn(

@@ -41,6 +41,18 @@ def rss_bytes(pid: int) -> int:
     return pages * os.sysconf("SC_PAGE_SIZE")
 
 
+def pss_bytes(pid: int) -> int:
+    """Like ``rss_bytes``, but a page that several processes share counts in part."""
+    words = Path(f"/proc/{pid}/smaps_rollup").read_text().split()
+    return int(words[words.index("Pss:") + 1]) * 1024
+
+
+def children(pid: int) -> list[int]:
+    """Return the processes that the main thread of a process has started."""
+    listed = Path(f"/proc/{pid}/task/{pid}/children").read_text()
+    return [int(child) for child in listed.split()]
+
+
 def machine_cpu_s() -> float:
     """Return the CPU time that the machine has spent, on all processors."""
     line = Path("/proc/stat").read_text().partition("\n")[0]

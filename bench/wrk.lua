@@ -1,14 +1,15 @@
 -- Sends the requests that load.py has prepared.
 --
--- Arguments: a file of requests, each followed by a zero byte; seconds of warm-up.
--- Prints "warm" and the number of requests so far when the warm-up is over, and a line
--- of JSON at the end.
+-- Arguments: seconds of warm-up; the first causal payload; for each thread a file of
+-- requests, each followed by a zero byte.  Each thread uses the port above that of the
+-- one before.  It prints "warm" and the number of its requests so far when the warm-up
+-- is over.  A line of JSON follows at the end.
 
 local ffi = require("ffi")
 ffi.cdef("int clock_gettime(int clock, long *time);")
 
 local requests, sent = {}, 0
-local warm_at, new_ids, new_payloads
+local warm_at, new_ids, new_payloads, first_payload
 -- Of answers that no request has continued from yet.
 local payloads = {}
 
@@ -25,7 +26,7 @@ end
 
 local function with_payload(text)
   local head, body = text:match("^(.-\r\n\r\n)(.*)$")
-  body = body:gsub("LAST_PAYLOAD", table.remove(payloads) or "", 1)
+  body = body:gsub("LAST_PAYLOAD", table.remove(payloads) or first_payload, 1)
   return head:gsub("Length: %d+", "Length: " .. #body, 1) .. body
 end
 
@@ -34,8 +35,17 @@ local function with_id(text)
   return (text:gsub("Idempotency%-Key: %x+", "Idempotency-Key: " .. id, 1))
 end
 
+local threads, first_began = 0, now()
+
+function setup(thread)
+  thread.addr = wrk.lookup(wrk.host, tostring(wrk.port + threads))[1]
+  threads = threads + 1
+  thread:set("number", threads)
+  thread:set("began", first_began)
+end
+
 function init(arguments)
-  for text in assert(io.open(arguments[1], "rb")):read("*a"):gmatch("%Z+") do
+  for text in assert(io.open(arguments[2 + number], "rb")):read("*a"):gmatch("%Z+") do
     table.insert(requests, text)
   end
   new_ids = requests[1]:find("Idempotency-Key", 1, true)
@@ -43,14 +53,14 @@ function init(arguments)
   -- Without this function, wrk does not copy the answers.
   response = new_payloads and keep_payload or nil
   math.randomseed(now())
-  warm_at = now() + tonumber(arguments[2])
+  warm_at, first_payload = began + tonumber(arguments[1]), arguments[2]
 end
 
 function request()
   sent = sent + 1
   if warm_at and now() > warm_at then
     warm_at = nil
-    io.write("warm ", sent, "\n")
+    io.write("warm " .. sent .. "\n")
     io.flush()
   end
   -- The file is in random order.  Of a large store it has only some keys, which must
