@@ -12,7 +12,7 @@ dots must not enter a store that is still to be split.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 
 from twisted_kvs.core.errors import NotServing
@@ -38,6 +38,7 @@ class GroupParts:
     def __init__(self, share: Share, secrets: Secrets, own: PayloadCodec) -> None:
         """:param own: the codec of this group."""
         self._share, self._own = share, own
+        self._label, self._around_own = f".{share.label}", _pattern(share).fullmatch
         self._codec: Callable[[int], PayloadCodec] = lru_cache(2 * COUNTS[-1])(
             lambda label: (
                 own if label == share.label else PayloadCodec(secrets.labelled(label))
@@ -50,18 +51,24 @@ class GroupParts:
 
         :raises KVSError: if one is invalid, or of a machine with more groups.
         """
-        groups, parts = self._share.groups, {}
-        for token in tokens:
-            for label, part in _labelled(token, PAYLOAD):
-                if groups <= label < 2 * groups and label - groups not in parts:
-                    parts[label - groups] = part
-                    continue
-                payload = self._codec(label).decode(part)
-                for group in self._cut_from(label):
-                    codec = self._codec(groups + group)
-                    earlier = codec.decode(parts.get(group, ""))
-                    parts[group] = codec.encode(join_payloads([earlier, payload]))
-        return parts
+        groups = self._share.groups
+        found: dict[int, list[tuple[int, str]]] = {}
+        # The payloads of a client's parallel calls have most of their parts in common.
+        distinct = {one: None for token in tokens for one in _labelled(token, PAYLOAD)}
+        for label, part in distinct:
+            if groups <= label < 2 * groups:
+                found.setdefault(label - groups, []).append((label, part))
+                continue
+            self._codec(label).decode(part)
+            for group in self._cut_from(label):
+                found.setdefault(group, []).append((label, part))
+        return {group: self._join(groups + group, found[group]) for group in found}
+
+    def _join(self, label: int, parts: list[tuple[int, str]]) -> str:
+        if len(parts) == 1 and parts[0][0] == label:
+            return parts[0][1]
+        payloads = [self._codec(signer).decode(part) for signer, part in parts]
+        return self._codec(label).encode(join_payloads(payloads))
 
     def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
         """Like ``cut``, for a checkpoint of a feed of keys with a prefix."""
@@ -83,19 +90,26 @@ class GroupParts:
             )
         return [one.number for one in Share.all_of(groups) if label in one.lineage]
 
-    def open(self, tokens: Iterable[str]) -> tuple[Payload, Callable[[str], str]]:
+    def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
         """
         Return the payload for this group, and what makes its answer's token whole.
 
         :raises KVSError: as ``cut`` does.
         """
-        parts, number = self.cut(tokens), self._share.number
-        own = parts.get(number, "")
+        if self._share.groups == 1:
+            whole = self.glue(self.cut(tokens))
+            return self._own.decode(whole), lambda token: token or whole
+        # Most requests have one token as ``glue`` has made it, which needs no cutting.
+        match = self._around_own
+        found = match(",".join(tokens)) or match(self.glue(self.cut(tokens)))
+        assert found is not None
+        before, own, after = found.groups()
+        head, given = f"{PAYLOAD}2{before}{self._label}", found.string
 
         def complete(token: str) -> str:
-            return self.glue({**parts, number: token or own})
+            return head + token[2:] + after if token else given
 
-        return self._own.decode(own), complete
+        return self._own.decode(f"{PAYLOAD}1{own}" if own else ""), complete
 
     def glue(self, parts: Mapping[int, str], letter: str = PAYLOAD) -> str:
         """Return one token for those of the groups; empty if all of them are."""
@@ -107,6 +121,15 @@ class GroupParts:
             f".{groups + n}{part[2:]}" for n, part in sorted(parts.items()) if part
         ]
         return f"{letter}2{''.join(words)}" if words else ""
+
+
+def _pattern(share: Share) -> re.Pattern[str]:
+    """Match a payload or none: the parts before that of a group, it, those after."""
+    rest = r"\.[A-Za-z0-9_-]*+\.[A-Za-z0-9_-]*+"
+    each = [rf"(?:\.{one.label}{rest})?" for one in Share.all_of(share.groups)]
+    before, after = "".join(each[: share.number]), "".join(each[share.number + 1 :])
+    own = rf"(?:\.{share.label}({rest}))?"
+    return re.compile(rf"(?:{PAYLOAD}2(?=\.)|\Z)({before}){own}({after})")
 
 
 def _labelled(token: str, letter: str) -> list[tuple[int, str]]:

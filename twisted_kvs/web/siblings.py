@@ -18,7 +18,7 @@ from .port.request import HttpRequest
 class TokenParts(Protocol):
     """Reads tokens that have a part for each group; see ``groups/parts.py``."""
 
-    def open(self, tokens: Iterable[str]) -> tuple[Payload, Callable[[str], str]]:
+    def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
         """Return the payload for this group, and what completes its answer's token."""
 
     def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
