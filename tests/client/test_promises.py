@@ -69,6 +69,11 @@ class _InMemory(promises.Promises):
         self.wait(kvs.put("k", 2))
         self.assertLess(self.world.seconds() - began, 0.5)
 
+    def test_a_connection_is_not_accepted(self) -> None:
+        """The next node gets the call, also one that is sent only once."""
+        self.hang(self.names[2])
+        self.assertEqual(self.wait(self.connect(*self.names[2::-2]).incr("n")), 1)
+
     def test_host_names(self) -> None:
         """Each address of a host name counts as a node."""
         self.world.hosts["kvs"] = [name.partition(":")[0] for name in self.names[:3]]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from typing import Any, Protocol, TypeVar
+from typing import Any, NoReturn, Protocol, TypeVar
 
 from .http1 import BadResponse, Response
 from .listing import Pages
@@ -55,6 +55,11 @@ async def run(
         return result
     finally:
         calls.release()
+
+
+def raise_late(*_: object) -> NoReturn:
+    """Give ``Deferred.addTimeout`` the error of sockets, whatever it has cancelled."""
+    raise TimeoutError
 
 
 async def all_pages(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import NoReturn, Protocol, TypeAlias, TypeVar
+from typing import Protocol, TypeAlias, TypeVar
 
 import treq
 from twisted.internet.defer import (
@@ -32,7 +32,7 @@ from twisted.web.iweb import IResponse
 from twisted_kvs.core.errors import BadRequest, InternalError, NotFound, Unanswered
 
 from . import batch, calls, results
-from .awaiting import run
+from .awaiting import raise_late, run
 from .http1 import BODY_BYTES_MAX, Response
 from .nodes import NodeAddress, Nodes, parse_nodes
 from .pool import reason
@@ -257,7 +257,7 @@ class KVSClient:
         limit_s = min(step.total_s, self._timeout_s)
         try:
             exchange = ensureDeferred(self._exchange(step))
-            return await exchange.addTimeout(limit_s, self._clock, _late)
+            return await exchange.addTimeout(limit_s, self._clock, raise_late)
         except Exception as error:
             cause = _cause(error)
             if isinstance(cause, CancelledError | ConnectingCancelledError):
@@ -288,7 +288,7 @@ class KVSClient:
         )
         # Programs with a slow link have raised their time limit.
         answer_s = step.answer_s * max(1.0, self._timeout_s / TIMEOUT_S)
-        answer = await asked.addTimeout(answer_s, self._clock, _late)
+        answer = await asked.addTimeout(answer_s, self._clock, raise_late)
         response = Response()
         response.feed(b"HTTP/1.1 %d \r\n" % answer.code)
         for name, values in answer.headers.getAllRawHeaders():
@@ -315,10 +315,6 @@ def base_url(node: str) -> str:
 
 def _not_found(key: str) -> NotFound:
     return NotFound(f"no such key: {key!r}")
-
-
-def _late(*_: object) -> NoReturn:
-    raise TimeoutError
 
 
 def _cause(error: BaseException) -> BaseException:

@@ -37,7 +37,7 @@ from zope.interface import implementer
 from . import batch as writes
 from . import calls, listing, merging
 from .arguments import Duration, Text
-from .awaiting import AsyncWatchStream, PendingResponse, all_pages, run
+from .awaiting import AsyncWatchStream, PendingResponse, all_pages, raise_late, run
 from .base import _BaseClient
 from .http1 import Response
 from .merging import Word, Words
@@ -338,9 +338,8 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
         """Connect; raise OSError if this fails."""
         connecting = ensureDeferred(self._begin_to_connect(node, protocol))
         try:
-            return await connecting.addTimeout(limit_s, self._reactor)
-        except DeferredTimeoutError:
-            raise TimeoutError from None
+            # An endpoint that is cancelled does not fail with ``CancelledError``.
+            return await connecting.addTimeout(limit_s, self._reactor, raise_late)
         except ConnectError as error:
             raise ConnectionError(reason(error)) from None
 
