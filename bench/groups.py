@@ -37,7 +37,8 @@ class Plan:
 
     groups: tuple[int, ...] = (2, 4)
     turns: int = 5
-    seconds: float = 1.2
+    seconds: float = 1.0
+    """Of a run over HTTP.  redis-benchmark gets twice as long: it ends late."""
     rest_s: float = 6.0
     """How long the machines settle, and how long they are then observed."""
 
@@ -131,7 +132,7 @@ def _redis(name: str, loads: Mapping[int, Order], plan: Plan) -> Iterator[Row]:
     command = {"GET": REDIS_GET, "SET": REDIS_SET}[name].replace("bench-k-", TAGGED)
     orders = {
         (groups, "direct", CONNECTIONS * groups): replace(
-            load, request=command, groups=groups
+            load, request=command, groups=groups, seconds=2 * plan.seconds
         )
         for groups, load in loads.items()
     }

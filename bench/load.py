@@ -212,7 +212,9 @@ def _run_commands(order: Order, command: str) -> Outcome:
     in_flight = order.connections * order.groups * order.together
     outcome = _redis_benchmark(order, command, 4 * in_flight)
     for seconds in (order.warm_s, order.seconds):
-        rounds = math.ceil(outcome.per_s * seconds / in_flight)
+        # With --cluster it notices its end only every 0.25 s, so short runs seem slow.
+        per_s = in_flight / outcome.p50_ms * 1000 if order.groups > 1 else outcome.per_s
+        rounds = math.ceil(per_s * seconds / in_flight)
         outcome = _redis_benchmark(order, command, rounds * in_flight)
     return outcome
 
