@@ -19,6 +19,7 @@ from .watching import ChangeFeed
 LOAD_S = 60.0
 """A node may take 30 s until it gives up a part of a load."""
 RESET = b'{"type":"reset"}'
+_LINES = "Content-Type: application/x-ndjson"
 
 
 def export(
@@ -104,12 +105,17 @@ def load(
         not stored, from 1.
     """
     session = client._session
-    headers = ["Content-Type: application/x-ndjson", "Transfer-Encoding: chunked"]
+    headers = [_LINES, "Transfer-Encoding: chunked"]
     headers += ["If-None-Match: *"] if only_new else []
     call = Call("POST", "/v1/bulk", headers=tuple(headers))
     payload = client._run(session.join(""))
     if len(payload) > PAYLOAD_HEADER_BYTES_MAX:
         raise BadRequest("this session is too long for a load; begin a new one")
+    if payload.startswith("v2."):
+        # A machine that is not split yet refuses this payload, and the pieces can be
+        # sent only once.  An empty load finds one that takes it.
+        empty = (_LINES, "Content-Length: 0")
+        client._run(session.request(call._replace(headers=empty, reads=True)))
     node, connection = client._reach()
     with closing(connection):
         _send(connection, session.encode(call, node, payload), pieces)

@@ -31,13 +31,13 @@ def read(session: Session, key: Text) -> Steps[Found | None]:
     key = session.name("key", key)
     if session.db is not None:
         path = f"/v1/keys?key={quote(key)}{session.in_db}"
-        answer = yield from session.request(Call("GET", path, prefix=key))
+        answer = yield from session.request(Call("GET", path, prefix=key, key=key))
         return decode_found(answer.fields["keys"][0], stale=answer.stale)
     if not key:
         raise BadRequest("got an empty key, expected at least one character")
     try:
         answer = yield from session.request(
-            Call("GET", f"/kv-store/{quote(key)}", prefix=key)
+            Call("GET", f"/kv-store/{quote(key)}", prefix=key, key=key)
         )
     except NotFound:
         return None
@@ -109,6 +109,7 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
         members=b'"writes":[%b]' % texts,
         headers=headers,
         prefix=first,
+        key=first,
     )
     answer = yield from session.request(call)
     fields = answer.fields
@@ -131,7 +132,7 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
 def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
     """Read all versions of a key."""
     key = session.name("key", key)
-    call = Call("GET", versions_path(key, dot, session.db), prefix=key)
+    call = Call("GET", versions_path(key, dot, session.db), prefix=key, key=key)
     fields = (yield from session.request(call)).fields
     write = fields.get("write")
     return Versions(

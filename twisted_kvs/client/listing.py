@@ -51,7 +51,8 @@ def get_many(session: Session, keys: Iterable[AnyStr]) -> Steps[dict[AnyStr, Val
     while waiting:
         group = waiting.pop()
         query = "".join(f"&key={quote(key)}" for key in group)
-        call = Call("GET", f"/v1/keys?{query[1:]}{session.in_db}", prefix=group[0])
+        path = f"/v1/keys?{query[1:]}{session.in_db}"
+        call = Call("GET", path, prefix=group[0], key=group[0])
         try:
             fields = (yield from session.request(call)).fields
             found |= {session.name("key", key): one for key, one in _values(fields)}

@@ -52,6 +52,7 @@ def run(
         members=encode_fields({"commands": sent, **in_db})[1:-1],
         headers=headers,
         prefix=cast(Text, key) if is_name else "",
+        key=key if isinstance(key, Text) else "",
         reads=acks is None,
         once=acks is not None,
     )

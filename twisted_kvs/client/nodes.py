@@ -9,6 +9,7 @@ from typing import NamedTuple
 from twisted_kvs.core.errors import BadName
 
 from .arguments import variable
+from .own_ports import OwnPorts
 
 _LABEL = "[A-Za-z0-9_-]{1,63}"
 _NODE = re.compile(
@@ -40,6 +41,11 @@ class NodeAddress(NamedTuple):
     def tls(self) -> bool:
         """Whether the node is asked over TLS."""
         return self.url.startswith("https:")
+
+    def at_port(self, port: int) -> NodeAddress:
+        """Return another port of the same host."""
+        url = f"{self.url.rpartition(':')[0]}:{port}"
+        return NodeAddress(url, self.host, port, self.address)
 
 
 def parse_nodes(
@@ -97,6 +103,7 @@ class Nodes:
         self.answered = False
         """Whether any of them has ever answered."""
         self._lost: dict[NodeAddress, float] = {}
+        self.own_ports = {node.url: OwnPorts(node.url) for node in given}
 
     @property
     def first(self) -> NodeAddress:

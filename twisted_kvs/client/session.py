@@ -40,6 +40,7 @@ from .arguments import Text, optional_text, text
 from .errors import GatewayFailed, NoNode, NoNodeReached, NoReplicaReached
 from .http1 import Response
 from .nodes import NodeAddress, Nodes
+from .own_ports import PROBE_S
 from .pool import LATE
 from .results import (
     Value,
@@ -150,6 +151,8 @@ class Call(NamedTuple):
     """Whether the answer may lack the field ``result``."""
     prefix: Text = ""
     """Of the keys that it is about: there, reads may join payloads."""
+    key: Text = ""
+    """With groups, it goes to the process that has this key; empty: to any."""
     reads: bool = False
     """Whether it changes nothing, although it is no GET."""
     once: bool = False
@@ -353,16 +356,46 @@ class Session:
         self, call: Call, node: NodeAddress, until: float, payloads: tuple[str, ...]
     ) -> Steps[NodeAnswer | KVSError]:
         lost = Unanswered if call.changes else NoNodeReached
-        left_s = max(until - self.now(), 0.001)
-        request = self.encode(call, node, ",".join(payloads))
-        answer_s = min(left_s, ANSWER_S + len(request) / REQUEST_BYTES_PER_S)
-        response = yield Send(node, request, answer_s, left_s)
+        ports, began = self.nodes.own_ports[node.url], self.now()
+        direct = yield from self._find_port(call.key, node, until)
+        for to in (node,) if direct is None else (direct, node):
+            now = self.now()
+            left_s = max(until - now, 0.001)
+            request = self.encode(call, to, ",".join(payloads))
+            # All ports share the time of one try, so the next node gets its turn.
+            answer_s = ANSWER_S - min(now - began, PROBE_S)
+            answer_s += len(request) / REQUEST_BYTES_PER_S
+            response = yield Send(to, request, min(left_s, answer_s), left_s)
+            if to is node or not isinstance(response, NoResponse):
+                break
+            ports.failed(self.now())
+            if response.sent or self.now() >= min(began + PROBE_S, until):
+                break
         if isinstance(response, NoResponse):
             if response.reason == LATE:
                 self.nodes.lost(node, self.now())
             return (lost if response.sent else NoNodeReached)(response.reason)
         assert isinstance(response, Response)
+        ports.learn(response)
         return self.judge(call, node, response, payloads)
+
+    def _find_port(
+        self, key: Text, node: NodeAddress, until: float
+    ) -> Steps[NodeAddress | None]:
+        """Return the own port of the group of a key; None: ask the public port."""
+        ports = self.nodes.own_ports[node.url]
+        port = ports.port_of(key) if key else None
+        if port is None:
+            return None
+        direct = node.at_port(port)
+        if not ports.is_reached(port) and ports.begin_probe(self.now()):
+            limit_s = min(PROBE_S, max((until - self.now()) / 4, 0.001))
+            host = direct.url.partition("//")[2]
+            probe = f"GET /health/live HTTP/1.1\r\nHost: {host}\r\n\r\n".encode()
+            response = yield Send(direct, probe, limit_s, limit_s)
+            if isinstance(response, Response):
+                ports.end_probe(port, response)
+        return direct if ports.is_reached(port) else None
 
     def judge(
         self,

@@ -1,0 +1,78 @@
+"""
+Which port of a machine with groups gets the request for a key (G2); no I/O.
+
+Every port answers for all keys, so a wrong choice only costs time.
+
+Invariant: the own port of a group gets a request of the program, or an access token,
+only if the client knows the machine by its name, and the port has answered a probe with
+that name.  Behind a port mapping or a load balancer, it is another service.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.slots import COUNTS, Share, slot_of
+
+from .arguments import Text
+from .http1 import Response
+
+PROBE_S = 0.25
+"""Limit for a probe.  Behind a firewall, one call takes so much longer."""
+AVOID_S = 30.0
+"""After a failure, no port of the machine is probed for so long."""
+_GROUPS = {str(count): count for count in COUNTS}
+
+
+class OwnPorts:
+    """
+    What a client knows of the groups of one machine.
+
+    Threads share it without a lock: a lost change costs a probe, or a detour.
+    """
+
+    def __init__(self, url: str) -> None:
+        """:param url: of the public port, as the program has named it."""
+        self._name = url.partition("//")[2].lower()
+        self._share = Share()
+        self._reached: set[int] = set()
+        self._avoided_until = float("-inf")
+
+    def port_of(self, key: Text) -> int | None:
+        """Return the own port of the group of a key; None if there is none to use."""
+        groups = self._share.groups
+        if groups == 1:
+            return None
+        group = self._share.owner(
+            slot_of(key.encode() if isinstance(key, str) else key)
+        )
+        return int(self._name.rpartition(":")[2]) + Share(group, groups).port_offset
+
+    def is_reached(self, port: int) -> bool:
+        """Whether a port has answered a probe, and none has failed since."""
+        return port in self._reached
+
+    def begin_probe(self, now: float) -> bool:
+        """Return whether a probe is due.  It counts as failed until it has ended."""
+        if now < self._avoided_until:
+            return False
+        self._avoided_until = now + AVOID_S
+        return True
+
+    def end_probe(self, port: int, response: Response) -> None:
+        """Take the answer to a probe, which may be that of any program."""
+        if self._groups_in(response) == self._share.groups:
+            self._reached.add(port)
+            self._avoided_until = float("-inf")
+
+    def failed(self, now: float) -> None:
+        """Use the public port for a while: an own port has not answered."""
+        self._reached, self._avoided_until = set(), now + AVOID_S
+
+    def learn(self, response: Response) -> None:
+        """Take any answer of the machine: it may have been split, or replaced."""
+        groups = self._groups_in(response)
+        if groups != self._share.groups:
+            self._share, self._reached = Share(0, groups), set()
+
+    def _groups_in(self, response: Response) -> int:
+        count, _, name = response.headers.get("kvs-groups", "").partition("; ")
+        return _GROUPS.get(count, 1) if name.lower() == self._name else 1
