@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Any
 
 from twisted_kvs.core.messages import RedisAddress
@@ -187,14 +188,23 @@ class OwnWritesTests(ShardCase):
         self.assertEqual(lines[0].ask("GET", "k"), b"old")
 
     def test_last_write_of_a_dead_master(self) -> None:
-        """If the next replica lacks it, an old connection misses it until gossip."""
+        """If only the third replica has it, the next one gets it before it answers."""
+        for at, command in product((1, 3), (["GET", "k"], ["GETSET", "k", "newer"])):
+            self.open()
+            lines = self.connect_all()
+            self.storm.weather.cut(0, 1)
+            self.assertEqual(lines[0].ask("SET", "k", "new"), "OK")
+            self.cluster.kill(self.names[0])
+            self.assertEqual(lines[at].ask(*command), b"new")
+
+    def test_last_write_of_a_skipped_master(self) -> None:
+        """The same holds if the next replica has given up on the master before."""
         self.open()
         lines = self.connect_all()
         self.storm.weather.cut(0, 1)
+        self.assertEqual(lines[1].ask("GET", "k"), b"old")
         self.assertEqual(lines[0].ask("SET", "k", "new"), "OK")
         self.cluster.kill(self.names[0])
-        self.assertEqual(lines[1].ask("GET", "k"), b"old")
-        self.cluster.advance(1)
         self.assertEqual(lines[1].ask("GET", "k"), b"new")
 
 

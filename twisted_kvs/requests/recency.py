@@ -70,7 +70,12 @@ class Recency:
         :returns: the request, and what ``catch_up`` returns if the client wants that.
         """
         # They may have executed it; or have granted what its condition excludes.
-        await self.pull_from(request.options.tried, request)
+        names, skipped = request.options.tried, request.options.skipped
+        if request.options.steps and (names or skipped):
+            # The last write of a replica that fails may be at any other one (R30).
+            failed = {*names, *skipped}
+            names = *names, *[n for n in self._group.serving_peers() if n not in failed]
+        await self.pull_from(names, request)
         if request.options.max_staleness_s is None:
             return request, None
         since = await self.catch_up(request)
