@@ -287,6 +287,7 @@ def failover(session: nox.Session) -> None:
     chosen = ("KVS_APP_TESTS=1", "KVS_HOST_TESTS=required", "KVS_HOST_SECURED=1", TIMED)
     test = "tests.apps.test_cluster_failover"
     run_tests(session, *AS_ROOT, "env", *chosen, python, *TRIAL, test)
+    run_tests(session, "env", chosen[0], python, *TRIAL, "tests.apps.test_shards")
 
 
 @with_tools

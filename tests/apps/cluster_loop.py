@@ -1,7 +1,7 @@
 """
-A client of Redis Cluster that writes a key and reads it back, until it is killed.
+A client of Redis Cluster that writes keys and reads them back, until it is killed.
 
-Arguments: ``redis-py`` or ``glide``, the key, and the host and port of one node.  It
+Arguments: ``redis-py`` or ``glide``, the host and port of one node, and the keys.  It
 uses ``KVS_TOKEN`` and ``KVS_CA`` if they are set.  Each round prints when it began and
 ended, in monotonic seconds, and "ok", "missed" or an error.
 """
@@ -20,20 +20,20 @@ PAUSE_S = 0.02
 TOKEN, CA = os.environ.get("KVS_TOKEN"), os.environ.get("KVS_CA")
 
 
-async def _redis_py(key, host, port):
+async def _redis_py(host, port):
     tls = {"ssl": True, "ssl_ca_certs": CA} if CA else {}
     client = RedisCluster(
         host, port, socket_timeout=1, socket_connect_timeout=1, password=TOKEN, **tls
     )
 
-    async def write_and_read(value):
+    async def write_and_read(key, value):
         client.set(key, value)
         return client.get(key)
 
     return write_and_read
 
 
-async def _glide(key, host, port):
+async def _glide(host, port):
     glide.Logger.set_logger_config(glide.LogLevel.OFF)
     tls = CA and glide.TlsAdvancedConfiguration(root_pem_cacerts=Path(CA).read_bytes())
     client = await glide.GlideClusterClient.create(
@@ -48,20 +48,21 @@ async def _glide(key, host, port):
         )
     )
 
-    async def write_and_read(value):
+    async def write_and_read(key, value):
         await client.set(key, value)
         return await client.get(key)
 
     return write_and_read
 
 
-async def _main(library, key, host, port):
+async def _main(library, host, port, *keys):
     connect = {"redis-py": _redis_py, "glide": _glide}[library]
-    write_and_read = await connect(key, host, int(port))
+    write_and_read = await connect(host, int(port))
     for number in count():
         value, began = b"%d" % number, time.monotonic()
         try:
-            outcome = "ok" if await write_and_read(value) == value else "missed"
+            found = {await write_and_read(key, value) for key in keys}
+            outcome = "ok" if found == {value} else "missed"
         except Exception as error:
             outcome = repr(error)
         print(began, time.monotonic(), outcome, flush=True)

@@ -10,12 +10,14 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from shutil import rmtree
 from tempfile import mkdtemp
 from typing import NamedTuple
 
+from tests.groups.machines import key_in
 from tests.hosts.host_case import HostCase
 from tests.hosts.network import Host
 from tests.process import asking
@@ -45,8 +47,8 @@ class LoopRound(NamedTuple):
 class ClientLoop:
     """A process of ``cluster_loop.py``."""
 
-    def __init__(self, log: Path) -> None:
-        self.log = log
+    def __init__(self, log: Path, keys: list[str]) -> None:
+        self.log, self.keys = log, keys
 
     def rounds(self, since: float = 0) -> list[LoopRound]:
         """Return the rounds that have ended since a moment."""
@@ -77,6 +79,7 @@ class ClusterFailoverTests(HostCase):
         skip = "needs other software; KVS_APP_TESTS turns it on"
 
     size = 3
+    groups = 1
 
     def setUp(self) -> None:
         """Start the nodes; a disk that stalls would look like a slow failover."""
@@ -88,12 +91,13 @@ class ClusterFailoverTests(HostCase):
     def _prepare(self, host: Host) -> None:
         super()._prepare(host)
         self.process(host).settings |= {
+            "KVS_GROUPS": str(self.groups),
             "KVS_REDIS_LISTEN": f"tcp:{REDIS_PORT}",
             "KVS_DATA_DIR": f"{self.stores}/{host.address}",
         }
 
     def master(self) -> Host:
-        """Wait until all nodes list all nodes, and return the first of these."""
+        """Wait until all nodes list all nodes, and return the first group's master."""
         token, ca = self.access().values() if self.secured else ("", "")
         access = ("--tls", "--cacert", ca, "--pass", token) if self.secured else ()
 
@@ -104,7 +108,7 @@ class ClusterFailoverTests(HostCase):
                 told = host.namespace.run("redis-cli", *at, *access, "cluster", "slots")
                 answers.add(tuple(x for x in told.split() if x in by_address))
             listed = answers.pop()
-            is_whole = not answers and len(listed) == self.size
+            is_whole = not answers and len(listed) == self.size * self.groups
             return by_address[listed[0]] if is_whole else None
 
         by_address = {host.address: host for host in self.hosts}
@@ -120,11 +124,12 @@ class ClusterFailoverTests(HostCase):
         """Start a client of each library on a host."""
         program = [*host.place.prefix, sys.executable, str(HERE / "cluster_loop.py")]
         for library in LIBRARIES:
-            key = f"{library}-at-{host.address}"
-            loop = ClientLoop(self.directory / f"{key}.rounds")
+            name = f"{library}-at-{host.address}"
+            keys = [key_in(n, self.groups, f"{name}-") for n in range(self.groups)]
+            loop = ClientLoop(self.directory / f"{name}.rounds", keys)
             with loop.log.open("w") as log, host.place.inside():
                 process = subprocess.Popen(
-                    [*program, library, key, given.address, str(REDIS_PORT)],
+                    [*program, library, given.address, str(REDIS_PORT), *keys],
                     env=clean_environment(self.access()),
                     stdout=log,
                 )
@@ -183,12 +188,13 @@ class ClusterFailoverTests(HostCase):
         self.wait_working("cut")
         self.assertGreater(self.network.dropped(), 0)
         written = {
-            loop.log.stem: max(
+            key: max(
                 number
                 for number, one in enumerate(loop.rounds())
                 if one.outcome == "ok"
             )
             for loop in self.loops
+            for key in loop.keys
         }
         self.network.heal()
         self.wait_working("healed")
@@ -202,3 +208,20 @@ class ClusterFailoverTests(HostCase):
                 for key, number in written.items()
             ),
         )
+
+
+class GroupFailoverTests(ClusterFailoverTests):
+    """The same with two groups; each round of a client uses both."""
+
+    groups = 2
+
+    def wait_settled(self) -> None:
+        """Wait until all groups of all machines are ready, and know of each other."""
+
+        def is_ready(host: Host) -> bool:
+            with host.place.inside():
+                return asking.ask(host.within.at, "GET", "/health/ready").status == 200
+
+        for host in self.hosts:
+            wait_until(f"{host.name} is ready", partial(is_ready, host))
+        self.master()

@@ -21,12 +21,12 @@ Address = tuple[str, int]
 class RedisServersCase(ProcessCase):
     """Starts servers that speak the Redis protocol."""
 
-    def start_redis(self, name: str) -> Address:
+    def start_redis(self, name: str, *more: str) -> Address:
         """Start a Redis that keeps nothing on disk."""
         program = shutil.which("redis-server")
         self.assertIsNotNone(program, "this test needs redis-server 7.0")
         host, port = name.split(":")
-        options = ["--bind", host, "--port", port, "--save", ""]
+        options = ["--bind", host, "--port", port, "--save", "", *more]
         server = subprocess.Popen(
             [str(program), *options, "--protected-mode", "no"],
             cwd=self.directory,

@@ -25,13 +25,14 @@ CALL = "return redis.pcall(unpack(ARGV))"
 KEY = object()
 _ENDINGS = {"append": [""], "zmpop": ["MIN"], "zremrangebylex": ["-", "+"]}
 """Of the commands that do not take 1 for every argument."""
+_SUBCOMMANDS = {"object": "ENCODING", "memory": "USAGE"}
 
 
 def example(command: Command[Any, Any]) -> list[Any]:
     """Return a valid call with two keys if the command takes them, each as ``KEY``."""
     assert command.keys is not None
     first, last, step, counted = command.keys
-    words: list[Any] = ["1"] * (first - 1)
+    words: list[Any] = [_SUBCOMMANDS[command.name]] if first > 1 else []
     words += [KEY, *["1"] * (step - 1)] * (2 if last < 0 else last - first + 1)
     if counted:
         words += [2, KEY, KEY]

@@ -1,4 +1,4 @@
-"""The cluster clients of redis (redis-py) and valkey-glide, given one node."""
+"""The cluster clients of redis (redis-py) and valkey-glide, given one node of three."""
 
 import asyncio
 import os
@@ -16,9 +16,12 @@ from glide import (
 from redis import RedisCluster
 from redis.cluster import LoadBalancingStrategy
 
+SHARDS = int(os.environ.get("SHARDS", "1"))
+
 client = RedisCluster.from_url(URL)
-assert (len(client.get_primaries()), len(client.get_replicas())) == (1, 2)
-assert len(client.cluster_nodes()) == len(client.cluster_shards()[0]["nodes"]) == 3
+assert (len(client.get_primaries()), len(client.get_replicas())) == (SHARDS, 2 * SHARDS)
+assert len(client.cluster_nodes()) == 3 * SHARDS
+assert [len(shard["nodes"]) for shard in client.cluster_shards()] == [3] * SHARDS
 assert client.cluster_keyslot("{a}b") == client.keyslot("a")
 assert client.mset_nonatomic({"a": 1, "b": 2}) == [True, True]
 assert client.pipeline().incr("a").get("b").execute() == [2, b"2"]
@@ -32,12 +35,15 @@ assert client.zadd("{z}1", {"m": 1}) == client.zunionstore("{z}2", ["{z}1"]) == 
 assert client.zunion(["{z}1", "{z}2"]) == [b"m"]
 assert client.object("encoding", "b") == b"int"
 assert client.memory_usage("b") > 0
-assert len(list(client.scan_iter())) == client.dbsize() == 5
+assert len(list(client.scan_iter())) == client.dbsize(target_nodes="primaries") == 5
 with client.pubsub() as subscriber:
     subscriber.subscribe("news")
     assert subscriber.get_message(timeout=60)["type"] == "subscribe"
-    client.publish("news", "hello")
-    assert subscriber.get_message(timeout=60)["data"] == b"hello"
+    for node in client.get_nodes():
+        client.publish("news", node.name, target_nodes=node)
+        assert subscriber.get_message(timeout=60)["data"] == node.name.encode()
+name = client.script_load("return redis.call('EXISTS', KEYS[1])")
+assert [client.evalsha(name, 1, key) for key in "ab"] == [1, 1]
 spread = LoadBalancingStrategy.ROUND_ROBIN_REPLICAS
 reader = RedisCluster.from_url(URL, load_balancing_strategy=spread)
 assert [reader.get("b") for _ in range(4)] == [b"2"] * 4
