@@ -12,7 +12,9 @@ from twisted_kvs.metrics import Outcome, Traffic
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.envelope import Signer
 from twisted_kvs.peers.gate import PeerGate
+from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
 from twisted_kvs.service.turns import TurnProbe
+from twisted_kvs.slots import WHOLE
 from twisted_kvs.web.activity_api import ActivityApi
 from twisted_kvs.web.metrics_api import MetricsApi
 from twisted_kvs.web.port.site import Site
@@ -49,6 +51,7 @@ class MetricsCase(ClusterCase):
             traffic=(self.traffic, gate.traffic),
             turns=self.turns,
             activity=self.activity,
+            counts=GroupCounts(WHOLE, clock, PublicPorts(clock, None).ask),
             certificates=self.certificates,
         )
 

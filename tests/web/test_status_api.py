@@ -12,11 +12,13 @@ from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import FakeOperations, RawClient, match_of
 from twisted_kvs.cli import status_table
 from twisted_kvs.core.release import RELEASE
+from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
+from twisted_kvs.slots import Share
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.health_api import HealthApi
 from twisted_kvs.web.metrics_api import MetricsApi
 from twisted_kvs.web.port.request import HttpRequest
-from twisted_kvs.web.status_api import describe
+from twisted_kvs.web.status_api import describe, describe_groups
 
 
 class OperatorRouteTests(SynchronousTestCase):
@@ -90,9 +92,12 @@ class StatusFieldTests(ClusterCase):
         self.start(4)
         self.cluster.advance(1)
         status = json.loads(msgspec.json.encode(describe(self.node(0))))
+        clock = self.cluster.clock
+        counts = GroupCounts(Share(1, 2), clock, PublicPorts(clock, None).ask)
+        status |= describe_groups(counts)
         self.assertIn(self.names[3], status_table.status_table(status))
         for told, shown in (
-            (status, status_table._NodeStatus),
+            (status, status_table.NodeStatus),
             (status["compaction"], status_table._Compaction),
             (status["peers"][self.names[1]], status_table._PeerStatus),
         ):

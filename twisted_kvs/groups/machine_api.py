@@ -1,46 +1,93 @@
-"""The routes for operators at the public port, which speak for all groups (G3, G6)."""
+"""
+The routes for operators at the public port, which speak for all groups (G3, G6).
+
+Invariant: a group that does not answer makes a check or a change fail.  In a report it
+is named, and does not hide the others.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import TypeAlias
 
 import msgspec
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.web.activity_api import RecentActivity
+from twisted_kvs.web.answers import error_answer
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.bodies import NodeDetails, Replicas, to_json
+from twisted_kvs.web.metrics_api import join_metrics
+from twisted_kvs.web.parsing import parse_group
 from twisted_kvs.web.port.request import HttpRequest
 
 from .front import OfMachine
-from .links import Links, gather
-from .relay import relay
+from .links import Links, Procedure, gather
+from .relay import HTTP, Relayed, relay
+from .reports import machine_activity, machine_status
 
 _OK = 200
+_BRIEF: Procedure[Relayed, Answer] = Procedure(HTTP.name, Relayed, Answer, limit_s=0.7)
+"""Clients give up a node after a second, and would not learn which group is silent."""
+_Merge: TypeAlias = Callable[[list[Answer]], Answer]
+_Operation: TypeAlias = Callable[[HttpRequest], Deferred[Answer]]
 
 
 def machine_operations(links: Links) -> OfMachine:
     """Return the operations that ask all groups, and make one answer of theirs."""
-    merges = {
-        b"/health/live": _first,
-        b"/health/ready": _first,
-        b"/kv-store/get_node_details": _details,
-        b"/kv-store/get_all_replicas": _replicas,
-        # If it fails in some groups, it can be repeated in all.
-        b"/kv-store/update_view": _first,
-        b"/kv-store/update-view": _first,
+    ask_all, report = partial(_ask_all, links), partial(_report, links)
+    # If it fails in some groups, it can be repeated in all.
+    update_view = partial(_one_or_all, links, partial(ask_all, _first))
+    return {
+        b"/health/live": partial(ask_all, _first),
+        b"/health/ready": partial(ask_all, _first),
+        b"/kv-store/get_node_details": partial(ask_all, _details),
+        b"/kv-store/get_all_replicas": partial(ask_all, _replicas),
+        b"/kv-store/update_view": update_view,
+        b"/kv-store/update-view": update_view,
+        b"/kvs/status": partial(_one_or_all, links, partial(report, _BRIEF, _status)),
+        b"/kvs/activity": partial(report, _BRIEF, _activity),
+        b"/metrics": partial(report, HTTP, _metrics),
     }
-    return {path: partial(_ask_all, links, merge) for path, merge in merges.items()}
 
 
-def _ask_all(
-    links: Links, merge: Callable[[list[Answer]], Answer], request: HttpRequest
+def _one_or_all(
+    links: Links, of_all: _Operation, request: HttpRequest
 ) -> Deferred[Answer]:
+    group = parse_group(request.query, range(links.share.groups))
+    return of_all(request) if group is None else relay(links, group, request)
+
+
+def _ask_all(links: Links, merge: _Merge, request: HttpRequest) -> Deferred[Answer]:
     def answer(answers: list[Answer]) -> Answer:
         failed = [one for one in answers if one.status != _OK]
         return failed[0] if failed else merge(answers)
 
     asked = [relay(links, group, request) for group in range(links.share.groups)]
+    return gather(asked).addCallback(answer)
+
+
+def _report(
+    links: Links,
+    procedure: Procedure[Relayed, Answer],
+    merge: _Merge,
+    request: HttpRequest,
+) -> Deferred[Answer]:
+    """:param merge: also gets the errors of groups, unless all have one."""
+
+    def silent(failure: Failure) -> Answer:
+        failure.trap(KVSError)
+        return error_answer(failure.value)
+
+    def answer(answers: list[Answer]) -> Answer:
+        is_known = any(one.status == _OK for one in answers)
+        return merge(answers) if is_known else answers[links.share.number]
+
+    groups = range(links.share.groups)
+    asked = [relay(links, n, request, procedure).addErrback(silent) for n in groups]
     return gather(asked).addCallback(answer)
 
 
@@ -58,3 +105,24 @@ def _replicas(answers: list[Answer]) -> Answer:
     found = [msgspec.json.decode(one.body, type=Replicas) for one in answers]
     names = {name: None for one in found for name in one.replicas}
     return Answer(_OK, to_json(Replicas(list(names))))
+
+
+def _status(answers: list[Answer]) -> Answer:
+    groups = [msgspec.json.decode(one.body) for one in answers]
+    for n, one in enumerate(answers):
+        if one.status != _OK:
+            groups[n] = {"group": n, "error": groups[n]["msg"]}
+    return Answer(_OK, to_json(machine_status(groups)))
+
+
+def _activity(answers: list[Answer]) -> Answer:
+    bodies = [one.body for one in answers if one.status == _OK]
+    found = [msgspec.json.decode(body, type=RecentActivity) for body in bodies]
+    activity = machine_activity(found, whole=len(found) == len(answers))
+    return Answer(_OK, to_json(activity))
+
+
+def _metrics(answers: list[Answer]) -> Answer:
+    texts = [one.body if one.status == _OK else None for one in answers]
+    first = next(one for one in answers if one.status == _OK)
+    return first._replace(body=join_metrics(texts))

@@ -9,7 +9,8 @@ Invariant: the values of labels are from a fixed set, or members of the view.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import (
@@ -27,11 +28,20 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Histogram, Traffic
 from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
+from twisted_kvs.service.group_counts import GroupCounts
 from twisted_kvs.service.turns import TurnProbe
+from twisted_kvs.slots import WHOLE, Share
 
 from .answers import Answers
 from .api import Answer
 from .port.request import HttpRequest
+
+_GROUP_UP = "kvs_group_up"
+_FAMILY = re.compile(
+    rb"^(# HELP (\S+) .*\n(?:# (?!HELP).*\n)*)((?:[^#].*\n)*)", re.MULTILINE
+)
+"""In both formats: the comments of a metric, its name, and its samples."""
+_END = b"# EOF\n"
 
 
 class NodeCollector(Collector):
@@ -45,12 +55,13 @@ class NodeCollector(Collector):
         port: PortState,
         traffic: tuple[Traffic, ...],
         turns: TurnProbe,
+        counts: GroupCounts,
         ready: Callable[[], bool],
         certificates: Certificates | None = None,
     ) -> None:
         self._node, self._answers, self._port = node, answers, port
         self._traffic, self._turns, self._ready = traffic, turns, ready
-        self._certificates = certificates
+        self._counts, self._certificates = counts, certificates
 
     def describe(self) -> Iterable[Metric]:
         """Return nothing: the registry calls this before the node has started."""
@@ -223,6 +234,14 @@ class NodeCollector(Collector):
             "Members of the cluster that this node believes alive, itself included.",
             len(node.members.alive() & members),
         )
+        yield GaugeMetricFamily(
+            "kvs_groups", "Groups of this machine.", self._counts.share.groups
+        )
+        yield GaugeMetricFamily(
+            "kvs_group_count_mismatches",
+            "Members that are silent because they have another number of groups.",
+            len(self._counts.others),
+        )
         role = "replica" if node.members.is_replica else "proxy"
         yield _labelled(
             GaugeMetricFamily,
@@ -326,19 +345,58 @@ class NodeCollector(Collector):
             yield family
 
 
+class _OfGroup(Collector):
+    """Adds the label ``group`` to the metrics of other collectors."""
+
+    def __init__(self, collectors: Sequence[Collector], group: int) -> None:
+        self._collectors, self._label = collectors, {"group": str(group)}
+
+    def collect(self) -> Iterator[Metric]:
+        up = GaugeMetricFamily(_GROUP_UP, "1 if the process of a group answers.", 1)
+        families = [family for one in self._collectors for family in one.collect()]
+        for family in [up, *families]:
+            family.samples = [
+                one._replace(labels=one.labels | self._label) for one in family.samples
+            ]
+            yield family
+
+
 class MetricsApi:
     """Answers with the metrics of a node and its process."""
 
-    def __init__(self, collector: Collector) -> None:
+    def __init__(self, collector: Collector, share: Share = WHOLE) -> None:
+        """:param share: with groups, every sample has the label ``group``."""
         self._registry = CollectorRegistry()
-        self._registry.register(collector)
-        ProcessCollector(registry=self._registry)
+        collectors = [collector, ProcessCollector(registry=None)]
+        if share.groups > 1:
+            collectors = [_OfGroup(collectors, share.number)]
+        for one in collectors:
+            self._registry.register(one)
 
     def answer(self, request: HttpRequest) -> Answer:
         """Return all metrics, in the format that the client accepts."""
         accepted = request.headers.get(b"accept", b"").decode("latin-1")
         write, content_type = _form(accepted)
         return Answer(200, write(self._registry), content_type=content_type)
+
+
+def join_metrics(groups: Sequence[bytes | None]) -> bytes:
+    """
+    Return one text for those of all groups, in which each metric is in one place.
+
+    :param groups: all in the same format; None for a group that has not answered.
+    """
+    families: dict[bytes, list[bytes]] = {}
+    end = b""
+    for text in filter(None, groups):
+        end = _END if text.endswith(_END) else b""
+        for comments, name, samples in _FAMILY.findall(text.removesuffix(end)):
+            families.setdefault(name, [comments]).append(samples)
+    for number, answered in enumerate(groups):
+        if answered is None:
+            sample = f'{_GROUP_UP}{{group="{number}"}} 0.0\n'
+            families[_GROUP_UP.encode()].append(sample.encode())
+    return b"".join([*map(b"".join, families.values()), end])
 
 
 def _form(accepted: str) -> tuple[Callable[[CollectorRegistry], bytes], str]:

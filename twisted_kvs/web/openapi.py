@@ -28,6 +28,7 @@ from twisted_kvs.core.requests import (
 )
 from twisted_kvs.core.values import MEDIA_TYPE_MAX
 from twisted_kvs.metrics import Kind
+from twisted_kvs.slots import COUNTS
 
 from . import bodies, parsing
 from .activity_api import RecentActivity
@@ -128,6 +129,11 @@ PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
         {"type": "string", "enum": ["add", "remove", "last"]},
         "What to do with the node; `last` moves a member to the end of the view.",
     ),
+    "group": (
+        "query",
+        {"type": "integer", "minimum": 0, "maximum": COUNTS[-1] - 1},
+        "Only this group of the machine, from 0; without it, all of them.",
+    ),
     "causal_payload": ("query", TOKEN, "In place of the header KVS-Causal-Payload."),
     "KVS-Causal-Payload": (
         "header",
@@ -197,6 +203,7 @@ class KindFacts(NamedTuple):
 
 
 _ANY = (errors.BadRequest, errors.TooLarge, errors.RequestTimedOut, errors.Overloaded)
+_OF_GROUPS = (*_ANY, errors.NotServing, errors.Unanswered)
 _ABOUT_KEYS = (*_ANY, errors.BadPayload, errors.Removed)
 _READ = KindFacts(
     ("causal_payload", "KVS-Causal-Payload", "KVS-Max-Staleness"),
@@ -253,8 +260,8 @@ BY_KIND: Mapping[Kind, KindFacts] = {
     Kind.BULK: _BULK,
     Kind.LIST: _READ,
     Kind.WATCH: _WATCH,
-    Kind.VIEW: KindFacts(errors=(*_ANY, errors.UnsupportedBody)),
-    Kind.STATUS: KindFacts(errors=_ANY),
+    Kind.VIEW: KindFacts(errors=(*_OF_GROUPS, errors.UnsupportedBody)),
+    Kind.STATUS: KindFacts(errors=_OF_GROUPS),
     Kind.HEALTH: KindFacts(errors=(NotReady,)),
     Kind.OTHER: KindFacts(errors=(errors.BadRequest,)),
 }
@@ -303,7 +310,7 @@ class RouteFacts(NamedTuple):
 
 
 _UPDATE_VIEW = RouteFacts(
-    {200: bodies.ViewUpdated}, ("type",), {JSON: Member, FORM: Member}
+    {200: bodies.ViewUpdated}, ("type", "group"), {JSON: Member, FORM: Member}
 )
 BY_ROUTE: Mapping[str, RouteFacts] = {
     "GET /kv-store/{key}": RouteFacts({200: bodies.Found, 304: ""}),
@@ -338,7 +345,7 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
     "GET /health/live": RouteFacts({200: bodies.Success}),
     "GET /health/ready": RouteFacts({200: bodies.Success}),
     "GET /metrics": RouteFacts({200: "text/plain"}),
-    "GET /kvs/status": RouteFacts({200: JSON}),
+    "GET /kvs/status": RouteFacts({200: JSON}, ("group",)),
     "GET /kvs/activity": RouteFacts({200: RecentActivity}),
 }
 

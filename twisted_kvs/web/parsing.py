@@ -150,6 +150,22 @@ def parse_query(text: bytes, *allowed: str) -> dict[str, str]:
     return only_once(parse_pairs(text), allowed) if text else {}
 
 
+def parse_group(query: bytes, groups: range) -> int | None:
+    """
+    Return the query parameter ``group``; None if there is none.
+
+    :param groups: those for which the port answers.
+    :raises BadRequest: if it is none of them.
+    """
+    given = parse_form(query).get("group")
+    if given is not None and given not in map(str, groups):
+        expected = f"{groups[0]}, the only group at this port"
+        if len(groups) > 1:
+            expected = f"{groups[0]} to {groups[-1]}"
+        raise BadRequest(f"group: got {given[:20]!r}, expected {expected}")
+    return None if given is None else int(given)
+
+
 def only_once(pairs: list[tuple[str, str]], allowed: Iterable[str]) -> dict[str, str]:
     """
     Return query parameters by name.

@@ -10,6 +10,7 @@ from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.service.auth_file import AuthFile
+from twisted_kvs.service.group_counts import GroupCounts
 from twisted_kvs.service.turns import TurnProbe
 
 from .activity_api import ActivityApi
@@ -19,13 +20,14 @@ from .bodies import to_json
 from .client_api import ClientApi
 from .health_api import HealthApi
 from .metrics_api import MetricsApi, NodeCollector
+from .parsing import parse_group
 from .peer_api import PeerApi
 from .port.client_gate import ClientGate
 from .port.request import HttpRequest
 from .port.site import Site
 from .routes import Operators, Routes
 from .siblings import Siblings, TokenParts
-from .status_api import describe
+from .status_api import describe, describe_groups
 
 
 def make_port(
@@ -35,6 +37,7 @@ def make_port(
     traffic: tuple[Traffic, ...],
     turns: TurnProbe,
     activity: ActivityApi,
+    counts: GroupCounts,
     auth_file: AuthFile | None = None,
     origins: Sequence[str] = (),
     logs_requests: bool = False,
@@ -50,6 +53,7 @@ def make_port(
     :param traffic: the counters of messages between nodes, including ``gate.traffic``.
     :param turns: measures the turns of the reactor.
     :param activity: the caller lets it take samples.
+    :param counts: the caller lets it look at the members.
     :param certificates: for TLS; None: the port speaks plain HTTP only.
     :param origins: web origins whose pages may use the node; ``*``: all.
     :param auth_file: verifies the access tokens of clients; None: they need none.
@@ -64,7 +68,8 @@ def make_port(
 
     def status(request: HttpRequest) -> Answer:
         """Return the state of this node, for operators."""
-        return Answer(200, to_json(describe(node)))
+        parse_group(request.query, counts.own)
+        return Answer(200, to_json(describe(node) | describe_groups(counts)))
 
     collector = NodeCollector(
         node,
@@ -72,6 +77,7 @@ def make_port(
         traffic=traffic,
         turns=turns,
         answers=answers,
+        counts=counts,
         ready=lambda: obstacle() is None,
         certificates=certificates,
     )
@@ -79,7 +85,7 @@ def make_port(
     operators = Operators(
         live=health.live,
         ready=health.ready,
-        metrics=MetricsApi(collector).answer,
+        metrics=MetricsApi(collector, counts.share).answer,
         status=status,
         activity=activity.answer,
     )
@@ -91,6 +97,7 @@ def make_port(
             wall_us=node.runtime.wall_us,
             parts=parts,
             siblings=siblings,
+            counts=counts,
         ),
         PeerApi(node, gate=gate),
         operators,

@@ -9,6 +9,7 @@ from __future__ import annotations
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.node import Node
+from twisted_kvs.service.group_counts import GroupCounts
 
 
 def describe(node: Node) -> dict[str, object]:
@@ -69,6 +70,21 @@ def describe(node: Node) -> dict[str, object]:
         "disk_full": committer.disk_full,
         "hash_mismatches": group.hash_mismatches,
         "peers": {peer: _peer(node, peer) for peer in sorted(members.peers)},
+    }
+
+
+def describe_groups(counts: GroupCounts) -> dict[str, object]:
+    """
+    Return the fields of the status that are about groups.
+
+    Only the process of a group has ``group``, its number.  ``other_group_counts`` maps
+    silent members and seeds to their ``group_count``, if that is another one.
+    """
+    number, groups = counts.share
+    return {
+        **({"group": number} if groups > 1 else {}),
+        "group_count": groups,
+        "other_group_counts": counts.others,
     }
 
 

@@ -1,0 +1,138 @@
+"""
+Makes the status and the activity of a machine from those of its groups (G6); pure.
+
+Invariant: the status of a machine has every field of that of a node, with the same
+type.  Amounts are sums, and for everything else the worst group counts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import chain, zip_longest
+from typing import Any, TypeAlias
+
+from twisted_kvs.core.messages import Standing
+from twisted_kvs.web.activity_api import ActivitySample, DatabaseCount, RecentActivity
+
+Fields: TypeAlias = dict[str, Any]
+_Rules: TypeAlias = Mapping[str, Callable[[list[Any]], Any]]
+"""What makes one value of those of the groups, by field; others take the first."""
+
+
+def machine_status(groups: Sequence[Fields]) -> Fields:
+    """
+    Return the status of a machine.
+
+    :param groups: the status of each group, or only ``group`` and ``error`` if it has
+        none; at least one has.
+    """
+    found = [one for one in groups if "error" not in one]
+    status = _combine(found, _STATUS)
+    del status["group"]
+    replicas = [one for one in found if one["role"] == "replica"]
+    status["role"] = "replica" if replicas else "proxy"
+    status["standing"] = _worst([one["standing"] for one in replicas or found])
+    # Each group has another order, which changes with every move.
+    numbers = status["numbers"]
+    status["view"] = sorted(status["view"], key=numbers.__getitem__)
+    status["replicas"] = sorted(status["replicas"], key=numbers.__getitem__)
+    status["peers"] = {name: _peer(name, found) for name in sorted(status["peers"])}
+    return status | {"groups": list(groups)}
+
+
+def _peer(name: str, groups: Sequence[Fields]) -> Fields:
+    """A proxy always lags, and has nothing; so these groups count only if all do."""
+    groups = [one for one in groups if name in one["peers"]]
+    held = [one for one in groups if name in one["replicas"]] or groups
+    shared = [one for one in held if one["role"] == "replica"] or held
+    return _combine([one["peers"][name] for one in groups], _PEER) | {
+        "standing": _worst([one["peers"][name]["standing"] for one in held]),
+        "equal": all(one["peers"][name]["equal"] for one in shared),
+    }
+
+
+def _combine(groups: Sequence[Fields], rules: _Rules) -> Fields:
+    """Null counts only if all groups have it."""
+    combined = {}
+    for name in groups[0]:
+        values = [one[name] for one in groups if one[name] is not None]
+        combined[name] = rules.get(name, _first)(values) if values else None
+    return combined
+
+
+def _first(values: list[Any]) -> Any:
+    return values[0]
+
+
+def _worst(standings: list[str]) -> str:
+    return min(standings, key=lambda name: Standing[name.upper()])
+
+
+def _union(lists: Iterable[Iterable[str]]) -> list[str]:
+    return list(dict.fromkeys(chain(*lists)))
+
+
+def _common(lists: list[list[str]]) -> list[str]:
+    return [name for name in lists[0] if all(name in other for other in lists)]
+
+
+def _greatest(maps: list[Fields]) -> Fields:
+    return {key: max(one[key] for one in maps if key in one) for key in _union(maps)}
+
+
+_COMPACTION: _Rules = {
+    **dict.fromkeys(("passes", "compacted", "seals"), sum),
+    **dict.fromkeys(("stable", "blocked_s", "held_up_s", "missing"), _greatest),
+}
+_PROTOCOL: _Rules = {"version": min, "held_back_by": _union}
+_PEER: _Rules = {"alive": all, "heard_s_ago": max, "lag_s": max, "writes_behind": sum}
+_STATUS: _Rules = {
+    **dict.fromkeys(("removed", "disk_full"), any),
+    **dict.fromkeys(("replica_count", "lamport"), max),
+    **dict.fromkeys(("replicas", "view", "peers"), _union),
+    **dict.fromkeys(("versions", "size_bytes", "unfolded", "commits"), sum),
+    **dict.fromkeys(("version_vector", "clock", "floor", "numbers"), _greatest),
+    "hash_mismatches": sum,
+    "other_group_counts": _greatest,
+    "alive": _common,
+    "compaction": lambda groups: _combine(groups, _COMPACTION),
+    "protocol": lambda groups: _combine(groups, _PROTOCOL),
+}
+
+
+def machine_activity(
+    groups: Sequence[RecentActivity], *, whole: bool
+) -> RecentActivity:
+    """
+    Return the activity of a machine.
+
+    :param whole: whether these are all groups; if not, no count of keys has ended.
+    """
+    # The processes have started together, so their newest samples belong together.
+    rows = zip_longest(*[reversed(one.samples) for one in groups])
+    samples = [_sample([one for one in row if one is not None]) for row in rows]
+    counts = [count for one in groups for count in one.databases or ()]
+    databases = [
+        DatabaseCount(
+            db=db,
+            keys=sum(one.keys for one in counts if one.db == db),
+            expiring=sum(one.expiring for one in counts if one.db == db),
+        )
+        for db in sorted({one.db for one in counts})
+    ]
+    ages = [one.counted_s_ago for one in groups if one.counted_s_ago is not None]
+    return RecentActivity(
+        samples=samples[::-1],
+        databases=None if groups[0].databases is None else databases,
+        counted_s_ago=max(ages) if whole and len(ages) == len(groups) else None,
+    )
+
+
+def _sample(row: Sequence[ActivitySample]) -> ActivitySample:
+    return ActivitySample(
+        ago_s=max(one.ago_s for one in row),
+        reads=round(sum(one.reads for one in row), 1),
+        writes=round(sum(one.writes for one in row), 1),
+        failed=round(sum(one.failed for one in row), 1),
+        lag_s=max([one.lag_s for one in row if one.lag_s is not None], default=None),
+    )

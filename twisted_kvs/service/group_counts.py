@@ -1,0 +1,215 @@
+"""
+Finds the members that are silent because they have another number of groups (G8).
+
+Such machines cannot read each other's messages, which looks like a wrong secret or a
+closed port.  But the public port of each says in a header how many groups it has.
+
+Invariants: only silent members, seeds, and a node that could not be added are asked.
+The answer is not signed, so it changes only what operators are told.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Never, TypeAlias
+
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
+from twisted.internet.error import ConnectError
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import BadRequest, PeerError, PeerUnreachable
+from twisted_kvs.core.messages import Hello, PeerRequest
+from twisted_kvs.core.names import split_name
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.peers.addresses import AddressBook, thread_lookup
+from twisted_kvs.peers.api import PeerTransport, Reply
+from twisted_kvs.peers.certificates import Certificates
+from twisted_kvs.peers.tls import OneProtocol, TlsFailed, connect_secured
+from twisted_kvs.slots import Share
+
+LOOK_S = 2.0
+ASK_S = 20.0
+"""A member that stays silent is asked this often."""
+LOG_AGAIN_S = 60.0
+LIMIT_S = 3.0
+"""For a question.  A machine waits for each of its processes before it answers."""
+ADDING_LIMIT_S = 0.5
+"""What is left of the second of ``update_view`` after its probe."""
+ANSWER_BYTES_MAX = 4096
+
+_HEADER = re.compile(rb"\r\nKVS-Groups: ([0-9]{1,2});", re.IGNORECASE)
+AskCount: TypeAlias = Callable[[Name], Coroutine[Any, Any, int | None]]
+"""Returns how many groups a machine has; None if no machine answers."""
+
+
+class GroupCounts:
+    """What one process knows of the number of groups, its own and that of others."""
+
+    _log = Logger()
+
+    def __init__(self, share: Share, clock: IReactorTime, ask: AskCount) -> None:
+        self.share, self._clock, self._ask = share, clock, ask
+        self.own = range(share.number, share.number + 1)
+        """The groups for which this process answers by itself."""
+        self.others: dict[Name, int] = {}
+        """The silent members and seeds that have another number, with that number."""
+        self._ask_at: dict[Name, float] = {}
+        self._log_at: dict[Name, float] = {}
+
+    def look(self, members: Members) -> None:
+        """Ask the silent members if that is due; call this every ``LOOK_S``."""
+        now, silent = self._clock.seconds(), members.peers - members.alive()
+        if members.joining:
+            silent = frozenset(members.seeds.names)
+        for known in self.others, self._ask_at, self._log_at:
+            for name in known.keys() - silent:
+                del known[name]
+        for name in sorted(silent):
+            # Not at the first look: most seeds have answered by the next one.
+            if now >= self._ask_at.setdefault(name, now + LOOK_S / 2):
+                self._ask_at[name] = now + ASK_S
+                self._count(name, LIMIT_S).addCallback(self._found, name)
+
+    def _count(self, name: Name, limit_s: float) -> Deferred[int | None]:
+        asked = ensureDeferred(self._ask(name))
+        return asked.addTimeout(limit_s, self._clock, lambda *_: None)
+
+    def _found(self, count: int | None, name: Name) -> None:
+        if count is None or count == self.share.groups or name not in self._ask_at:
+            self.others.pop(name, None)
+            return
+        self.others[name], now = count, self._clock.seconds()
+        if now >= self._log_at.get(name, now):
+            self._log_at[name] = now + LOG_AGAIN_S
+            self._log.warn(
+                "{problem}; they exchange no data until both have the greater number",
+                problem=self.explain(name, count),
+            )
+
+    def explain(self, name: Name, count: int) -> str:
+        """Return the words for a machine that has another number of groups."""
+        mine = self.share.groups
+        return f"{name} has KVS_GROUPS={count}, but this machine has KVS_GROUPS={mine}"
+
+    def explain_refusal(self, refused: Failure, name: Name) -> Deferred[Never]:
+        """Fail with why a node was not added: its number of groups, if that differs."""
+
+        def refuse(count: int | None) -> Never:
+            if count is None or count == self.share.groups:
+                refused.raiseException()
+            raise BadRequest(
+                f"{name} cannot be added: {self.explain(name, count)}; all machines "
+                "need the same number"
+            )
+
+        refused.trap(BadRequest)
+        return self._count(name, ADDING_LIMIT_S).addCallback(refuse)
+
+
+class ExplainingTransport:
+    """A ``PeerTransport`` whose probes name another number of groups as their cause."""
+
+    def __init__(self, transport: PeerTransport, counts: GroupCounts) -> None:
+        self._transport, self._counts = transport, counts
+
+    def ask(
+        self,
+        peer: Name,
+        request: PeerRequest,
+        *,
+        connect_s: float,
+        total_s: float,
+        version: int = PROTOCOL_VERSION,
+    ) -> Deferred[Reply]:
+        asked = self._transport.ask(
+            peer, request, connect_s=connect_s, total_s=total_s, version=version
+        )
+        # A probe changes nothing, so it may count as one that was never sent.
+        if peer in self._counts.others and isinstance(request, Hello):
+            problem = self._counts.explain(peer, self._counts.others[peer])
+            asked.addErrback(_unreachable, problem)
+        return asked
+
+    def close(self) -> Deferred[None]:
+        return self._transport.close()
+
+
+def _unreachable(failure: Failure, problem: str) -> Failure:
+    return Failure(PeerUnreachable(problem)) if failure.check(PeerError) else failure
+
+
+class PublicPorts:
+    """Asks machines for their number of groups, over TLS as peers are asked."""
+
+    def __init__(self, reactor: Any, certificates: Certificates | None) -> None:
+        self._reactor, self._certificates = reactor, certificates
+        self._addresses = AddressBook(reactor, lookup=thread_lookup(reactor))
+
+    async def ask(self, name: Name) -> int | None:
+        """See ``AskCount``; it has no time limit, and may be cancelled."""
+        host, port = split_name(name)
+        with suppress(PeerUnreachable):
+            for address in await self._addresses.find(host):
+                with suppress(ConnectError, OSError, TlsFailed):
+                    question = await self._connect(address, port)
+                    return _count_in(await question.ask(name))
+        return None
+
+    async def _connect(self, address: str, port: int) -> _LiveQuestion:
+        kind = TCP6ClientEndpoint if ":" in address else TCP4ClientEndpoint
+        endpoint = kind(self._reactor, address, port, timeout=LIMIT_S)
+        if (certificates := self._certificates) is not None:
+            try:
+                question = _LiveQuestion()
+                await connect_secured(endpoint, question, certificates.client())
+            except TlsFailed:
+                if certificates.files.required:
+                    raise
+            else:
+                return question
+        question = _LiveQuestion()
+        await endpoint.connect(OneProtocol(question))
+        return question
+
+
+class _LiveQuestion(Protocol):
+    """Reads the beginning of the answer to ``GET /health/live``."""
+
+    transport: Any
+
+    def __init__(self) -> None:
+        self._data = b""
+        self._ended: Deferred[bytes] = Deferred()
+
+    async def ask(self, name: Name) -> bytes:
+        request = f"GET /health/live HTTP/1.0\r\nHost: {name}\r\n\r\n"
+        self.transport.write(request.encode())
+        try:
+            return await self._ended
+        finally:
+            self.transport.abortConnection()
+
+    def dataReceived(self, data: bytes) -> None:
+        self._data += data[: ANSWER_BYTES_MAX - len(self._data)]
+        if len(self._data) == ANSWER_BYTES_MAX:
+            self.connectionLost()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if not self._ended.called:
+            self._ended.callback(self._data)
+
+
+def _count_in(answer: bytes) -> int | None:
+    head, _, body = answer.partition(b"\r\n\r\n")
+    if found := _HEADER.search(head):
+        return int(found[1])
+    # Another program at this port has no header either.
+    return 1 if b'"live":true' in body else None
