@@ -7,9 +7,10 @@ from itertools import islice
 
 import click
 
-from twisted_kvs.client import Client, Found, KVSError, Value, Written
+from twisted_kvs.client import Client, Found, KVSError, Value, Written, backup
 from twisted_kvs.client.results import decode_key, decode_names, encode_value
 from twisted_kvs.client.session import quote
+from twisted_kvs.core.errors import BadRequest
 
 from .asking import BadInput, NoValue, asks, db_option
 from .exact_json import to_json
@@ -153,10 +154,17 @@ def _delete_all(client: Client, prefix: str) -> int:
     """Delete in batches; return how many keys had a value."""
     count, keys = 0, client.keys(prefix)
     while some := list(islice(keys, BATCH_WRITES)):
-        with client.batch() as batch:
-            for key in some:
-                batch.delete(key)
-        count += len(batch.written) - batch.written.count(None)
+        try:
+            with client.batch() as batch:
+                for key in some:
+                    batch.delete(key)
+            count += len(batch.written) - batch.written.count(None)
+        except BadRequest:
+            # With groups, only a load may have keys of several slots.  If the batch had
+            # another fault, the load is refused, too.
+            lines = [name_fields(client, key) | {"deleted": True} for key in some]
+            text = "".join(f"{json.dumps(line)}\n" for line in lines)
+            count += backup.load(client, [text.encode()]).written
     return count
 
 

@@ -32,6 +32,7 @@ COMMANDS = {
     "status": "cluster",
     "add": "cluster",
     "remove": "cluster",
+    "balance": "cluster",
     "token": "token",
     "init": "initializing",
     "serve": "serving",

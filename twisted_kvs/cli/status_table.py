@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TypeVar
 
 import msgspec
 
@@ -10,10 +11,14 @@ from twisted_kvs.client import Value
 from twisted_kvs.core.causality import Actor, both_actors
 from twisted_kvs.core.errors import KVSError
 
+from .placing import loads
+
+_T = TypeVar("_T")
 _COLUMNS = (
     *("NODE", "NAME", "RELEASE", "ROLE", "STANDING"),
     *("HEARD", "CLOCK", "LAG", "BEHIND"),
 )
+_GROUP_COLUMNS = ("GROUP", "ROLE", "VERSIONS", "SIZE", "LAG", "REPLICAS AT NODES")
 
 
 class BadStatus(KVSError):
@@ -42,8 +47,12 @@ class _Protocol(msgspec.Struct, frozen=True):
     held_back_by: list[str] = []
 
 
-class _NodeStatus(msgspec.Struct, frozen=True):
-    """The fields that are shown; others are ignored, so that nodes can gain some."""
+class NodeStatus(msgspec.Struct, frozen=True):
+    """
+    The status of a node, of a group or of a machine.
+
+    Other fields are ignored, so that nodes can gain some.
+    """
 
     name: str
     actor: Actor
@@ -61,45 +70,100 @@ class _NodeStatus(msgspec.Struct, frozen=True):
     peers: dict[str, _PeerStatus]
     release: str | None = None
     joining: str | None = None
+    alive: list[str] = []
     unfolded: int = 0
     disk_full: bool = False
     hash_mismatches: int = 0
     compaction: _Compaction = _Compaction()
     protocol: _Protocol = _Protocol()
+    group: int | None = None
+    group_count: int = 1
+    other_group_counts: dict[str, int] = {}
+
+    def standing_of(self, name: str) -> str:
+        """Return the standing of a member."""
+        return self.peers.get(name, self).standing
+
+
+class SilentGroup(msgspec.Struct, frozen=True):
+    """A group whose process has given no status."""
+
+    group: int
+    error: str
+
+
+def parse_groups(status: dict[str, Value]) -> list[NodeStatus | SilentGroup]:
+    """
+    Return the groups in the status of a machine; none for any other status.
+
+    :raises BadStatus: if they are not understood.
+    """
+    return [
+        _convert(one, SilentGroup) if "error" in one else _convert(one, NodeStatus)
+        for one in _convert(status.get("groups", []), list[dict[str, object]])
+    ]
+
+
+def _convert(fields: object, kind: type[_T]) -> _T:
+    try:
+        return msgspec.convert(fields, kind)
+    except msgspec.ValidationError as error:
+        raise BadStatus(f"a status that is not understood: {error}") from None
 
 
 def status_table(status: dict[str, Value]) -> str:
     """
     Write a node's status for people: the node, then its view, then its knowledge.
 
+    A machine shows its groups in place of its knowledge.
+
     :raises BadStatus: if it is not the status of a node.
     """
-    try:
-        node = msgspec.convert(status, _NodeStatus)
-    except msgspec.ValidationError as error:
-        raise BadStatus(f"a status that is not understood: {error}") from None
+    node, groups = _convert(status, NodeStatus), parse_groups(status)
+    known = [one for one in groups if isinstance(one, NodeStatus)]
     # What a removed node knows of the members is out of date.
     members = f"ask a member about the cluster: {', '.join(node.view)}"
     parts = [
-        "\n".join(_about(node)),
-        members if node.removed else _aligned(_members(node)),
+        "\n".join(_about(node, groups)),
+        members if node.removed else _aligned(_members(node, known)),
     ]
-    if node.version_vector:
+    if groups:
+        parts.append(_aligned(_groups(groups, node)))
+    elif node.version_vector:
         parts.append(_aligned(_knowledge(node)))
     return "\n\n".join(parts)
 
 
-def _about(node: _NodeStatus) -> list[str]:
+def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list[str]:
+    known = [one for one in groups if isinstance(one, NodeStatus)]
+    role = _role(node.name, node, known)
+    if node.group is not None:
+        role += f" in group {node.group} of {node.group_count}"
     # A proxy keeps nobody's writes: it has nothing to catch up with.
     standing = f", {node.standing}" if node.role == "replica" else ""
-    head = f"{node.name}  {node.role}{standing}"
+    head = f"{node.name}  {role}{standing}"
+    replicas = ", ".join(node.replicas) or "none"
     lines = [
         head + (", removed from the view" if node.removed else ""),
-        f"{len(node.replicas)} of {node.replica_count} replicas: "
-        + (", ".join(node.replicas) or "none"),
+        f"{len(groups)} groups of {node.replica_count} replicas"
+        if groups
+        else f"{len(node.replicas)} of {node.replica_count} replicas: {replicas}",
         f"versions: {node.versions}, size: {_bytes(node.size_bytes)}, commits since "
         f"the start: {node.commits}",
     ]
+    lines += [
+        f"GROUP {one.group} GIVES NO STATUS: {one.error}"
+        for one in groups
+        if isinstance(one, SilentGroup)
+    ]
+    lines += [
+        f"{name} HAS ANOTHER NUMBER OF GROUPS: KVS_GROUPS={count}, here "
+        f"{node.group_count}; they exchange no data until both have the greater one"
+        for name, count in sorted(node.other_group_counts.items())
+    ]
+    held = loads([one.view[: one.replica_count] for one in known], node.view).values()
+    if known and len(known) == len(groups) and max(held) - min(held) > 1:
+        lines.append("the machines hold unequal shares; to even them, run: kvs balance")
     if node.joining:
         lines.append(f"not a member yet: {node.joining}")
     if node.unfolded:
@@ -128,19 +192,26 @@ def _about(node: _NodeStatus) -> list[str]:
     return lines
 
 
-def _members(node: _NodeStatus) -> list[Sequence[str]]:
+def _role(name: str, node: NodeStatus, groups: Sequence[NodeStatus]) -> str:
+    if name not in node.replicas:
+        return "proxy"
+    held = sum(name in one.replicas for one in groups)
+    return f"replica of {held}/{node.group_count}" if groups else "replica"
+
+
+def _members(node: NodeStatus, groups: Sequence[NodeStatus]) -> list[Sequence[str]]:
     rows: list[Sequence[str]] = [_COLUMNS]
     for name in node.view:
         peer = node.peers.get(name)
-        role = "replica" if name in node.replicas else "proxy"
+        role = _role(name, node, groups)
+        standing = node.standing_of(name) if name in node.replicas else "-"
         number = str(node.numbers.get(name, "-"))
         who = number, name, (peer or node).release or "-"
         if peer is None:
-            standing = node.standing if role == "replica" else "-"
             rows.append((*who, role, standing, "itself", "-", "-", "-"))
             continue
-        role = role if peer.alive else "dead"
-        standing = peer.standing if role == "replica" else "-"
+        if not peer.alive:
+            role, standing = "dead", "-"
         heard = "never" if peer.heard_s_ago is None else f"{peer.heard_s_ago:.1f} s ago"
         ahead_s = peer.clock_ahead_s
         clock = "-" if ahead_s is None else f"{ahead_s:+z.1f} s"
@@ -150,7 +221,31 @@ def _members(node: _NodeStatus) -> list[Sequence[str]]:
     return rows
 
 
-def _knowledge(node: _NodeStatus) -> list[Sequence[str]]:
+def _groups(
+    groups: Sequence[NodeStatus | SilentGroup], machine: NodeStatus
+) -> list[Sequence[str]]:
+    rows: list[Sequence[str]] = [_GROUP_COLUMNS]
+    for number, one in enumerate(groups):
+        if isinstance(one, SilentGroup):
+            rows.append((str(number), "unknown", *"----"))
+            continue
+        replicas = [
+            f"{machine.numbers.get(name, name)}"
+            + (
+                ""
+                if one.standing_of(name) == "serving"
+                else f" ({one.standing_of(name)})"
+            )
+            for name in one.replicas
+        ]
+        lags = [peer.lag_s for peer in one.peers.values() if peer.lag_s is not None]
+        lag = f"{max(lags):.1f} s" if lags else "-"
+        size = str(one.versions), _bytes(one.size_bytes)
+        rows.append((str(number), one.role, *size, lag, ", ".join(replicas)))
+    return rows
+
+
+def _knowledge(node: NodeStatus) -> list[Sequence[str]]:
     rows: list[Sequence[str]] = [("WRITES KNOWN", "OF ACTOR")]
     for actor, counter in sorted(node.version_vector.items()):
         own = "  (this process)" if actor in both_actors(node.actor) else ""

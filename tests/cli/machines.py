@@ -1,0 +1,52 @@
+"""Runs ``kvs`` against machines with groups in memory."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any, cast
+
+from click.testing import CliRunner, Result
+
+from tests.client.memory import MemoryClient, World
+from tests.groups.machines import ListeningNetwork, Machine, MachinesCase
+from twisted_kvs import clock
+from twisted_kvs.cli.main import main
+from twisted_kvs.client import Client
+
+
+class _WaitingNetwork(ListeningNetwork):
+    """Has what a ``MemoryClient`` needs of its world."""
+
+    def wait(self, until: Callable[[], object], seconds: float) -> bool:
+        end = self.seconds() + seconds
+        self.flush()
+        while not until() and self.seconds() < end:
+            self.advance(0.05)
+        return bool(until())
+
+
+class CommandsCase(MachinesCase):
+    """Time passes only while a command waits."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.network = _WaitingNetwork()
+        self.patch(clock, "seconds", self.network.seconds)
+        self.patch(time, "sleep", self.network.advance)
+        self.client_type: type[MemoryClient] = MemoryClient
+
+    def kvs(
+        self, at: Machine | str, *arguments: str, status: int = 0, text: str = ""
+    ) -> Result:
+        """Run a command with one machine; check its exit status."""
+
+        def connect(nodes: str, **options: Any) -> Client:
+            return self.client_type(cast(World, self.network), nodes, **options)
+
+        given = [*arguments, "--node", at if isinstance(at, str) else at.name]
+        result = CliRunner().invoke(
+            main, given, obj=connect, input=text, catch_exceptions=False
+        )
+        self.assertEqual(result.exit_code, status, result.output)
+        return result

@@ -1,0 +1,186 @@
+"""``kvs add``, ``remove`` and ``balance`` move the replicas of groups (G9)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from tests.client.memory import MemoryClient
+from tests.groups.machines import PORT, Machine, key_in
+
+from .machines import CommandsCase
+
+GROUPS = 4
+KEYS = [key_in(group, GROUPS) for group in range(GROUPS)]
+
+
+def groups_of(machine: Machine) -> Any:
+    """Return the status of each group of a machine."""
+    return machine.ask("GET", "/kvs/status").fields["groups"]
+
+
+def held_by(*machines: Machine) -> list[int]:
+    """Return how many groups each machine serves, with their key."""
+    return [
+        sum(one["standing"] == "serving" and one["versions"] == 1 for one in groups)
+        for groups in map(groups_of, machines)
+    ]
+
+
+class _WithKeys(CommandsCase):
+    def start(self, size: int, k: int) -> list[Machine]:
+        """Start machines with one key in each group."""
+        machines = self.cluster(size, GROUPS, k)
+        for key in KEYS:
+            machines[0].put(key)
+        self.network.advance(0.5)
+        return machines
+
+    def before_each_change(self, act: Callable[[str], None]) -> None:
+        """Let commands call this with the path of each ``update_view``."""
+
+        class Watched(MemoryClient):
+            def ask(self, method: str, path: str, fields: Any = None) -> Any:
+                if method == "PUT":
+                    act(path)
+                return super().ask(method, path, fields)
+
+        self.client_type = Watched
+
+
+class MoveTests(_WithKeys):
+    """All members answer."""
+
+    def test_add_and_remove(self) -> None:
+        """Both show each move, and end when the new replicas have the data."""
+        first, second = self.start(2, k=1)
+        new = self.machine(GROUPS)
+        added = self.kvs(first, "add", new.name)
+        self.assertEqual(
+            added.stderr, f"kvs: move 1 of 1: group 0 from {first.name} to {new.name}\n"
+        )
+        self.assertEqual(
+            added.stdout,
+            f"added {new.name} as node 2; 3 nodes are alive\n"
+            "moved 1 replica; each machine holds 1 or 2 of 4 groups\n",
+        )
+        self.assertEqual(held_by(first, second, new), [1, 2, 1])
+        removed = json.loads(self.kvs(second, "remove", "--json", second.name).stdout)
+        self.assertEqual(removed["held"], {first.name: 2, new.name: 2})
+        second.stop()
+        self.assertEqual(held_by(first, new), [2, 2])
+        self.assertEqual(groups_of(first)[0]["view"], [new.name, first.name])
+
+    def test_a_move_waits_for_the_one_before(self) -> None:
+        """No view changes while a new replica still catches up."""
+        machines = self.start(2, k=2)
+        machines.append(new := self.machine(GROUPS, KVS_JOIN=machines[0].name))
+        self.network.advance(1)
+        self.assertIn("kvs balance", self.kvs(new, "status").stdout)
+        seen = []
+
+        def freeze(path: str) -> None:
+            seen.append(sum(held_by(*machines)))
+            # For a second, the old machines answer no request for data.
+            for near, far in self.network.connections:
+                if near.getPeer().host != new.host and near.getPeer().port > PORT:
+                    far.frozen = True
+                    self.network.callLater(1, setattr, far, "frozen", False)
+
+        self.before_each_change(freeze)
+        self.kvs(machines[0], "balance")
+        self.assertEqual(seen, [8, 8])
+        self.assertEqual(held_by(*machines), [3, 3, 2])
+        self.assertNotIn("kvs balance", self.kvs(new, "status").stdout)
+
+    def test_interrupted(self) -> None:
+        """A command that is interrupted again and again still reaches its end."""
+        first, second, third = self.start(3, k=1)
+        changes: list[str] = []
+
+        def interrupt(path: str) -> None:
+            changes.append(path)
+            if len(changes) % 2 == 0:
+                raise KeyboardInterrupt
+
+        self.before_each_change(interrupt)
+        for _ in range(3):
+            self.kvs(second, "remove", first.name, status=1)
+        for _ in range(2):
+            changes.clear()
+            said = self.kvs(second, "remove", first.name).stdout
+            self.assertIn("moved 0 replicas; each machine holds 2 of 4", said)
+        self.assertEqual(held_by(second, third), [2, 2])
+
+    def test_another_command(self) -> None:
+        """If the replicas change otherwise than planned, the command ends."""
+        first, second = self.start(2, k=1)
+
+        def move_another(path: str) -> None:
+            other = "/kv-store/update_view?type=last&group=1"
+            first.ask("PUT", other, {"ip_port": second.name})
+
+        self.before_each_change(move_another)
+        said = self.kvs(second, "remove", first.name, status=3).stderr
+        self.assertIn("was not removed; replicas cannot move: another command", said)
+
+
+class ObstacleTests(_WithKeys):
+    """Not all members answer, or the command asks the wrong port."""
+
+    def test_a_silent_member(self) -> None:
+        """No replica moves, and a live machine is not removed."""
+        first, second, dead = self.start(3, k=1)
+        dead.stop()
+        self.network.advance(4)
+        views = [one["view"] for one in groups_of(first)]
+        for command in ["balance"], ["remove", second.name]:
+            said = self.kvs(first, *command, status=3).stderr
+            self.assertIn(f"the member {dead.name} does not answer", said)
+        self.assertEqual([one["view"] for one in groups_of(first)], views)
+
+    def test_dead_machines_are_removed(self) -> None:
+        """Each of two can be removed; after the last one, the others are even."""
+        first, second, *dead = self.start(4, k=3)
+        for machine in dead:
+            machine.stop()
+        self.network.advance(4)
+        said = self.kvs(first, "remove", dead[0].name, status=3).stderr
+        self.assertIn(f"{dead[0].name} was removed; replicas cannot move", said)
+        self.kvs(first, "remove", dead[1].name)
+        self.assertEqual(held_by(first, second), [4, 4])
+
+    def test_a_member_of_some_groups(self) -> None:
+        """``balance`` names it, and ``add`` completes it."""
+        [first], new = self.start(1, k=1), self.machine(GROUPS)
+        path = "/kv-store/update_view?type=add&group=2"
+        first.ask("PUT", path, {"ip_port": new.name})
+        said = self.kvs(first, "balance", status=3).stderr
+        self.assertIn(f"{new.name} is a member of only some groups", said)
+        self.kvs(first, "add", new.name)
+        self.assertEqual(held_by(first, new), [2, 2])
+
+    def test_a_silent_group(self) -> None:
+        """``status`` shows the other groups, and ``balance`` refuses."""
+        machine = self.machine(2)
+        machine.ends[0, 1].frozen = True
+        self.assertIn("GROUP 1 GIVES NO STATUS", self.kvs(machine, "status").stdout)
+        self.assertIn(
+            "group 1 is unknown", self.kvs(machine, "balance", status=3).stderr
+        )
+
+    def test_the_port_of_a_group(self) -> None:
+        """There a command would change one group only."""
+        machine = self.machine(2)
+        said = self.kvs(f"{machine.host}:7001", "add", "a:1", status=2).stderr
+        self.assertIn(f"ask {machine.name} with --node", said)
+
+    def test_one_group(self) -> None:
+        """Without groups, no replica moves."""
+        first, second = self.machine(1, K="1"), self.machine(1)
+        added = self.kvs(first, "add", second.name).output
+        self.assertEqual(added, f"added {second.name} as node 1; 2 nodes are alive\n")
+        self.assertIn("moved nothing", self.kvs(first, "balance").stdout)
+        removed = self.kvs(first, "remove", second.name).output
+        self.assertEqual(removed, f"removed {second.name}; 1 nodes are alive\n")

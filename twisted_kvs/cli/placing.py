@@ -1,0 +1,65 @@
+"""
+Plans which replicas move, so that all machines hold about as many groups (G9); pure.
+
+The replicas of a group are the first K members of its view, and a view is changed only
+by putting one member last.
+
+Invariants: a move replaces one replica of one group by one proxy.  The plan depends on
+which machines are replicas, not on the order of the proxies, so a command that is
+repeated continues with the same moves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import NamedTuple
+
+
+class ReplicaMove(NamedTuple):
+    """One machine takes the place of another among the replicas of a group."""
+
+    group: int
+    old: str
+    new: str
+
+    def steps(self, view: Sequence[str], k: int) -> list[str]:
+        """Return the members to put last, in order; only the last one changes roles."""
+        return [*view[k : view.index(self.new)], self.old]
+
+
+def loads(replicas: Sequence[Collection[str]], names: Iterable[str]) -> dict[str, int]:
+    """Return of how many groups each machine is a replica."""
+    return {name: sum(name in group for group in replicas) for name in sorted(names)}
+
+
+def plan(
+    views: Sequence[Sequence[str]], k: int, leaving: str | None = None
+) -> list[ReplicaMove]:
+    """
+    Return moves after which the loads of any two machines differ by at most one.
+
+    :param views: of each group; all have the same members.
+    :param leaving: a machine that is to hold nothing, if K others are left.
+    """
+    replicas, staying = [{*view[:k]} for view in views], {*views[0]} - {leaving or ""}
+    moves: list[ReplicaMove] = []
+    while len(staying) >= k:
+        load = loads(replicas, staying)
+        fullest = max(load, key=load.__getitem__)
+        old = (
+            leaving if leaving and any(leaving in one for one in replicas) else fullest
+        )
+        # A machine that has fewer groups than another lacks one of that one's groups.
+        choices = [
+            (load[new], new, group)
+            for group, held in enumerate(replicas)
+            if old in held
+            for new in staying - held
+            if old == leaving or load[new] < load[old] - 1
+        ]
+        if not choices:
+            break
+        _, new, group = min(choices)
+        replicas[group] ^= {old, new}
+        moves.append(ReplicaMove(group, old, new))
+    return moves
