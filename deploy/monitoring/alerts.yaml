@@ -1,5 +1,6 @@
 # Alerts for Prometheus; docs/operations.md says what to do about each.  The job that
-# scrapes the nodes must be named kvs.
+# scrapes the nodes must be named kvs.  A machine with groups has each metric once for
+# each group, but raises one alert.
 groups:
   - name: kvs
     rules:
@@ -12,15 +13,31 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           see: docs/operations.md#a-node-does-not-start
       - alert: KvsNotReady
-        expr: kvs_ready == 0
+        expr: min without (group) (kvs_ready) == 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} is not ready for clients; /health/ready says why"
           see: docs/operations.md#health-checks
+      - alert: KvsGroupSilent
+        expr: kvs_group_up == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The process of group {{ $labels.group }} of {{ $labels.instance }} does not answer"
+          see: docs/operations.md#a-group-does-not-answer
+      - alert: KvsGroupCountsDiffer
+        expr: max without (group) (kvs_group_count_mismatches) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} and another member have different values of KVS_GROUPS"
+          see: docs/operations.md#machines-have-different-numbers-of-groups
       - alert: KvsMemberDown
-        expr: kvs_members_alive < kvs_members
+        expr: max without (group) (kvs_members - kvs_members_alive) > 0
         for: 1m
         labels:
           severity: warning
@@ -28,28 +45,28 @@ groups:
           summary: "{{ $labels.instance }} believes that a member is down"
           see: docs/operations.md#a-member-is-gone-for-good
       - alert: KvsDiskFull
-        expr: kvs_disk_full == 1
+        expr: max without (group) (kvs_disk_full) == 1
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has a full disk and takes no writes"
           see: docs/operations.md#the-disk-is-full
       - alert: KvsValueDamaged
-        expr: kvs_damaged_values > 0
+        expr: sum without (group) (kvs_damaged_values) > 0
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has a damaged value on its disk"
           see: docs/operations.md#a-value-is-damaged
       - alert: KvsDataDiffers
-        expr: increase(kvs_hash_mismatches_total[5m]) > 0
+        expr: sum without (group) (increase(kvs_hash_mismatches_total[5m])) > 0
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has other data than another replica: this is a bug"
           see: docs/operations.md#replicas-have-different-data
       - alert: KvsReplicationLag
-        expr: kvs_replication_lag_seconds > 10
+        expr: max without (group) (kvs_replication_lag_seconds) > 10
         for: 1m
         labels:
           severity: warning
@@ -57,7 +74,7 @@ groups:
           summary: "{{ $labels.instance }} waits for {{ $labels.peer }} to confirm writes"
           see: docs/operations.md#alerts
       - alert: KvsClockWrong
-        expr: abs(kvs_clock_ahead_seconds) > 1
+        expr: max without (group) (abs(kvs_clock_ahead_seconds)) > 1
         for: 5m
         labels:
           severity: warning
@@ -65,7 +82,7 @@ groups:
           summary: "{{ $labels.instance }} and {{ $labels.peer }} have different clocks"
           see: docs/operations.md#clocks-are-wrong
       - alert: KvsOverloaded
-        expr: rate(kvs_requests_total{status="503",kind!="health"}[5m]) > 1
+        expr: sum without (group) (rate(kvs_requests_total{status="503",kind!="health"}[5m])) > 1
         for: 5m
         labels:
           severity: warning
@@ -73,7 +90,7 @@ groups:
           summary: "{{ $labels.instance }} refuses requests"
           see: docs/operations.md#clients-get-503
       - alert: KvsStaleAnswers
-        expr: rate(kvs_stale_answers_total[5m]) > 0
+        expr: sum without (group) (rate(kvs_stale_answers_total[5m])) > 0
         for: 10m
         labels:
           severity: warning
@@ -81,7 +98,7 @@ groups:
           summary: "{{ $labels.instance }} gives answers that may be stale"
           see: docs/operations.md#answers-are-marked-kvs-stale
       - alert: KvsCompactionBlocked
-        expr: kvs_compaction_blocked_seconds > 3600
+        expr: max without (group) (kvs_compaction_blocked_seconds) > 3600
         for: 1h
         labels:
           severity: warning
@@ -89,7 +106,7 @@ groups:
           summary: "{{ $labels.instance }} cannot compact because of {{ $labels.peer }}"
           see: docs/operations.md#compaction-is-blocked
       - alert: KvsWritesMissing
-        expr: kvs_missing_writers > 0
+        expr: max without (group) (kvs_missing_writers) > 0
         for: 1h
         labels:
           severity: warning
@@ -97,7 +114,7 @@ groups:
           summary: "{{ $labels.instance }} cannot compact: writes are missing on every member"
           see: docs/operations.md#compaction-is-blocked
       - alert: KvsCertificateExpires
-        expr: kvs_certificate_expires_timestamp_seconds - time() < 1209600
+        expr: min without (group) (kvs_certificate_expires_timestamp_seconds) - time() < 1209600
         for: 1h
         labels:
           severity: warning

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
+
+from twisted.internet.protocol import ProcessProtocol
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.groups.machines import key_in
+from twisted_kvs.cli.children import NodePlan, spawn_with
 
 from .machines import CommandsCase
 
@@ -110,3 +115,25 @@ class StatusTests(CommandsCase):
             printed = self.kvs(machine, "status").stdout
             self.assertIn(f"{other.name} HAS ANOTHER NUMBER OF GROUPS", printed)
         self.assertIn("KVS_GROUPS=1", self.kvs(machines[1], "balance", status=3).stderr)
+
+
+class DemoTests(SynchronousTestCase):
+    """``kvs demo``."""
+
+    def test_its_nodes_have_one_group(self) -> None:
+        """They do not inherit ``KVS_GROUPS``: their ports follow each other."""
+        environments: list[object] = []
+        reactor = SimpleNamespace(
+            spawnProcess=lambda *_, env, childFDs: environments.append(env)
+        )
+        node = NodePlan(
+            number=0,
+            name="a:1",
+            port=1,
+            redis_port=2,
+            settings={},
+            log=Path(self.mktemp()),
+        )
+        spawn = spawn_with(reactor, {"KVS_GROUPS": "4", "KVS_LOG_LEVEL": "debug"})
+        spawn(ProcessProtocol(), node)
+        self.assertEqual(environments, [{"KVS_LOG_LEVEL": "debug"}])

@@ -1,4 +1,4 @@
-"""The alerts and the dashboard in ``deploy/``, against the metrics of a node."""
+"""The alerts and the dashboard in ``deploy/``, against the metrics of a machine."""
 
 from __future__ import annotations
 
@@ -12,11 +12,9 @@ import trustme
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.certificates import write_certificate
+from tests.groups.machines import MachinesCase
 from tests.pages import PROJECT
 from tests.test_documentation import anchors
-from twisted_kvs.peers.certificates import Certificates, TlsFiles
-
-from .test_metrics_api import MetricsCase
 
 ALERTS = PROJECT / "deploy/monitoring/alerts.yaml"
 DASHBOARD = PROJECT / "deploy/monitoring/dashboard.json"
@@ -41,27 +39,18 @@ def dashboard_queries() -> Iterator[tuple[str, str]]:
             yield target["expr"], target["legendFormat"]
 
 
-class MonitoringTests(MetricsCase):
+class MonitoringTests(MachinesCase):
     """Alerts and dashboard use only metrics that nodes have."""
 
     def setUp(self) -> None:
-        """Read the metrics of a replica that uses TLS and has stored a value."""
+        """Read the metrics of a machine with groups and TLS that has stored a value."""
         super().setUp()
         directory = Path(self.mktemp())
         directory.mkdir()
         files = write_certificate(directory, trustme.CA())
-        self.certificates = Certificates(
-            TlsFiles(
-                certificate=files["KVS_TLS_CERT"],
-                key=files["KVS_TLS_KEY"],
-                authorities=files["KVS_TLS_CA"],
-                required=False,
-            )
-        )
-        self.open()
-        form = {"content_type": "application/x-www-form-urlencoded"}
-        self.ask(b"PUT", b"/kv-store/k", b"val=v", **form)
-        answer = self.ask(b"GET", b"/metrics")
+        machine, _ = self.cluster(2, 2, k=2, KVS_TLS="allow", **files)
+        machine.put("k")
+        answer = machine.ask("GET", "/metrics")
         self.labels: dict[str, dict[str, set[str]]] = {}
         """The labels of each metric, and their values."""
         for family in text_string_to_metric_families(answer.body.decode()):
@@ -113,5 +102,14 @@ class MonitoringTests(MetricsCase):
         for expression, legend in dashboard_queries():
             self.assert_exists(expression)
             for label in re.findall(r"{{(\w+)}}", legend):
-                [(metric, _)] = METRIC.findall(expression)
-                self.assertIn(label, ADDED | set(self.labels[metric]), legend)
+                for metric, _ in METRIC.findall(expression):
+                    self.assertIn(label, ADDED | set(self.labels[metric]), legend)
+
+    def test_groups_are_combined(self) -> None:
+        """A machine has one alert and one line; replicas are counted for each group."""
+        queries = [expression for expression, _ in dashboard_queries()]
+        for expression in alert_expressions() + queries:
+            if not expression.startswith(("up{", "kvs_group_up ")):
+                self.assertRegex(expression, r"\b(sum|min|max|avg)\b.*\(")
+            if re.search("kvs_role|kvs_standing", expression):
+                self.assertIn("sum by (group)", expression)

@@ -28,6 +28,7 @@ SCRIPTS = (
     "names",
     "values",
     "nodes",
+    "groups",
     "demo",
     "activity",
     "keys",

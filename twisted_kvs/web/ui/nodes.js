@@ -83,8 +83,9 @@ const doDiffer = (nodes) => new Set(nodes
   .map(({ answer }) => answer.etag)).size > 1;
 
 const describeLag = (writes) => (writes ? `lacks ${count(writes, "write")}` : "");
-const describeAbsence = ({ inDemo }, peer) =>
+const describeAbsence = ({ name, inDemo }, peer) =>
   isLost ? "unknown" : inDemo ? "killed"
+  : mine.other_group_counts?.[name] ? `has ${count(mine.other_group_counts[name], "group")}`
   : `no answer${peer?.heard_s_ago ? ` for ${span(peer.heard_s_ago)}` : ""}`;
 
 // --- The first lines of the page ---
@@ -97,6 +98,8 @@ function describeCluster(nodes) {
   const numbers = (some) => capitalize(listNodes(some.map(({ number }) => number)));
   if (isLost) return ["down", `This page cannot reach ${NODES.length ? "the demo" : "its node"}`];
   if (mine.removed) return ["down", "This node was removed from the cluster"];
+  const trouble = describeGroupTrouble();
+  if (trouble) return ["down", trouble];
   if (!up.length) return ["down", `All ${nodes.length} nodes are down`];
   if (sides.every((side) => side.length)) return ["cut", "Cut in two: both sides take writes"];
   if (down.length) {
@@ -140,6 +143,7 @@ function drawNodes() {
   ])));
   show($("answered"), ...(!NODES.length || shownKey() === null ? ["The nodes"]
     : ["What each node answers for ", html("bdi", {}, shownKey())]));
+  drawGroups();
   if (NODES.length) drawDemo(nodes);
   say("hint", isLost ? "It has ended, or does not answer. The page keeps trying."
     : NODES.length ? hintOf(nodes)
@@ -172,6 +176,6 @@ function drawNode({ name, number, answer, isUp, isReplica, state, inDemo, releas
   disc,
   ...(inDemo ? [html("bdi", { class: "answer" }, isUp ? value : "no answer")] : []),
   html("span", { class: inDemo ? "quiet" : "address" }, name),
-  html("span", { class: "quiet state" }, state || (isReplica ? "replica" : "proxy")),
+  html("span", { class: "quiet state" }, state || (isReplica ? `replica${describeShare(name)}` : "proxy")),
   ...(inDemo ? [] : [html("span", { class: "quiet" }, `release ${release ?? "unknown"}`)]));
 }
