@@ -58,7 +58,7 @@ class PlacingTests(CommandCase):
         """Start machines one after the other, so that each has the processors."""
         machines: list[NodeProcess] = []
         for name in names:
-            given = {"KVS_GROUPS": str(GROUPS), "KVS_DEMOTION_S": "5", **settings}
+            given = {"KVS_GROUPS": str(GROUPS), "KVS_DEAD_AFTER_S": "10", **settings}
             machines.append(self.node(name, **given))  # type: ignore[arg-type] # only settings
             machines[-1].start()
             machines[-1].ready()

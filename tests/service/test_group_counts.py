@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import cast
 
 import trustme
 from twisted.internet.defer import ensureDeferred
 from twisted.internet.protocol import Factory, Protocol
-from twisted.logger import LogEvent, formatEvent, globalLogPublisher
+from twisted.logger import ILogObserver, LogEvent, formatEvent, globalLogPublisher
 
 from tests.certificates import write_certificate
 from tests.groups.machines import PORT, Collector, Machine, MachinesCase
@@ -41,8 +42,9 @@ class DisagreementTests(MachinesCase):
         def observe(event: LogEvent) -> None:
             self.log.append(formatEvent(event))
 
-        globalLogPublisher.addObserver(observe)  # type: ignore[arg-type] # a function
-        self.addCleanup(globalLogPublisher.removeObserver, observe)
+        observer = cast(ILogObserver, observe)
+        globalLogPublisher.addObserver(observer)
+        self.addCleanup(globalLogPublisher.removeObserver, observer)
 
     def test_both_say_so(self) -> None:
         """Log, status and metrics name it on both sides, until the numbers agree."""

@@ -79,7 +79,8 @@ def _report(
     """:param merge: also gets the errors of groups, unless all have one."""
 
     def silent(failure: Failure) -> Answer:
-        failure.trap(KVSError)
+        if not isinstance(failure.value, KVSError):
+            failure.raiseException()
         return error_answer(failure.value)
 
     def answer(answers: list[Answer]) -> Answer:
