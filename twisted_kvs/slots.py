@@ -15,11 +15,13 @@ from .core.databases import database_and_name
 SLOTS = 16384
 COUNTS = (1, 2, 4, 8, 16)
 """How many groups a cluster may have."""
+_BRACE = ord("{")
+"""Python finds a number in bytes many times faster than it finds bytes."""
 
 
 def slot_of(name: bytes) -> int:
     """Return the slot of a name, or of its hash tag, as Redis Cluster computes it."""
-    if b"{" in name:
+    if _BRACE in name:
         tag, closed, _ = name.partition(b"{")[2].partition(b"}")
         if tag and closed:
             name = tag

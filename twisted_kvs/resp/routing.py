@@ -13,6 +13,7 @@ from typing import Any
 from twisted_kvs.commands.command import Command, KeyPlaces, RedisCall
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.table import KEY_COMMANDS, ONE_AND_COUNTED, UNNAMED
+from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.keys import RESERVED
 from twisted_kvs.slots import Share, slot_of
 
@@ -43,11 +44,15 @@ class SlotRouter:
 
     def __init__(self, share: Share, master: Master, pace: TimeSlice) -> None:
         self._share, self._master, self._pace = share, master, pace
+        self._first, self._end = share.slots.start, share.slots.stop
 
     def __contains__(self, key: object) -> bool:
         """Return whether the short path must leave a key to the long one."""
         assert isinstance(key, str)
-        return key in RESERVED or not self._share.has(key)
+        # This runs for every miss of a cache, and ``Share.has`` takes twice as long.
+        # The keys of that path are ASCII, behind the mark of their database (R35).
+        name = (key[1:] if key < FIRST_PLAIN else key).encode()
+        return key in RESERVED or not self._first <= slot_of(name) < self._end
 
     def check(self, calls: Iterable[RedisCall], reached: Address) -> None:
         """
