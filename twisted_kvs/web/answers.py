@@ -116,8 +116,13 @@ class Answers:
 
     def completing(self, complete: Callable[[str], str]) -> Answers:
         """Return the answers for a client whose token has further parts (G5)."""
+        # Each request pays for this.  A copy by way of ``vars`` has slow attributes.
         answers, encode = object.__new__(Answers), self._encode
-        vars(answers).update(vars(self), _encode=lambda found: complete(encode(found)))
+        answers._node, answers._lines = self._node, self._lines
+        answers._header_bytes_max = self._header_bytes_max
+        answers._header_bytes_accepted = self._header_bytes_accepted
+        answers._encode = lambda payload: complete(encode(payload))
+        answers._first = self._first
         return answers
 
     def get(
