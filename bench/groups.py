@@ -21,7 +21,7 @@ from .load import (
 from .observing import children, cpu_s, pss_bytes
 from .pairs import Pairs, alternate
 from .processes import Node, NotInstalled, Sandbox
-from .report import Row, row, shown
+from .report import Row, row, shown, without
 from .wire import get_request, http_request
 
 KEYS = 10_000
@@ -74,12 +74,15 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     }
     yield from _at_rest(machines, plan)
     yield from _http("GET", loads, plan)
-    for groups, machine in machines.items():
-        machine.fill(_tagged_keys(machine, groups))
-    time.sleep(plan.rest_s)
-    yield from _redis("GET", loads, plan)
+    try:
+        for groups, machine in machines.items():
+            machine.fill(_tagged_keys(machine, groups))
+        time.sleep(plan.rest_s)
+        yield from _redis("GET", loads, plan)
+        yield from _redis("SET", loads, plan)
+    except NotInstalled as error:
+        yield without("groups.redis", "Redis GET and SET with groups", str(error))
     yield from _http("PUT", loads, plan)
-    yield from _redis("SET", loads, plan)
     for machine in machines.values():
         # Else the CPU time of its children would count as that of other programs.
         machine.stop()
