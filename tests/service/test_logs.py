@@ -12,6 +12,7 @@ from typing import Any
 from twisted.application.service import Application, Service
 from twisted.logger import FilteringLogObserver, ILogObserver, Logger, LogLevel
 from twisted.python.failure import Failure
+from twisted.python.log import textFromEventDict
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web._newclient import HTTPClientParser
 
@@ -19,6 +20,7 @@ from twisted_kvs.service.logs import (
     LEVELS,
     LoggedService,
     LogStyle,
+    emit_json,
     find_observer,
     syslog_observer,
 )
@@ -315,3 +317,51 @@ class DestinationTests(SynchronousTestCase):
         bare = Application("kvs")
         LoggedService(None).setServiceParent(bare)
         self.assertIsNone(bare.getComponent(ILogObserver, None))
+
+
+class GroupLineTests(SynchronousTestCase):
+    """The launcher logs what the process of group 3 has written."""
+
+    def passed_on(self, line: str, form: str) -> str:
+        out = io.StringIO()
+        emit_json(line, 3, LogStyle(form).observer(out))
+        return out.getvalue()
+
+    def failure_line(self) -> str:
+        out = io.StringIO()
+        log = Logger("part", observer=LogStyle("json").observer(out))
+        log.failure("cannot {what}", Failure(OSError("no")), what="{go}\non")
+        return out.getvalue()
+
+    def test_json(self) -> None:
+        """Only the group is added."""
+        line = self.failure_line()
+        wanted = json.loads(line)
+        wanted["message"] = f"group 3: {wanted['message']}"
+        wanted["fields"]["group"] = 3
+        self.assertEqual(json.loads(self.passed_on(line, "json")), wanted)
+
+    def test_text(self) -> None:
+        """An event stays one line, and its traceback is indented."""
+        first, *rest = self.passed_on(self.failure_line(), "text").splitlines()
+        self.assertIn(r"critical part: group 3: cannot {go}\non: OSError: no", first)
+        self.assertEqual({line[0] for line in rest}, {"\t"})
+
+    def test_syslog(self) -> None:
+        """The traceback is not lost."""
+        events: list[dict[str, Any]] = []
+        line = json.dumps(json.loads(self.failure_line()) | {"traceback": "{where}"})
+        emit_json(line, 3, syslog_observer(LogStyle(), events.append))
+        self.assertIn("OSError: no\n{where}", textFromEventDict(events[0]) or "")
+
+    def test_other_text(self) -> None:
+        """Whatever else a process prints is an error of the logger stderr."""
+        good = json.loads(self.failure_line())
+        faults = {"level": "loud"}, {"level": []}, {"time": 1}, {"fields": 1}
+        texts = "kvs: {bad}", "1", "[]", "{}", "null", "[" * 100_000
+        for line in (*texts, *(json.dumps(good | fault) for fault in faults)):
+            found = json.loads(self.passed_on(line, "json"))
+            self.assertEqual(
+                [found[name] for name in ("level", "logger", "message", "fields")],
+                ["error", "stderr", f"group 3: {line}", {"group": 3}],
+            )

@@ -3,25 +3,40 @@
 from __future__ import annotations
 
 import os
+import pickle
 import signal
 import socket
+import sys
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from threading import Thread
 from typing import Any, NamedTuple
 
 from twisted.application.service import IService, Service
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.interfaces import IReadDescriptor
+from twisted.internet.error import ReactorNotRunning
 from twisted.internet.protocol import Factory
-from twisted.python.failure import Failure
-from zope.interface import implementer
+from twisted.logger import globalLogBeginner
 
-from .layout import PortRange
-from .links import Link, Links
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.service.lifecycle import ANSWER_S, Close, KVSService, one_line
+from twisted_kvs.service.options import Configuration
+
+from .layout import GroupLayout, PortRange
+from .links import Link, Links, Procedure
 
 LINK_FD = 3
 """The link to group ``n`` has this file descriptor plus ``n``."""
 HURRY = signal.SIGUSR2
-"""Stops a child without a drain.  Two equal signals could arrive as one."""
+"""Stops a child without a drain.  A second SIGTERM does not: an init system may send
+one to all processes, and the launcher sends its own."""
+BLOCKED = signal.SIGINT, signal.SIGUSR1, signal.SIGHUP
+"""A child starts with these signals blocked.  The first two stay so: they are for the
+launcher, though a terminal sends Ctrl-C to all processes."""
+
+_CLOSED: Procedure[None, None] = Procedure("closed", None, None, limit_s=ANSWER_S + 0.1)
 
 
 class GroupProcess(NamedTuple):
@@ -62,7 +77,7 @@ class _LinkFactory(Factory):
         return self._link
 
 
-def connect_links(reactor: Any, links: Links) -> None:
+def _connect_links(reactor: Any, links: Links) -> None:
     """Take over the sockets that the launcher has given to this process."""
     for group, link in links.siblings.items():
         with socket.socket(fileno=LINK_FD + group) as end:
@@ -70,18 +85,82 @@ def connect_links(reactor: Any, links: Links) -> None:
             reactor.adoptStreamConnection(end.fileno(), end.family, _LinkFactory(link))
 
 
-@implementer(IReadDescriptor)
-class LauncherPipe:
-    """Ends this process at once when its standard input closes."""
+def close_together(links: Links, close: Close) -> Close:
+    """
+    Return what closes this process's connections, and waits for the siblings' ones.
 
-    def fileno(self) -> int:
-        return 0
+    Until then their last requests may need the node of this group.
+    """
+    waiting: list[Deferred[None]] | None = []
 
-    def doRead(self) -> None:
-        os._exit(1)
+    def when_closed(_: None) -> Deferred[None] | None:
+        if waiting is None:
+            return None
+        waiting.append(Deferred())
+        return waiting[-1]
 
-    def connectionLost(self, reason: Failure) -> None:
-        os._exit(1)
+    def closed(_: None) -> None:
+        nonlocal waiting
+        told, waiting = waiting or [], None
+        for one in told:
+            one.callback(None)
 
-    def logPrefix(self) -> str:
-        return "launcher"
+    def close_all() -> Deferred[None]:
+        own = close().addCallback(closed)
+        # A sibling that has ended, or stands still, has no requests.
+        others = links.call_all(_CLOSED, None).addErrback(lambda _: None)
+        return own.addCallback(lambda _: others).addCallback(lambda _: None)
+
+    links.serve(_CLOSED, when_closed)
+    return close_all
+
+
+def run_child(
+    reactor: Any, build: Callable[[Configuration, GroupProcess], KVSService]
+) -> None:
+    """
+    Run the node of the group that the launcher names on standard input.
+
+    :raises SystemExit: with one line, if it cannot start.
+    """
+    layout: GroupLayout = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the launcher
+    # Not in the reactor: the start blocks it, and so may a disk.
+    Thread(target=_end_with_launcher, daemon=True).start()
+    style = replace(layout.configuration.log, form="json")
+    observers = [style.filtered(style.observer(sys.stdout))]
+    globalLogBeginner.beginLoggingTo(observers, redirectStandardIO=False)
+    links = Links(reactor, layout.share)
+    group = GroupProcess(links, partial(SharedPort, reactor, layout.http))
+    try:
+        service = build(layout.configuration, group)
+    except (KVSError, OSError) as error:
+        raise SystemExit(f"kvs: {one_line(error)}") from None
+    service.startService()
+    _connect_links(reactor, links)
+    _take_signals(service, reactor)
+    reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
+    reactor.run(installSignalHandlers=False)
+    # Python gives up its handlers before the process ends.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
+def _end_with_launcher() -> None:
+    os.read(0, 1)
+    os._exit(1)
+
+
+def _take_signals(service: KVSService, reactor: Any) -> None:
+    """Until now SIGTERM and ``HURRY`` end the process, which has answered nothing."""
+
+    def stop() -> None:
+        with suppress(ReactorNotRunning):
+            reactor.stop()
+
+    def hurry() -> None:
+        service.end_drain()
+        stop()
+
+    calls = {signal.SIGTERM: stop, HURRY: hurry, signal.SIGHUP: service.read_again}
+    for number in calls:
+        signal.signal(number, lambda n, _: reactor.callFromThread(calls[n]))
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])

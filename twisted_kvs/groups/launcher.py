@@ -7,36 +7,60 @@ others and exits with status 1.  If the launcher ends, so do the children.
 
 from __future__ import annotations
 
+import atexit
 import os
 import pickle
+import resource
 import signal
 import socket
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import combinations
+from pathlib import Path
 from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList
-from twisted.internet.error import ProcessExitedAlready
+from twisted.internet.error import ProcessExitedAlready, ReactorNotRunning
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import ProcessProtocol
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_kvs.service.lifecycle import STOP_S
+from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.settings import MIB
+from twisted_kvs.service.lifecycle import HURRIED, STOP_S, log_start
 from twisted_kvs.service.logs import emit_json
+from twisted_kvs.service.variables import GROUPS, SECRET
 
-from .child import HURRY, LINK_FD
+from .child import BLOCKED, HURRY, LINK_FD
 from .layout import GroupLayout
 
-KILL_S = STOP_S + 0.5
+KILL_S = STOP_S + 0.3
 """A child that has not ended so long after its drain stands still, and is killed."""
-_PROGRAM = (
-    # Signals come from the launcher only: Ctrl-C would count twice, and end the drain.
-    "import os, signal; os.setpgid(0, 0); signal.signal(signal.SIGHUP, signal.SIG_IGN);"
-    "from twisted_kvs.tap import run_group; run_group()"
-)
+LINE_BYTES_MAX = MIB
+"""A longer line of a child is logged in pieces."""
+_PROGRAM = "from twisted_kvs.tap import run_group; run_group()"
+_SPARE_FILES = 32
+
+
+def check_process(groups: int) -> None:
+    """Raise ``BadConfiguration`` unless this process can start so many children."""
+    # At once: the ends of all links, and three pipes to each child.
+    needed = groups * (groups - 1) + 3 * groups + _SPARE_FILES
+    allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if allowed != resource.RLIM_INFINITY and allowed < needed:
+        raise BadConfiguration(
+            f"{GROUPS.shown}: got {groups}, which needs {needed} open files, but the "
+            f"process may open only {allowed}; raise that limit with ulimit -n"
+        )
+    for path, mode in ((sys.executable, os.X_OK), (__file__, os.R_OK)):
+        if not os.access(path, mode, effective_ids=True):
+            raise BadConfiguration(
+                f"{GROUPS.shown}: the processes of groups need {path}, which user "
+                f"{os.geteuid()} cannot use"
+            )
 
 
 class GroupChild(ProcessProtocol):
@@ -44,9 +68,11 @@ class GroupChild(ProcessProtocol):
 
     transport: Any
 
-    def __init__(self, layout: GroupLayout, on_end: Callable[[int, str], None]) -> None:
+    def __init__(self, layout: GroupLayout, on_end: Callable[[int, int], None]) -> None:
+        """:param on_end: takes the group, and the status or the negative signal."""
         self._layout, self._on_end = layout, on_end
         self._begun: dict[int, bytes] = {}
+        self.group = layout.share.number
         self.ended: Deferred[None] = Deferred()
 
     def connectionMade(self) -> None:
@@ -54,17 +80,21 @@ class GroupChild(ProcessProtocol):
         self.transport.write(pickle.dumps(self._layout))
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
-        begun = self._begun.get(childFD, b"")
-        *lines, self._begun[childFD] = (begun + data).split(b"\n")
-        for line in lines:
-            emit_json(line.decode(errors="replace"), self._layout.share.number)
+        *lines, rest = (self._begun.pop(childFD, b"") + data).split(b"\n")
+        if len(rest) > LINE_BYTES_MAX:
+            lines.append(rest)
+        else:
+            self._begun[childFD] = rest
+        for line in filter(None, lines):
+            emit_json(line.decode(errors="replace"), self.group)
+
+    def childConnectionLost(self, childFD: int) -> None:
+        """Log a last line that has no line break."""
+        self.childDataReceived(childFD, b"\n")
 
     def processEnded(self, reason: Failure) -> None:
         ending: Any = reason.value
-        how = (
-            f"signal {ending.signal}" if ending.signal else f"status {ending.exitCode}"
-        )
-        self._on_end(self._layout.share.number, how)
+        self._on_end(self.group, -ending.signal if ending.signal else ending.exitCode)
         self.ended.callback(None)
 
     def signal(self, number: int) -> None:
@@ -77,38 +107,44 @@ class Launcher(Service):
 
     _log = Logger()
 
-    def __init__(self, reactor: Any, layouts: Sequence[GroupLayout]) -> None:
+    def __init__(
+        self,
+        reactor: Any,
+        layouts: Sequence[GroupLayout],
+        *,
+        start_lines: Sequence[str],
+        warnings: Sequence[str],
+    ) -> None:
+        """:param start_lines: logged at the start, before the warnings."""
         self._reactor, self._layouts = reactor, layouts
+        self._start_lines, self._warnings = start_lines, warnings
         self._children: list[GroupChild] = []
         self._has_failed = False
+        self._killing: IDelayedCall | None = None
 
     def startService(self) -> None:
         super().startService()
-        self._log.info(
-            "node {me} has {groups} groups, and starts a process for each",
-            me=self._layouts[0].configuration.me,
-            groups=len(self._layouts),
-        )
+        log_start(self._log, self._start_lines, self._warnings)
         # Only a running reactor notices that a child has ended.
         self._reactor.callWhenRunning(self._spawn)
-        self._reactor.addSystemEventTrigger("after", "shutdown", self._exit)
 
     def _spawn(self) -> None:
         # The children import what this process does, whatever the directory is now.
         environment = {**os.environ, "PYTHONPATH": _import_path()}
-        environment.pop("KVS_SECRET", None)
-        command = [sys.executable, "-P", "-c", _PROGRAM]
+        environment.pop(SECRET, None)
         files: list[dict[int, object]] = [
             {0: "w", 1: "r", 2: "r"} for _ in self._layouts
         ]
         try:
-            with ExitStack() as stack:
+            with _blocking_signals(), ExitStack() as stack:
                 for a, b in combinations(range(len(files)), 2):
                     near, far = map(stack.enter_context, socket.socketpair())
                     files[a][LINK_FD + b] = near.fileno()
                     files[b][LINK_FD + a] = far.fileno()
                 for layout, given in zip(self._layouts, files, strict=True):
                     child = GroupChild(layout, self._ended)
+                    # The last argument is only for ps.
+                    command = sys.executable, "-Pc", _PROGRAM, f"group {child.group}"
                     self._reactor.spawnProcess(
                         child, command[0], command, env=environment, childFDs=given
                     )
@@ -116,14 +152,26 @@ class Launcher(Service):
         except OSError as error:
             self._fail(f"cannot start the process of a group ({error})")
 
-    def _ended(self, group: int, how: str) -> None:
-        self._fail(f"the process of group {group} has ended with {how}")
+    def _ended(self, group: int, status: int) -> None:
+        how = f"by signal {-status}" if status < 0 else f"with status {status}"
+        cause = f"the process of group {group} has ended {how}"
+        if self.running:
+            # If a signal to stop went to all processes, ours is in this queue already.
+            self._reactor.callFromThread(self._fail, cause)
+        # These signals end a child that is still starting.
+        elif status not in (0, -signal.SIGTERM, -HURRY):
+            self._log.warn("{line}", line=cause)
+            self._end_drain()
 
     def _fail(self, cause: str) -> None:
-        if self.running and not self._has_failed:
-            self._has_failed = True
-            self._log.error("{cause}, so this node ends; start it again", cause=cause)
+        try:
             self._reactor.stop()
+        except ReactorNotRunning:
+            return
+        self._has_failed = True
+        self._log.critical("{cause}, so this node ends; start it again", cause=cause)
+        # twistd has no way to end with a status.  By then it has removed its pid file.
+        atexit.register(os._exit, 1)
 
     def _signal(self, number: int) -> None:
         for child in self._children:
@@ -134,28 +182,55 @@ class Launcher(Service):
         self._signal(signal.SIGHUP)
 
     def hurry(self) -> None:
-        """End the drain of all groups now."""
-        self._signal(HURRY)
+        """End the drain of all groups now; does nothing if they are not draining."""
+        if self._end_drain():
+            self._log.info(HURRIED)
 
-    def stopService(self) -> Deferred[Any]:
+    def _end_drain(self) -> bool:
+        killing = self._killing
+        if killing is None or killing.getTime() <= self._reactor.seconds() + KILL_S:
+            return False
+        killing.reset(KILL_S)
+        self._signal(HURRY)
+        return True
+
+    def stopService(self) -> Deferred[None]:
         """Stop all groups; fires when their processes have ended."""
         super().stopService()
         # After a failure there is no drain: some keys are missing already.
         self._signal(HURRY if self._has_failed else signal.SIGTERM)
         drain_s = 0.0 if self._has_failed else self._layouts[0].configuration.drain_s
-        killing = self._reactor.callLater(
-            drain_s + KILL_S, self._signal, signal.SIGKILL
-        )
+        self._killing = self._reactor.callLater(drain_s + KILL_S, self._kill)
         ended = DeferredList([child.ended for child in self._children])
-        return ended.addCallback(lambda _: killing.active() and killing.cancel())
+        return ended.addCallback(self._stopped)
 
-    def _exit(self) -> None:
-        if self._has_failed:
-            # twistd has no way to end with a status.
-            os._exit(1)
+    def _kill(self) -> None:
+        self._killing = None
+        for child in self._children:
+            if not child.ended.called:
+                self._log.warn(
+                    "the process of group {group} did not stop in time, killing it",
+                    group=child.group,
+                )
+                child.signal(signal.SIGKILL)
+
+    def _stopped(self, _: object) -> None:
+        if self._killing is not None:
+            self._killing.cancel()
+            self._killing = None
+
+
+@contextmanager
+def _blocking_signals() -> Iterator[None]:
+    """A child inherits the mask, so it is safe from its first instruction on."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def _import_path() -> str:
-    package = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
+    package = str(Path(__file__).parents[2])
     places = [place for place in sys.path if os.path.isabs(place)]
     return os.pathsep.join(places if package in places else [package, *places])

@@ -73,7 +73,7 @@ class PortRange(NamedTuple):
                 family=socket.AF_INET6 if is_ipv6 else socket.AF_INET,
                 backlog=BACKLOG,
                 reuse_port=shared,
-                dualstack_ipv6=self.interface == "::",
+                dualstack_ipv6=self.interface == "::" and socket.has_dualstack_ipv6(),
             )
         except OSError as error:
             raise BadConfiguration(
@@ -103,10 +103,10 @@ def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
     """
     Return the layout of each group.
 
-    :raises BadConfiguration: with one line, if ports overlap.
+    :raises BadConfiguration: with one line, if ports overlap or do not exist.
     """
     groups = machine.groups
-    _check_names([machine.me, *machine.first_view, *machine.join], groups)
+    check_names([machine.me, *machine.first_view, *machine.join], groups)
     setting = IPPORT if machine.listen in (None, IN_CONTAINER) else LISTEN
     http = _ports(setting, find_endpoint(machine, reactor), 1 + groups)
     redis_listen = find_redis_endpoint(machine, reactor)
@@ -128,7 +128,6 @@ def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
                 redis_announce=announced and _above(announced, share.number),
                 directory=root and str(directory_of(Path(root), share)),
                 secrets=machine.secrets.labelled(share.label),
-                warnings=() if share.number else machine.warnings,
                 settings=_divided(machine.settings, groups),
             ),
             share,
@@ -143,8 +142,8 @@ def _ports(setting: Variable, listen: str, count: int) -> PortRange:
     address = address_of(listen)
     if address is None or not int(address[1]):
         raise BadConfiguration(
-            f"{setting.shown}: got {listen!r}, expected a TCP port, because "
-            f"{GROUPS.name} needs the ports above it, too"
+            f"{setting.shown}: got {listen!r}, expected a TCP port of an IP address, "
+            f"because {GROUPS.name} needs the ports above it, too"
         )
     first = int(address[1])
     _check_last(setting, first + count - 1)
@@ -159,13 +158,21 @@ def _check_last(setting: Variable, port: int) -> None:
         )
 
 
-def _check_names(names: Sequence[Name], groups: int) -> None:
+def check_names(names: Sequence[Name], groups: int) -> None:
+    """Raise ``BadConfiguration`` unless each machine has room for its groups' ports."""
+    for name in names:
+        if (last := split_name(name)[1] + groups) > PORT_MAX:
+            raise BadConfiguration(
+                f"{GROUPS.shown}: got {groups}, so {name} needs the ports up to "
+                f"{last}; expected at most {PORT_MAX}"
+            )
     for one, other in combinations(dict.fromkeys(names), 2):
         (host, port), (other_host, other_port) = split_name(one), split_name(other)
-        if host == other_host and abs(port - other_port) <= groups:
+        is_same = host == other_host or {host, other_host} == {"localhost", "127.0.0.1"}
+        if is_same and abs(port - other_port) <= groups:
             raise BadConfiguration(
                 f"{GROUPS.shown}: got {groups}, so the ports of {one} and {other} "
-                f"overlap; expected at least {groups + 1} between nodes of one host"
+                f"overlap; expected ports that are at least {groups + 1} apart"
             )
 
 

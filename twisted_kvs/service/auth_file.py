@@ -55,6 +55,7 @@ class AuthFile(Service):
         clock: IReactorTime,
         is_open: bool = False,
         remember: Callable[[bool], None] = lambda is_open: None,
+        is_quiet: bool = False,
     ) -> None:
         """
         Read the file.
@@ -62,9 +63,11 @@ class AuthFile(Service):
         :param path: absolute, because a daemon changes its directory.
         :param is_open: the file is missing; clients need no token until it is there.
         :param remember: records for the next start whether this node is open.
+        :param is_quiet: another process warns at the start about the same file.
         :raises BadConfiguration: if it cannot be read, or is invalid.
         """
         self._path = path
+        self._is_quiet = is_quiet
         self._remember = remember
         content = self._read() if is_open else read_auth_file(path)
         self._seen = self._taken = content
@@ -76,11 +79,13 @@ class AuthFile(Service):
     def startService(self) -> None:
         super().startService()
         self._remember(self._is_open)
+        self._loop.start(LOOK_S, now=False)
+        if self._is_quiet:
+            return
         if self._is_open:
             self._log.warn(_OPEN, path=self._path, command=ADD_FILE)
         else:
             self._warn_if_empty()
-        self._loop.start(LOOK_S, now=False)
 
     def stopService(self) -> None:
         super().stopService()

@@ -20,6 +20,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import NoReturn, Protocol
@@ -59,6 +60,7 @@ ANSWER_S = 1.0
 assert STOP_PORT_S + ANSWER_S < STOP_CONNECTIONS_S
 assert STOP_CONNECTIONS_S < STOP_NODE_S < STOP_TRANSPORT_S < STOP_S
 assert DRAIN_DEFAULT_S + STOP_S < 4.5, "by default a node ends within 5 s"
+HURRIED = "second signal to stop: the drain ends early"
 
 
 class NodeLife(Protocol):
@@ -97,6 +99,22 @@ class StartFailed(SystemExit, Exception):
     """
 
 
+class StartCheck(Service):
+    """Checks when it starts, which is after ``twistd`` has changed the user."""
+
+    def __init__(self, check: Callable[[], object]) -> None:
+        """:param check: raises ``KVSError`` if the services after it cannot start."""
+        self._check = check
+
+    def startService(self) -> None:
+        """:raises StartFailed: with one line."""
+        super().startService()
+        try:
+            self._check()
+        except (KVSError, OSError) as error:
+            raise StartFailed(f"kvs: {one_line(error)}") from None
+
+
 class NodeService(Service):
     """Starts the node after the port is open, and logs its configuration."""
 
@@ -119,10 +137,7 @@ class NodeService(Service):
 
     def startService(self) -> None:
         super().startService()
-        for line in self._start_lines:
-            self._log.info("{line}", line=line)
-        for warning in self._warnings:
-            self._log.warn("{line}", line=warning)
+        log_start(self._log, self._start_lines, self._warnings)
         self._node.start()
 
     def stopService(self) -> Deferred[None]:
@@ -324,6 +339,13 @@ class KVSService(MultiService):
     def hurry(self) -> None:
         """End the drain now; does nothing if the node is not draining."""
         if self._draining is not None:
+            self._log.info(HURRIED)
+            self.end_drain()
+
+    def end_drain(self) -> None:
+        """End the drain now, or leave it out if it has not begun."""
+        self._drain_s = 0.0
+        if self._draining is not None:
             self._draining.cancel()
 
     def read_again(self) -> None:
@@ -334,12 +356,9 @@ class KVSService(MultiService):
 
     async def _drained(self) -> None:
         self._draining = deferLater(self._clock, self._drain_s)
-        try:
+        with suppress(CancelledError):
             await self._draining
-        except CancelledError:
-            self._log.info("second signal to stop: the drain ends early")
-        finally:
-            self._draining = None
+        self._draining = None
 
     async def _stop(self) -> None:
         parts = self._parts
@@ -392,6 +411,14 @@ def not_usable(directory_given: str, error: StoreRefused) -> str:
     """
     expected = "expected a directory that this node can write: its own or a new one"
     return f"{directory_given} ({one_line(error)}), {expected}"
+
+
+def log_start(log: Logger, lines: Sequence[str], warnings: Sequence[str]) -> None:
+    """Log the first lines of a node, then the warnings about its configuration."""
+    for line in lines:
+        log.info("{line}", line=line)
+    for warning in warnings:
+        log.warn("{line}", line=warning)
 
 
 def start_lines(

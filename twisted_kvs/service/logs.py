@@ -67,6 +67,7 @@ _OF_TWISTD = re.compile(
     r"twistd .* starting up\.|reactor class: .*|\w+ starting on \S+"
 )
 """Twisted logs these at level info, before the node's line with its addresses."""
+_OF_GROUP = "group {group}: {_said}"
 _INTEGER_MAX = 2**63
 """Larger integers do not go to ``json``: Python refuses to convert very long ones."""
 
@@ -176,27 +177,26 @@ def as_json(event: LogEvent) -> str:
     return json.dumps(written) + "\n"
 
 
-def emit_json(line: str, group: int) -> None:
+def emit_json(
+    line: str, group: int, publish: ILogObserver = globalLogPublisher
+) -> None:
     """Log what the process of a group has written: by ``as_json``, or any text."""
     try:
         found = json.loads(line)
-        level, namespace = LogLevel.levelWithName(found["level"]), found["logger"]
-        at = datetime.fromisoformat(found["time"]).timestamp()
-    except (ValueError, TypeError, KeyError):
-        Logger("stderr").error("group {group}: {line}", group=group, line=line)
-        return
-    event = {
-        **found.get("fields", {}),
-        "group": group,
-        "_said": found["message"],
-        "log_format": "group {group}: {_said}",
-        "log_level": level,
-        "log_namespace": namespace,
-        "log_time": at,
-        "log_error": found.get("error"),
-        "log_traceback": found.get("traceback"),
-    }
-    globalLogPublisher(event)
+        event = {
+            **found.get("fields", {}),
+            "_said": found["message"],
+            "log_level": LogLevel.lookupByName(found["level"]),
+            "log_namespace": str(found["logger"]),
+            "log_time": datetime.fromisoformat(found["time"]).timestamp(),
+        }
+        if "traceback" in found:
+            event["log_error"] = str(found["error"])
+            event["log_traceback"] = str(found["traceback"])
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        Logger("stderr", observer=publish).error(_OF_GROUP, group=group, _said=line)
+    else:
+        publish({**event, "group": group, "log_format": _OF_GROUP})
 
 
 def _time(event: LogEvent) -> str:
@@ -349,7 +349,20 @@ def syslog_observer(
     :param emit: takes events of the old kind, those of ``twisted.python.log``.
     """
     legacy = LegacyLogObserverWrapper(emit)  # type: ignore[arg-type]  # legacy, as said
-    return _JsonInside(legacy) if style.form == "json" else legacy
+    return _JsonInside(legacy) if style.form == "json" else _WithTraceback(legacy)
+
+
+@implementer(ILogObserver)
+class _WithTraceback:
+    """Adds the traceback of another process, which is no failure, to the message."""
+
+    def __init__(self, observer: ILogObserver) -> None:
+        self._observer = observer
+
+    def __call__(self, event: LogEvent) -> None:
+        if "log_traceback" in event:
+            event = {**event, "log_format": event["log_format"] + "\n{log_traceback}"}
+        self._observer(event)
 
 
 @implementer(ILogObserver)

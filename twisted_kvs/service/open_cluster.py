@@ -35,6 +35,12 @@ ANSWER_S = 1.0
 _OK, _UNAUTHORIZED = 200, 401
 
 
+def may_start_open(configuration: Configuration) -> bool:
+    """Return whether the auth file is missing, and the operator allows that."""
+    path = configuration.auth_file
+    return configuration.open_until_auth and path is not None and _is_missing(path)
+
+
 def starts_open(
     configuration: Configuration,
     *,
@@ -48,9 +54,9 @@ def starts_open(
     :param ask: returns the status with which a member answers a client without a token;
         None: it does not answer.
     """
-    path, directory = configuration.auth_file, configuration.directory
-    if not configuration.open_until_auth or path is None or not _is_missing(path):
+    if not may_start_open(configuration):
         return False
+    directory = configuration.directory
     was_open = store_format == FORMAT_WITHOUT_TOKENS or (
         directory is not None and Path(directory, OPEN_FILE).exists()
     )
