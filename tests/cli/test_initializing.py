@@ -66,6 +66,26 @@ class InitTests(SynchronousTestCase):
         self.assertIn(words, line)
         self.assertEqual(self.files(), before)
 
+    def test_groups(self) -> None:
+        """Nodes of one host get ports that do not overlap, also in a later call."""
+        said = self.init("db:6380", "db:8080", "--groups=4")
+        said += self.init("db:9000")
+        for line in (
+            "db:6380: 6380 to 6384 for nodes and HTTP clients, 6385 to 6388 for Redis",
+            "db:8080: 8080 to 8084 for nodes and HTTP clients, 6389 to 6392 for Redis",
+            "db:9000: 9000 to 9004 for nodes and HTTP clients, 6393 to 6396 for Redis",
+        ):
+            self.assertIn(line, said)
+        later = self.node("db_9000")
+        self.assertEqual((later.groups, later.redis_listen), (4, "6393"))
+        self.assert_refused("at least 5 apart", "db:9004")
+        self.assert_refused("another value for 'groups'", "other", "--groups=8")
+
+    def test_no_room_for_groups(self) -> None:
+        """Ports above 65535 are refused before anything is written."""
+        self.assert_refused("at most 65535", "db:65534", "--groups=2")
+        self.assert_refused("no Redis port", "db", "--groups=2", "--redis-port=65535")
+
     def test_nodes(self) -> None:
         """All have the same view and secrets, and a certificate for their own names."""
         self.init("10.0.0.1,DB.example", "[fd00::1]", "--name=lb", "--name=fd00::2")

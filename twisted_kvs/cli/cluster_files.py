@@ -34,10 +34,12 @@ from twisted_kvs.core.access_tokens import (
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, KVSError
 from twisted_kvs.core.names import PORT_MAX, is_loopback, parse_name, split_name
+from twisted_kvs.groups.layout import check_names
 from twisted_kvs.service.addresses import REDIS_PORT
 from twisted_kvs.service.env_file import read_env_file
 from twisted_kvs.service.env_values import unquoted
 from twisted_kvs.service.options import directory_name
+from twisted_kvs.slots import COUNTS, Share
 
 from .authority import NODE_LIFE, Authority, Key, load_key, make_ca, make_key
 
@@ -59,6 +61,16 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """0: none."""
     names: tuple[str, ...] = ()
     """Hosts that each certificate has besides that of its node."""
+    groups: int = 1
+
+    def http_ports(self, node: Name) -> range:
+        """Return the port in a node's name, and those of its groups."""
+        _, port = split_name(node)
+        return range(port, port + 1 + Share(self.groups - 1, self.groups).port_offset)
+
+    def redis_ports(self, first: int) -> range:
+        """Return the Redis ports of a node, given its setting or 0."""
+        return range(first, first + self.groups if first else 0)
 
 
 class ClusterFiles:
@@ -84,6 +96,10 @@ class ClusterFiles:
         with _blaming(path):
             text = path.read_text("utf-8-sig")
             plan = msgspec.json.decode(text, type=ClusterPlan)
+            if plan.groups not in COUNTS:
+                raise BadConfiguration(
+                    f"got {plan.groups} groups, expected one of {COUNTS}"
+                )
             view = tuple(map(parse_name, plan.view))
             names = tuple(map(parse_host, plan.names))
         return msgspec.structs.replace(plan, view=view, names=names)
@@ -97,6 +113,8 @@ class ClusterFiles:
         top, redis_ports = self._directory, self._read_nodes()
         members = list(dict.fromkeys([*plan.view, *redis_ports]))
         _check_reachable([*members, *nodes])
+        if plan.groups > 1:
+            check_names([*members, *nodes], plan.groups)
         if not top.exists():
             self._new[top / ".gitignore"] = b"*\n"
         if not (top / PLAN).exists():
@@ -118,6 +136,16 @@ class ClusterFiles:
     def path_of(self, node: Name) -> Path:
         """Return the path of a node's settings."""
         return self._directory / directory_name(node) / NODE_ENV
+
+    def describe_ports(self, plan: ClusterPlan, nodes: Sequence[Name]) -> Iterator[str]:
+        """Say which ports a firewall must open for each node, after ``write``."""
+        first_ports = self._read_nodes()
+        for node in nodes:
+            http, redis = plan.http_ports(node), plan.redis_ports(first_ports[node])
+            line = f"{node}: {http[0]} to {http[-1]} for nodes and HTTP clients"
+            yield line + (
+                f", {redis[0]} to {redis[-1]} for Redis clients" if redis else ""
+            )
 
     def write(self) -> list[Path]:
         """Create the files, and return them."""
@@ -250,7 +278,7 @@ def _check_reachable(nodes: Sequence[Name]) -> None:
 def _choose_redis_port(
     plan: ClusterPlan, node: Name, chosen: dict[Name, int], nodes: Sequence[Name]
 ) -> int:
-    """Return the port of the plan, or the next one that no node on this host has."""
+    """Return the port of the plan, or the next one that has room for all groups."""
     if not plan.redis_port:
         return 0
     host, _ = split_name(node)
@@ -259,10 +287,12 @@ def _choose_redis_port(
         for other in nodes
         if split_name(other)[0] == host
         or {split_name(other)[0], host} <= {*LOCAL_HOSTS}
-        for port in (split_name(other)[1], chosen.get(other))
+        for port in (*plan.http_ports(other), *plan.redis_ports(chosen.get(other, 0)))
     }
-    port = next(port for port in count(plan.redis_port) if port not in taken)
-    if port > PORT_MAX:
+    port = next(
+        n for n in count(plan.redis_port) if taken.isdisjoint(plan.redis_ports(n))
+    )
+    if plan.redis_ports(port)[-1] > PORT_MAX:
         raise BadConfiguration(
             f"no Redis port is left for {node}, expected a lower one"
         )
@@ -281,6 +311,7 @@ def _settings(
         "# With the latter two, the working directory must be that of this file.",
         f"IPPORT={node}",
         *membership,
+        *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
         *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
         f"KVS_SECRET_FILE={SECRET}",
         f"KVS_AUTH_FILE={AUTH}",

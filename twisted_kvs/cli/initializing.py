@@ -15,6 +15,7 @@ import click
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, is_ip, parse_names, split_name
+from twisted_kvs.slots import COUNTS
 
 from .asking import GivenPath, one_line_errors
 from .terminal import echo, own_command
@@ -38,6 +39,12 @@ PORT_DEFAULT = 8080
     help="How many nodes store all data; the others are proxies.  [default: 3]",
 )
 @click.option(
+    "--groups",
+    type=click.Choice(list(map(str, COUNTS))),
+    help="How many processes each node has; they use the ports above the node's.  "
+    "[default: 1]",
+)
+@click.option(
     "--redis-port",
     type=click.IntRange(0, PORT_MAX),
     metavar="PORT",
@@ -55,9 +62,9 @@ PORT_DEFAULT = 8080
 def init(
     nodes: Sequence[str],
     directory: str,
-    replicas: int | None,
-    redis_port: int | None,
+    groups: str | None,
     names: Sequence[str],
+    **numbers: int | None,
 ) -> None:
     """
     Write secrets, certificates and settings for a cluster.
@@ -77,8 +84,8 @@ def init(
             raise BadConfiguration("--dir is empty; leave it out or name a directory")
         named = _parse_nodes(nodes)
         options: dict[str, Any] = {
-            "replicas": replicas,
-            "redis_port": redis_port,
+            **numbers,
+            "groups": groups and int(groups),
             "names": tuple(map(parse_host, names)) or None,
         }
         given = {name: value for name, value in options.items() if value is not None}
@@ -98,12 +105,16 @@ def init(
         echo(f"wrote {folder}/: {' '.join(inside)}")
     if not written:
         echo(f"nothing written: {directory} has all files for these nodes")
-    new = [path for path in map(files.path_of, named) if path in written]
+    new = [node for node in named if files.path_of(node) in written]
     if new and earlier is not None:
         founders = ", ".join(plan.view)
         echo(f"This adds to the cluster of {founders}; a new one needs a new --dir.")
+    if new and plan.groups > 1:
+        echo("\nWith groups, firewalls must let these TCP ports through:")
+        for line in files.describe_ports(plan, new):
+            echo(f"  {line}")
     if new:
-        echo("\n".join(_next_steps(directory, new)))
+        echo("\n".join(_next_steps(directory, list(map(files.path_of, new)))))
     elif any(path.parent != Path(directory) for path in written):
         echo("\nCopy the new files to the machines of their nodes.")
 
