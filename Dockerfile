@@ -58,8 +58,9 @@ ENV PATH=/opt/kvs/bin:$PATH \
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
+# With KVS_GROUPS, other nodes also use one port above it for each group.
 EXPOSE 8080
-# Whether the process answers at all; who may be asked: GET /health/ready.
+# Whether all processes answer at all; who may be asked: GET /health/ready.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=30s --retries=3 \
     CMD ["python3", "-m", "twisted_kvs.service.healthcheck"]
 STOPSIGNAL SIGTERM

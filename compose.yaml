@@ -11,6 +11,8 @@
 #   KVS_SECRET_FILE, KVS_AUTH_FILE
 #                 files in it: /run/kvs/secrets in place of KVS_SECRET, and /run/kvs/auth,
 #                 with which clients need tokens
+#   KVS_GROUPS    processes in each node, default 1; it can be raised, but not lowered.  With more,
+#                 Redis clients must support Redis Cluster and reach the nodes' network
 #   KVS_NET       the first three numbers of the nodes' network, default 10.77.0
 #   KVS_PUBLISH   the address of this machine at which they can be asked; 0.0.0.0 is all
 #   BASE          the image to build on, see Dockerfile
@@ -36,6 +38,7 @@ x-settings: &settings
   KVS_SECRET:
   KVS_SECRET_FILE:
   KVS_AUTH_FILE:
+  KVS_GROUPS:
 
 # A directory, not single files: a container does not see that a mounted file was replaced.
 # Without KVS_FILES it is an empty volume.

@@ -13,13 +13,16 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import kubernetes_validate
 import yaml
 from kubernetes_validate.utils import all_versions, major_minor
+from twisted.internet.testing import MemoryReactorClock
 
+from twisted_kvs.groups.layout import lay_out
 from twisted_kvs.service.auth_file import ADD_FILE
 from twisted_kvs.service.options import Configuration, Options
 
@@ -29,13 +32,14 @@ TLS_PATCH = PROJECT / "deploy" / "kubernetes-tls.yaml"
 CHART = PROJECT / "deploy" / "chart"
 CHART_VALUES = (
     "nodes=3",
+    "groups=16,resources.requests=null",
     "nodes=7,tls.mode=none,secret.name=own,env.KVS_DRAIN_S=2.5",
     "tls.mode=allow,tls.extraNames={kvs.example},storage.className=fast,"
     "serviceType=LoadBalancer,imagePullSecrets[0].name=pull,nodeSelector.disk=ssd,"
     "tolerations[0].operator=Exists,podAnnotations.team=data",
 )
 """Each must give valid objects, and pods whose nodes start."""
-BAD_VALUES = ("nodes=2", "node=5", "tls.mode=off")
+BAD_VALUES = ("nodes=2", "node=5", "tls.mode=off", "groups=3", "env.KVS_GROUPS=2")
 IMMUTABLE = ("podManagementPolicy", "selector", "serviceName", "volumeClaimTemplates")
 """Fields of a StatefulSet."""
 COMPOSE_FILES = ("compose.yaml", "deploy/compose.tls.yaml")
@@ -237,6 +241,38 @@ def check_chart(versions: list[str]) -> None:
         assert "schema" in render(values).stderr, values
 
 
+def check_groups() -> None:
+    """Compare what the chart opens and reserves with what four groups need."""
+    done = render("groups=4,resources.limits.cpu=0.5,resources.limits.memory=1.5Gi")
+    found = list(filter(None, yaml.safe_load_all(done.stdout)))
+    objects = {one["kind"]: one for one in found}
+    node = next(read_configurations(objects["StatefulSet"]))
+    layout, *_, last = lay_out(replace(node, listen="8080"), MemoryReactorClock())
+    http, redis = {*layout.http.ports}, {*(layout.redis.ports if layout.redis else ())}
+    assert last.configuration.redis_announce == "other-0.other.default.svc:6382"
+    [container] = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    ports = {port["name"]: port["containerPort"] for port in container["ports"]}
+    assert sorted(ports.values()) == sorted(http | redis), ports
+    headless, for_clients = (
+        {port["targetPort"]: port["port"] for port in one["spec"]["ports"]}
+        for one in found
+        if one["kind"] == "Service"
+    )
+    assert (headless, for_clients) == (ports, PORTS)
+    policy = objects["NetworkPolicy"]["spec"]
+    assert [
+        {n for port in rule["ports"] for n in range(port["port"], port["endPort"] + 1)}
+        for rule in (*policy["ingress"], policy["egress"][0])
+    ] == [http, http | redis, http]
+    assert container["resources"] == {
+        "requests": {"cpu": "400m", "memory": "512Mi"},
+        "limits": {"cpu": "2", "memory": "6Gi"},
+    }, container["resources"]
+    assert container["startupProbe"]["failureThreshold"] == 3600
+    [job] = objects["Job"]["spec"]["template"]["spec"]["containers"]
+    assert job["command"][-1] == "4"
+
+
 def check_made_from_chart(found: list[tuple[str, Object]]) -> None:
     """Compare objects, not text, which may differ between releases of Helm."""
     with tempfile.TemporaryDirectory() as place:
@@ -276,6 +312,7 @@ def main() -> None:
     check_update(objects["StatefulSet"])
     check_made_from_chart(found)
     check_chart(versions)
+    check_groups()
     print(f"{len(found)} objects, valid for {versions[0]} to {versions[-1]}")
     schema = ("--builtin-schema", "vendor.compose-spec")
     check = (sys.executable, "-m", "check_jsonschema", *schema)

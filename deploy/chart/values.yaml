@@ -9,6 +9,10 @@ imagePullSecrets: []
 nodes: 3
 # K: so many nodes store all data, the others are proxies.
 replicas: 3
+# Processes in each pod, which divide the keys: 1, 2, 4, 8 or 16.  It can be raised, but not lowered.
+groups: 1
+# With groups, a pod may take so long to start: it splits its store when "groups" was raised.
+splitSeconds: 3600
 # Whether a job removes nodes from the cluster when "nodes" falls, and adds them again when it rises.
 membersJob: true
 
@@ -43,10 +47,11 @@ env:
   # A pod that is told to stop is not ready, but answers for so long.  In this time all machines
   # learn to send clients elsewhere.
   KVS_DRAIN_S: 10
-  # With these limits a node needs at most 0.9 GiB.
+  # With these limits a node needs at most 0.9 GiB for each group.
   KVS_BODY_BYTES_IN_FLIGHT_MAX: 67108864
   KVS_CONNECTIONS_MAX: 2000
 
+# For each group: the chart multiplies cpu and memory by "groups".
 resources:
   requests:
     cpu: 100m

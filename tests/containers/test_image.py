@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import signal
 import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -12,7 +13,8 @@ import trustme
 
 from tests.certificates import write_certificate
 from tests.process.asking import HTTPS, put
-from tests.process.harness import STOP_S, wait_until
+from tests.process.balancing import is_ready
+from tests.process.harness import START_S, STOP_S, wait_until
 from twisted_kvs.service.pid1 import EXIT_STATUS
 
 from .docker import DockerFailed, docker
@@ -42,6 +44,63 @@ class ImageTests(ContainerCase):
             "it is healthy",
             lambda: node.inspect("{{.State.Health.Status}}") == "healthy",
         )
+
+    def test_groups(self) -> None:
+        """A hardened container splits its data, and ends in order or as a whole."""
+        [ip] = self.ips[:1]
+        node = self.container(
+            "--read-only",
+            "--cap-drop=ALL",
+            "--security-opt=no-new-privileges",
+            "--health-interval=2s",
+            f"--volume={self.volume('data')}:/data",
+            ip=ip,
+            IPPORT=f"{ip}:{PORT}",
+        )
+        node.run()
+        node.ready()
+        keys = [f"key{n}" for n in range(8)]
+        for key in keys:
+            self.assertEqual(put(node.name, key, key).status, 201)
+        node.stop()
+        node.discard()
+        node.arguments.append("--env=KVS_GROUPS=2")
+        node.run()
+        node.ready()
+        self.wait_agree([node], {key: key for key in keys})
+        wait_until(
+            "it is healthy",
+            lambda: node.inspect("{{.State.Health.Status}}") == "healthy",
+        )
+        node.stop()
+        node.start()
+        node.ready()
+        child = node.within("cat", "/proc/1/task/1/children").split()[0]
+        # The end of the container may come before that of the command.
+        with suppress(DockerFailed):
+            node.within("sh", "-c", f"kill -9 {child}")
+        self.assertEqual(docker("wait", node.id), "1")
+        self.assertIn("group 0 has ended by signal 9", node.log_text)
+        self.assertNotIn("Traceback", node.log_text)
+        # That line is critical, which would fail the test.
+        node.discard()
+
+    def test_groups_as_another_user(self) -> None:
+        """With ``twistd --uid`` a daemon says what that user lacks, or runs as it."""
+        node = self.container(ip=self.ips[0], IPPORT=f"{self.ips[0]}:{PORT}")
+        node.run()
+        name = f"{node.ip}:9000"
+        as_root = partial(docker, "exec", "--user=0", node.id, "sh", "-c")
+        as_root(f"umask 077; echo {'a' * 32} > /tmp/auth")
+        start = (
+            f"IPPORT={name} KVS_GROUPS=2 KVS_AUTH_FILE=/tmp/auth KVS_DATA_DIR=/data/2 "
+            "twistd --uid=10001 --gid=10001 --pidfile= --logfile=/tmp/log kvs"
+        )
+        refused = self.assertRaises(DockerFailed, as_root, start)
+        self.assertIn("KVS_AUTH_FILE", str(refused))
+        as_root(f"test ! -e /data/2 && chown 10001 /tmp/auth && {start}")
+        wait_until("it is ready", partial(is_ready, name), START_S)
+        self.assertEqual(node.within("find", "/data/2", "!", "-user", "10001"), "")
 
     def test_without_settings(self) -> None:
         """A node without settings answers from outside its container."""

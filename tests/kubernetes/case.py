@@ -42,6 +42,8 @@ class KubernetesCase(SynchronousTestCase):
         restricted = "pod-security.kubernetes.io/enforce=restricted"
         self.kubectl("label", "namespace", self.namespace, restricted)
         self.clients: list[str] = []
+        self.ports = [8080]
+        """Each answers for one group of a node."""
 
     def command(self, program: str, *arguments: str, given: str = "") -> str:
         """Run ``kubectl`` or ``helm`` with this input, and return its output."""
@@ -96,15 +98,16 @@ class KubernetesCase(SynchronousTestCase):
             self.kubectl("create", "--filename=-", given=json.dumps(made))
         self.wait_until("the load has begun", self._written)
 
-    def kvs(self, number: int, *arguments: str) -> str:
+    def kvs(self, number: int, *arguments: str, port: int = 8080) -> str:
         """Run the ``kvs`` command against one node."""
         host = f"kvs-{number}.kvs.{self.namespace}.svc"
         return self.kubectl(
-            "exec", "load", "--", "kvs", *arguments, f"--node={host}:8080"
+            "exec", "load", "--", "kvs", *arguments, f"--node={host}:{port}"
         )
 
-    def status(self, number: int) -> dict[str, Any]:
-        status: dict[str, Any] = json.loads(self.kvs(number, "status", "--json"))
+    def status(self, number: int, port: int = 8080) -> dict[str, Any]:
+        printed = self.kvs(number, "status", "--json", port=port)
+        status: dict[str, Any] = json.loads(printed)
         return status
 
     @contextmanager
@@ -145,15 +148,17 @@ class KubernetesCase(SynchronousTestCase):
     def _check_node(self, number: int, nodes: int, written: set[str]) -> None:
         names = {f"kvs-{n}.kvs:8080" for n in range(nodes)}
 
-        def is_healthy() -> bool:
-            status = self.status(number)
+        def is_healthy(port: int) -> bool:
+            status = self.status(number, port)
             self.assertEqual(set(status["view"]), names)
             self.assertEqual(set(status["alive"]), names)
             self.assertEqual(status["compaction"]["blocked_s"], {})
             # A replica that serves lists its own keys, and not those of another one.
             return bool(status["role"] == "proxy" or status["standing"] == "serving")
 
-        self.wait_until(f"kvs-{number} is healthy", is_healthy)
+        self.wait_until(
+            f"kvs-{number} is healthy", lambda: all(map(is_healthy, self.ports))
+        )
         self.wait_until(
             f"kvs-{number} has all keys",
             lambda: written <= set(self.kvs(number, "ls").split()),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 from twisted.trial.unittest import FailTest
 
 from tests.process.harness import PROJECT
@@ -43,6 +45,30 @@ class ChartTests(KubernetesCase):
             self.command("helm", "rollback", "kvs", *WAIT)
         self.assertLessEqual(pods.items(), self.pods().items(), "scaling restarts pods")
         self.assertEqual(self.secrets(), generated)
+
+    def test_more_groups(self) -> None:
+        """A split loses no key; afterwards no request fails, and groups stay."""
+        self.install()
+        admitted = "export KVS_TOKEN=$(kvs token --name=test --rights=read,write)"
+        keys = [f"old{n}" for n in range(8)]
+        for key in keys:
+            self.in_pod(f"{admitted}; kvs put {key} {key}")
+        # A rolling split is a partition, and Redis clients must support clusters.
+        with self.step("1 -> 2 groups", nodes=3):
+            self.upgrade("groups=2")
+            self.wait_for_pods()
+            self.ports = [8081, 8082]
+            self.start_load("http", tls=True)
+        for number, key in product(range(3), keys):
+            self.assertEqual(self.kvs(number, "get", key).strip(), key)
+        refused = self.assertRaises(FailTest, self.upgrade, "groups=1")
+        self.assertIn("groups cannot be joined", str(refused))
+        with self.step("rolling update with groups", nodes=3):
+            self.upgrade("env.KVS_STREAMS_MAX=500")
+        with self.step("3 -> 4 nodes with groups", nodes=4):
+            self.upgrade("nodes=4")
+        with self.step("4 -> 3 nodes with groups", nodes=3):
+            self.upgrade("nodes=3")
 
     def test_installed_again(self) -> None:
         """Secrets that were given are used, and outlive the release like its data."""

@@ -1,7 +1,8 @@
 """
 Makes the members of a cluster follow the number of its pods; the chart's job.
 
-Arguments: the name of the StatefulSet, the number of its pods, and ``KVS_DRAIN_S``.
+Arguments: the name of the StatefulSet, the number of its pods, ``KVS_DRAIN_S`` and
+``KVS_GROUPS``.
 
 New pods join by themselves.  This program does what only an operator may do: it removes
 surplus nodes, and adds those again that it has removed before.  Members that are no
@@ -35,9 +36,13 @@ def connect(name: str) -> Client:
     return Client(f"{name}-client:8080", token=encode_token(token, secret))
 
 
-def follow(client: Client, name: str, count: int) -> list[str]:
-    """Make the changes that are possible now; return what is still to happen."""
-    status: dict[str, Any] = client.ask("GET", "/kvs/status")
+def follow(client: Client, name: str, count: int, group: str) -> list[str]:
+    """
+    Make the changes that are possible now; return what is still to happen.
+
+    :param group: the part of a query that chooses one; empty without groups.
+    """
+    status: dict[str, Any] = client.ask("GET", f"/kvs/status?{group}")
     members, alive = set(status["view"]), set(status["alive"])
     wanted = {f"{name}-{number}.{name}:8080" for number in range(count)}
     pods = {one for one in members if re.fullmatch(rf"{name}-\d+\.{name}:8080", one)}
@@ -50,23 +55,27 @@ def follow(client: Client, name: str, count: int) -> list[str]:
     pending += [f"waiting for {node} to join" for node in sorted(wanted - alive)]
     for kind, node in changes:
         try:
-            client.ask("PUT", f"/kv-store/update_view?type={kind}", {"ip_port": node})
+            path = f"/kv-store/update_view?type={kind}&{group}"
+            client.ask("PUT", path, {"ip_port": node})
         except KVSError as error:
             pending.append(str(error))
         else:
-            print(f"{kind} {node}: done")
+            print(f"{kind} {node}: done", group)
     return pending
 
 
-def main(name: str, count: int, drain_s: float) -> None:
+def main(name: str, count: int, drain_s: float, groups: int) -> None:
     """Return when the members are right, and no stopping pod can join any more."""
     unsettled_at = time.monotonic()
     told: list[str] = []
+    # Each group has a view of its own.
+    queries = [f"group={number}" for number in range(groups)] if groups > 1 else [""]
     while time.monotonic() - unsettled_at < drain_s + STOP_S:
         time.sleep(POLL_S)
         try:
             with connect(name) as client:
-                pending = follow(client, name, count)
+                found = [follow(client, name, count, group) for group in queries]
+            pending = list(dict.fromkeys(line for lines in found for line in lines))
         except KVSError as error:
             pending = [str(error)]
         if pending:
@@ -78,4 +87,4 @@ def main(name: str, count: int, drain_s: float) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], int(sys.argv[2]), float(sys.argv[3]))
+    main(sys.argv[1], int(sys.argv[2]), float(sys.argv[3]), int(sys.argv[4]))

@@ -24,6 +24,57 @@ app.kubernetes.io/name: twisted-kvs{{ if ne .Release.Name "kvs" }}-{{ .Release.N
 {{ if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end }}
 {{- end }}
 
+{{/* The ports that a pod with groups has besides "http" and "redis". */}}
+{{- define "kvs.groupPorts" -}}
+{{- $groups := int .Values.groups }}
+{{- if gt $groups 1 }}
+{{- range $n := until $groups }}
+group-{{ $n }}: {{ add 8081 $n }}
+{{- if $n }}
+redis-{{ $n }}: {{ add 6379 $n }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The HTTP ports of a pod, for a network policy.  A range cannot have a name. */}}
+{{- define "kvs.httpPorts" -}}
+- protocol: TCP
+{{- if gt (int .Values.groups) 1 }}
+  port: 8080
+  endPort: {{ add 8080 .Values.groups }}
+{{- else }}
+  port: http
+{{- end }}
+{{- end }}
+
+{{/* "resources", with cpu and memory for all groups. */}}
+{{- define "kvs.resources" -}}
+{{- $resources := deepCopy .Values.resources }}
+{{- if gt (int .Values.groups) 1 }}
+{{- range $amounts := list $resources.requests $resources.limits }}
+{{- range $name, $amount := pick ($amounts | default dict) "cpu" "memory" }}
+{{- $text := include "kvs.text" $amount }}
+{{- $number := regexFind "^[0-9.]+" $text }}
+{{- $_ := set $amounts $name (print (toJson (mulf $number $.Values.groups)) (trimPrefix $number $text)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toYaml $resources }}
+{{- end }}
+
+{{/* Refuses fewer groups than the pods have, with which none would start. */}}
+{{- define "kvs.checkGroups" -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- range $container := dig "spec" "template" "spec" "containers" list $installed }}
+{{- range $container.env }}
+{{- if and (eq .name "KVS_GROUPS") (gt (int .value) (int $.Values.groups)) }}
+{{- fail (printf "groups: got %v, expected at least %s: groups cannot be joined. If no pod has split its store yet, use helm rollback" $.Values.groups .value) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* Where a probe asks. */}}
 {{- define "kvs.probed" -}}
 port: http

@@ -23,6 +23,7 @@ spec:
         - {{ .Release.Name | quote }}
         - {{ .Values.nodes | quote }}
         - {{ include "kvs.text" (.Values.env.KVS_DRAIN_S | default 1) | quote }}
+        - {{ .Values.groups | quote }}
       env:
         - name: KVS_AUTH_FILE
           value: /run/kvs/auth

@@ -1,4 +1,5 @@
 {{- if .Values.networkPolicy -}}
+{{- $grouped := gt (int .Values.groups) 1 -}}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -21,18 +22,21 @@ spec:
             matchLabels:
               kvs-metrics: "true"
       ports:
-        - protocol: TCP
-          port: http
+        {{- include "kvs.httpPorts" . | nindent 8 }}
     # Clients in this namespace.
     - from:
         - podSelector:
             matchLabels:
               kvs-client: "true"
       ports:
+        {{- include "kvs.httpPorts" . | nindent 8 }}
         - protocol: TCP
-          port: http
-        - protocol: TCP
+          {{- if $grouped }}
+          port: 6379
+          endPort: {{ add 6378 .Values.groups }}
+          {{- else }}
           port: redis
+          {{- end }}
   egress:
     - to:
         - podSelector:
@@ -42,6 +46,9 @@ spec:
         # By number: not every network knows the names of other pods' ports.
         - protocol: TCP
           port: 8080
+          {{- if $grouped }}
+          endPort: {{ add 8080 .Values.groups }}
+          {{- end }}
     # DNS, by which nodes find each other.
     - ports:
         - protocol: UDP

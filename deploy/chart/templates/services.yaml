@@ -10,6 +10,11 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true
   {{- include "kvs.service" . | nindent 2 }}
+    {{- range $name, $port := include "kvs.groupPorts" . | fromYaml }}
+    - name: {{ $name }}
+      port: {{ $port }}
+      targetPort: {{ $name }}
+    {{- end }}
 ---
 # For clients: leads to any pod that is ready.
 apiVersion: v1

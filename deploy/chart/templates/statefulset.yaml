@@ -1,4 +1,6 @@
 {{- $tls := ne .Values.tls.mode "none" -}}
+{{- $grouped := gt (int .Values.groups) 1 -}}
+{{- include "kvs.checkGroups" . -}}
 {{- $host := printf "$(POD_NAME).%s.$(POD_NAMESPACE).svc" .Release.Name -}}
 # A pod keeps its name and its volume, so a node keeps its identity and its data at any IP address.
 apiVersion: apps/v1
@@ -51,6 +53,10 @@ spec:
               containerPort: 8080
             - name: redis
               containerPort: 6379
+            {{- range $name, $port := include "kvs.groupPorts" . | fromYaml }}
+            - name: {{ $name }}
+              containerPort: {{ $port }}
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
@@ -69,6 +75,11 @@ spec:
               value: {{ include "kvs.first" . }}
             - name: IPPORT
               value: $(POD_NAME).{{ .Release.Name }}:8080
+            {{- if $grouped }}
+            # Each group adds its number to the two Redis ports below.
+            - name: KVS_GROUPS
+              value: {{ .Values.groups | quote }}
+            {{- end }}
             - name: KVS_REDIS_LISTEN
               value: "6379"
             - name: KVS_REDIS_ANNOUNCE
@@ -102,7 +113,7 @@ spec:
               {{- include "kvs.probed" . | nindent 14 }}
             periodSeconds: 1
             timeoutSeconds: 3
-            failureThreshold: 120
+            failureThreshold: {{ ternary (int .Values.splitSeconds) 120 $grouped }}
           livenessProbe:
             httpGet:
               path: /health/live
@@ -118,7 +129,7 @@ spec:
             timeoutSeconds: 1
             failureThreshold: 2
           resources:
-            {{- toYaml .Values.resources | nindent 12 }}
+            {{- include "kvs.resources" . | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /data
