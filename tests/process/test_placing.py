@@ -6,12 +6,13 @@ import json
 import subprocess
 import sys
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from .asking import get, status
+from .balancing import is_ready
 from .commands import CommandCase
-from .harness import NodeProcess, clean_environment, free_names, patiently, wait_until
-from .machines import wait_ready
+from .harness import clean_environment, free_names, patiently, wait_until
 from .sessions import COUNTER, HASH, CheckingSession, running
 from .timing import PATIENCE_S
 
@@ -19,7 +20,7 @@ GROUPS, K = 8, 3
 """The least that three, four and five machines can share within ``UNEVEN``."""
 UNEVEN = 0.2
 OLD = {f"old/{number}": number for number in range(4000)}
-TRIES = 5
+TRIES = 10
 
 
 class PlacingTests(CommandCase):
@@ -45,6 +46,7 @@ class PlacingTests(CommandCase):
             self.assert_shares(names)
             leaving = names.pop(0)
             self.repeat("remove", leaving)
+            wait_for_steps()
             self.named(leaving).kill()
             wait_for_steps()
         self.assert_shares(names)
@@ -55,14 +57,13 @@ class PlacingTests(CommandCase):
             self.assertTrue(session.counts["checked"])
 
     def start(self, names: Sequence[str], **settings: str) -> None:
-        """Start machines one after the other, so that each has the processors."""
-        machines: list[NodeProcess] = []
+        """Start machines, and wait until they are ready."""
+        # Less gossip and more patience, since all of them share the processors.
+        settings |= {"KVS_DEAD_AFTER_S": "10", "KVS_GOSSIP_INTERVAL_S": "1"}
         for name in names:
-            given = {"KVS_GROUPS": str(GROUPS), "KVS_DEAD_AFTER_S": "10", **settings}
-            machines.append(self.node(name, **given))  # type: ignore[arg-type] # only settings
-            machines[-1].start()
-            machines[-1].ready()
-        wait_ready(*machines)
+            self.node(name, KVS_GROUPS=str(GROUPS), **settings).start()  # type: ignore[arg-type] # only settings
+        for name in names:
+            wait_until(f"{name} is ready", partial(is_ready, name), 3 * PATIENCE_S)
 
     def spawn(self, *arguments: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
