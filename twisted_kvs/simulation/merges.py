@@ -161,7 +161,8 @@ class Merges:
                     entry.take(self._entry(old.dot))
             if write.ts < 0:
                 sealed = self._oracle.live(write.key, write.past)
-                for old in sealed if _expired(sealed, self._oracle.latest_us()) else ():
+                is_over = _expired(sealed, self._oracle.latest_us())
+                for old in sealed if is_over else filter(self._has_expired, sealed):
                     entry.unsure |= self._entry(old.dot).live
             self._add(entry)
         return self._entries[dot]
