@@ -5,7 +5,6 @@ from __future__ import annotations
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest, NotServing, Overloaded, Removed
-from twisted_kvs.core.messages import Standing
 from twisted_kvs.core.names import parse_name
 
 FRESH = parse_name("10.0.0.99:8080")
@@ -92,8 +91,8 @@ class ViewTests(ClusterCase):
         self.start(3, k=1)
         one, two, three = self.names
         self.change_view(0, "last", one)
-        self.assertEqual(self.node(0).standing.level, Standing.LAGGING)
         self.client().put(two, "k0", "v")
+        self.cluster.disks[two].delay_s = (0.05, 0.06)
         self.change_view(0, "last", two)
         self.assertEqual(self.client().get(three, "k0"), "v")
 

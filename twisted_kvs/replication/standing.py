@@ -68,6 +68,8 @@ class OwnStanding:
         """Whether it has exchanged with a member that would know of a serving replica.
 
         Only then may this node serve without one to catch up with."""
+        self._after_move = False
+        """Whether members were moved while this replica did not serve."""
         self._must_cover: dict[Name, VersionVector | None] = {}
         """What this node must have before it serves without a serving replica.
 
@@ -196,11 +198,10 @@ class OwnStanding:
             return
         self._group.forget_strangers()
         self._group.committer.kick()
-        late = self.level is not Standing.SERVING and self._members.is_replica
-        # At once, or its successor's successor would catch up with it.
-        demoted = change.moved and self.was_replica and not self._members.is_replica
-        if change.joined or demoted or (late and (change.removed or change.moved)):
+        late = self._members.is_replica and not self.serves
+        if change.joined or (late and (change.removed or change.moved)):
             self.lag()
+        self._after_move |= late and change.moved
         self.settle()
 
     def completed(self, peer: Name, standing: Standing) -> None:
@@ -213,13 +214,22 @@ class OwnStanding:
         if self.level is Standing.SERVING or not members.is_replica:
             return
         if peer in members.peers:
-            if standing is Standing.SERVING:
+            if standing is Standing.SERVING and not self._may_predate_move(peer):
                 self._serve(f"caught up with {peer}")
                 return
             # With K=1 no other member is among the first K, but all know which one is.
             others = members.first if members.k > 1 else members.peers
             self._may_serve_first |= members.me in members.first and peer in others
         self._settle_standing()
+
+    def _may_predate_move(self, peer: Name) -> bool:
+        """Whether a peer's delta may lack writes from before a member was moved."""
+        if not self._after_move:
+            return False
+        vv = self._must_cover.get(peer)
+        has_all = vv is not None and leq(vv, self._group.replica.durable.vv)
+        # A former replica says that it serves until its next round.
+        return not (has_all and peer in self._members.replicas())
 
     def lag(self) -> None:
         """
@@ -301,7 +311,7 @@ class OwnStanding:
     def _serve(self, why: str) -> None:
         self.level = Standing.SERVING
         self.serves_since = self._runtime.now()
-        self._served_since_promotion = True
+        self._served_since_promotion, self._after_move = True, False
         self._log.info("{me} is now serving: {why}", me=self._members.me, why=why)
         # Not at once: the exchange that brought the data may still be under way.
         self._announcing = self._runtime.clock.callLater(0, self.announce)

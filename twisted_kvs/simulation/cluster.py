@@ -191,9 +191,11 @@ class SimulatedCluster:
         self.twins[name] = self._run(name, tuple(view), k, disk=disk, beside=True)
 
     def _start(self, name: Name, view: Sequence[Name], k: int | None) -> None:
-        disk = self.disks.get(name) or self._new_disk(name)
-        process = self._run(name, view, k, disk=disk, beside=name in self.twins)
-        self.nodes[name], self.disks[name] = process.node, process.disk
+        disk = self.disks.get(name)
+        if disk is None:
+            disk = self.disks[name] = self._new_disk(name)
+        beside = name in self.twins
+        self.nodes[name] = self._run(name, view, k, disk=disk, beside=beside).node
 
     def _new_disk(self, name: Name) -> SimulatedDisk:
         return SimulatedDisk(
@@ -216,8 +218,9 @@ class SimulatedCluster:
         clock = ProcessClock(self.clock)
         share = self.placement.share(self.groups.get(name, 1))
         foreign = self.placement.foreign(share.groups)
-        if disk.share != share:
-            disk = disk.narrowed(share, lambda key: key not in foreign)
+        holds = (lambda key: key not in foreign) if foreign else None
+        if holds is not None and disk.share != share:
+            disk.narrow(share, holds)
         disk.clock = clock
 
         def fatal(failure: Failure) -> None:
@@ -235,6 +238,7 @@ class SimulatedCluster:
             cpu_s=lambda: 0.0,
             rng=random.Random(self.rng.getrandbits(64)),
             speaks=self.speaks.get(name, PROTOCOL_VERSION),
+            holds=holds,
         )
         self.network.keys[boot_id] = SECRETS.labelled(share.label).peer_keys
         transport = self.network.transport(name, boot_id, clock)

@@ -17,7 +17,6 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.state import Commit, CommitResult
 from twisted_kvs.slots import WHOLE, Share
 from twisted_kvs.storage.memory import MemoryStorage
-from twisted_kvs.storage.memory_rows import Durable
 from twisted_kvs.storage.narrowing import narrow_memory
 
 SLOW_S = 0.02
@@ -34,17 +33,16 @@ class SimulatedDisk(MemoryStorage):
         *,
         delay_s: tuple[float, float],
         on_commit: Callable[[Commit], None],
-        content: Durable | None = None,
     ) -> None:
         """
-        Make a disk, by default an empty one.
+        Make an empty disk.
 
         :param rng: draws how long each commit takes.
         :param delay_s: shortest and longest time of a commit.
         :param on_commit: called with every commit when it begins, before any other node
             can know of its writes.
         """
-        super().__init__(manual=True, content=content)
+        super().__init__(manual=True)
         self.clock = clock
         """Clock of the process that uses the disk: no commit ends while it is
         suspended."""
@@ -99,18 +97,10 @@ class SimulatedDisk(MemoryStorage):
         made.full, made.refused, made.slow = False, 0, 0
         return made
 
-    def narrowed(self, share: Share, keeps: Callable[[str], bool]) -> SimulatedDisk:
-        """Return the same disk after a split, with the store of one group."""
-        made = SimulatedDisk(
-            self.clock,
-            self._rng,
-            delay_s=self.delay_s,
-            on_commit=self._on_commit,
-            content=narrow_memory(self, keeps).content,
-        )
-        made.full, made.refused, made.slow = self.full, self.refused, self.slow
-        made.share = share
-        return made
+    def narrow(self, share: Share, keeps: Callable[[str], bool]) -> None:
+        """Split the store, and keep only that of one group."""
+        super().__init__(manual=True, content=narrow_memory(self, keeps).content)
+        self.share = share
 
     def _end(self, commit: Commit) -> None:
         if self.waiting is not commit:

@@ -23,6 +23,7 @@ from operator import is_
 from twisted_kvs.core.causality import Dot, Name, VersionVector, leq, meet
 from twisted_kvs.core.messages import Standing
 from twisted_kvs.core.versions import Version
+from twisted_kvs.core.view import View
 
 from .cluster import Process, SimulatedCluster
 from .given_up import GivenUp
@@ -62,6 +63,10 @@ class Stability:
         self._owed: dict[int, VersionVector] = {}
         """By boot id: ``_settled`` when the process became a replica."""
         self._serving: set[int] = set()
+        self._views: dict[int, View] = {}
+        """By boot id, at the last check."""
+        self._owed_by: dict[View, VersionVector] = {}
+        """What all replicas had when a view was made."""
 
     def sealed(self, name: Name, seal: Version) -> None:
         """Check a seal that a node is about to store."""
@@ -136,10 +141,11 @@ class Stability:
         That is what all serving replicas had when it became a replica.  Only valid as
         long as no process was killed: all replicas that had it may be gone.
 
-        :param moved: whether members were moved.  Then a node may catch up with one
-            that became a replica shortly before it, and owes no more than that one.
+        :param moved: whether members were moved.  A move makes a replica at the moment
+            at which it is made, even if that node hears of it later.
         """
         low: VersionVector | None = None
+        by_view = self._note_views() if moved else {}
         for process in self._cluster.processes:
             node = process.node
             # The role at the last beat: the present one changes with the members
@@ -148,10 +154,8 @@ class Stability:
                 self._owed.pop(process.boot_id, None)
                 self._serving.discard(process.boot_id)
                 continue
-            owed = self._owed.get(process.boot_id)
-            if owed is None:
-                others = self._sources() if moved else []
-                owed = self._owed[process.boot_id] = reduce(meet, others, self._settled)
+            due = by_view.get(process.boot_id, self._settled)
+            owed = self._owed.setdefault(process.boot_id, due)
             if node.standing.level is not Standing.SERVING:
                 self._serving.discard(process.boot_id)
                 continue
@@ -166,10 +170,20 @@ class Stability:
         if low is not None and not leq(low, self._settled):
             self._settled = joined(self._settled, low)
 
-    def _sources(self) -> list[VersionVector]:
-        """Return what each replica has at least, once it serves."""
-        return [
-            joined(self._owed[process.boot_id], process.node.replica.durable.vv)
-            for process in self._cluster.processes
-            if process.boot_id in self._owed
-        ]
+    def _note_views(self) -> dict[int, VersionVector]:
+        """Return what each process owes whose view has just changed, by boot id."""
+        processes, owed = self._cluster.processes, {}
+        for process in processes:
+            view = process.node.members.view
+            if view not in self._owed_by:
+                # It may catch up with a replica that has only just caught up itself.
+                least = [
+                    joined(self._owed[one.boot_id], one.node.replica.durable.vv)
+                    for one in processes
+                    if one.boot_id in self._owed
+                ]
+                self._owed_by[view] = reduce(meet, least, self._settled)
+            if self._views.setdefault(process.boot_id, view) is not view:
+                self._views[process.boot_id] = view
+                owed[process.boot_id] = self._owed_by[view]
+        return owed
