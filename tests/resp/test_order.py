@@ -261,6 +261,16 @@ class UpdatingTests(OrderCase):
             replies = self.pipeline(line, "MULTI", "SETNX k 1", "GETDEL k", "EXEC")
             self.assertEqual(replies[-1], [1, b"1"])
 
+    def test_a_plain_write_beside_a_renewal(self) -> None:
+        """Found by `kvs simulate --groups`: it got the error of the other command."""
+        line = self.lines[3]
+        self.storm.weather.partition(0b1000)
+        self.cluster.advance(5)
+        line.ask("SET", "k", "v")
+        refused, wrote = self.pipeline(line, "EXPIRE k 9", "SET other v")
+        self.assertIn("TRYAGAIN", str(refused))
+        self.assertEqual(wrote, "OK")
+
     def test_an_empty_disk(self) -> None:
         """A new store assumes steps, but its first command already goes the old way."""
         self.lines[0].ask("SET", "k", "v")

@@ -17,10 +17,17 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.args import Quota
 from twisted_kvs.commands.keyspace import Edit, Stock, not_updated
+from twisted_kvs.commands.replies import pack_reply
 from twisted_kvs.commands.steps import StepPlan, run_steps
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.databases import is_marked
-from twisted_kvs.core.errors import ConditionFailed, Overloaded, TooLarge
+from twisted_kvs.core.errors import (
+    ConditionFailed,
+    NotServing,
+    Overloaded,
+    TooLarge,
+    Unanswered,
+)
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import (
     KEYS_MAX,
@@ -105,6 +112,9 @@ class OptimisticSteps:
             if not edits:
                 return Replied(replies=replies, payload=payload)
             writes = _writes(edits, found, decided=decided)
+            renews = not decided and any(w.expects is not None for w in writes)
+            if renews and len(plans) > 1:
+                return await self._run_first(plans, payload, staleness_s, until=until)
             result = await self._writes.change(
                 Operation.BATCH, writes, payload, deadline=until
             )
@@ -118,6 +128,20 @@ class OptimisticSteps:
         raise Overloaded(
             "the keys could not be read in time, or change all the time; try again"
         )
+
+    async def _run_first(
+        self,
+        plans: Sequence[StepPlan],
+        payload: Payload,
+        staleness_s: float | None,
+        *,
+        until: float,
+    ) -> Replied | Changed:
+        """Run one step alone: plain writes must not get the error of a condition."""
+        try:
+            return await self.run(plans[:1], payload, staleness_s, until=until)
+        except (NotServing, Unanswered) as error:
+            return Replied(replies=[pack_reply(error)], payload=payload)
 
     async def _read(
         self,
