@@ -199,6 +199,9 @@ class Counting:
         one.since, one.reply = self._cluster.clock.seconds(), None
         one.began = one.since
         one.refusable = not self._racing.is_updated() or any(map(renews, commands))
+        # The session may be that of a machine with more groups.
+        lags = process.share.groups < max(self._cluster.groups.values(), default=1)
+        one.refusable |= lags and commands[0][0] == "KVS.SESSION"
         one.pauses = self._scene.pauses.get(process.boot_id, 0)
         self._busy.append(one)
         one.line.write(b"".join([encode_command(*words) for words, _ in one.awaited]))

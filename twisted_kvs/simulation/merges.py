@@ -244,7 +244,9 @@ class Merges:
                 back |= entry.live & other.removed & revivable
             late = entry in outdated.late or actor_name(entry.write.actor) in set_back
             if late and self._has_many_writers([other.write for other in missed]):
-                lost |= {e for e in entry.added if e.origin is entry.write}
+                # A copy (R28) also stands for the writes that were given up.
+                others = {one.write for one in known if one is not entry}
+                lost |= {e for e in entry.added if e.origin not in others}
                 back |= {e for o in missed for e in o.live & entry.removed}
         return lost, back
 
