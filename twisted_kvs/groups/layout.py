@@ -195,6 +195,8 @@ def first_view(names: Sequence[Name], share: Share, k: int | None) -> View:
     if k is None or k >= len(names):
         return View.start(names)
     entries = View.start(names).entries
-    turned = names[: share.number * k % len(names)]
-    # Not by changes of the view: their greater numbers would beat a later removal.
-    return View(entries | {x: Member(2, True, entries[x].first) for x in turned})
+    turn = share.number * k % len(names)
+    # A machine with an empty disk has this view, too.  With smaller numbers it changes
+    # no view that a split has copied.
+    front = names[turn:] if turn else ()
+    return View(entries | {x: Member(0, True, entries[x].first) for x in front})
