@@ -234,6 +234,29 @@ class FoundTests(RedisCase):
         storm.run([*history, ("mourn", 0, 0), ("tally", 0)], brief=True)
         self.assertEqual(storm.events["increment acknowledged"], 2)
 
+    def test_a_seal_over_a_sibling_that_has_expired(self) -> None:
+        """Found by seed 52000043: the checker wanted to see its member."""
+        history: list[Op] = [("isolate", 4), ("tally", 688), ("tally", 920)]
+        storm = Storm(SETTINGS["small limits"], seed=52000043, nodes=3, k=1, keys=2)
+        storm.run([*history, ("churn", 0, 1), ("tally", 876)], brief=True)
+        self.assertGreater(storm.events["sealed"], 0)
+
+    def test_one_of_two_copies_of_an_increment_is_refused(self) -> None:
+        """Found by seed 52001881: the guarantees did not name this case."""
+        history: list[Op] = [("tally", 341), ("double", 10), ("spoil", 10)]
+        storm = Storm(SETTINGS["brisk and local"], seed=52001881, nodes=2, k=1, keys=1)
+        storm.run([*history, ("tally", 480)], brief=True)
+        executions = storm.witness.merges.executions["HINCRBY", "m.hash", "y", "2"]
+        self.assertEqual(len(executions), 2)
+
+    def test_a_writer_is_folded_because_of_its_twin(self) -> None:
+        """Found by seed 52002346: the checker did not excuse that."""
+        history: list[Op] = [("tally", 790), ("twin", 3, False), ("tally", 605)]
+        history += [("k", 3, 2), ("twin", 2, False), ("advance", 1)]
+        history += [("carry", 0, 1, 779), ("advance", 2500), ("carry", 3, 0, 946)]
+        storm = Storm(SETTINGS["brisk and local"], seed=52002346, nodes=2, k=3, keys=1)
+        self.assertEqual(storm.run(history, brief=True).events["twin"], 2)
+
 
 class GrowthTests(MergingCase):
     """What a counter stores."""

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 
+import msgspec
 from twisted.internet.defer import maybeDeferred
 
 from twisted_kvs.core.errors import KVSError
@@ -284,10 +285,11 @@ class Counting:
             assert kept or lost, f"{words} was acknowledged, and is lost"
             self._scene.events["increment acknowledged"] += 1
         limit = int(not refused or str(reply).startswith("UNKNOWN"))
-        if limit and self._cluster.network.traffic.duplicated:
-            # The copies of a request go to one name, but may reach two processes.
-            processes = {process for process, w in made if w.dot in kept}
-            limit += len(processes) == 2 and len({p.name for p in processes}) == 1
+        # Of a request that arrives twice, its sender gets only one of the answers.
+        arguments = msgspec.msgpack.encode([word.encode() for word in words[1:]])
+        limit += sum(arguments in packed for packed in self._cluster.network.doubled)
+        processes = {process for process, write in made if write.dot in kept}
+        limit = min(limit, len(processes))
         assert len(kept) <= limit, f"{words} got {reply!r}, and counts in {kept}"
 
     def _check_shown(self, key: str) -> None:

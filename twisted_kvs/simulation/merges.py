@@ -233,16 +233,15 @@ class Merges:
         """Return what may be ignored, and come back, when history was dropped (R34)."""
         lost, back = set[Effect](), set[Effect]()
         outdated, set_back = self._outdated, self._cluster.set_back
-        if not (outdated.revivable or outdated.late or set_back):
-            return lost, back
         # It takes a seal or another write to drop history.
         last = max([entry.made_at for entry in known], default=0.0)
         revivable = {e for e, since in outdated.revivable.items() if since <= last}
         for entry in known:
-            missed = entry.missed.intersection(known)
+            name = actor_name(entry.write.actor)
+            late = outdated.has_strayed(name) or name in set_back
+            missed = entry.missed.intersection(known) if late or revivable else set()
             for other in missed:
                 back |= entry.live & other.removed & revivable
-            late = entry in outdated.late or actor_name(entry.write.actor) in set_back
             if late and self._has_many_writers([other.write for other in missed]):
                 # A copy (R28) also stands for the writes that were given up.
                 others = {one.write for one in known if one is not entry}

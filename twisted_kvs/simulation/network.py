@@ -121,6 +121,8 @@ class Network:
         self.traffic = MessageCounts()
         self.observe: Callable[[str], None] | None = None
         """Called with a line of text for every message that is sent."""
+        self.doubled: list[bytes] = []
+        """The requests that it has delivered twice."""
         self.heard: set[int] = set()
         """Boot ids of processes that have received a message from another one."""
         self.last_sent: dict[Link, str] = {}
@@ -343,6 +345,7 @@ class _Asking:
         twice = network.faults.duplicate
         if twice and network.rng.random() < twice:
             network.traffic.duplicated += 1
+            network.doubled.append(packed)
             network.deliver(link, lambda: self._arrive(packed))
 
     def _arrive(self, packed: bytes) -> None:

@@ -38,8 +38,6 @@ class Outdated:
         self.revivable: dict[Effect, float] = {}
         """What an outdated copy contains, although it was removed; and from when on
         the history of that removal may be dropped."""
-        self.late: set[Booking] = set()
-        """The versions that were part of an outdated copy."""
 
     def started(self, process: Process) -> None:
         """Note whether a process runs from an old disk, or as a store of its own."""
@@ -77,6 +75,10 @@ class Outdated:
         self._astray_at[name] = self._cluster.clock.seconds()
         self._kept_until[name] = min(kept_until, self._kept_until.get(name, math.inf))
 
+    def has_strayed(self, name: Name) -> bool:
+        """Return whether the others may have folded the writers of a node too early."""
+        return name in self._astray_at
+
     def concerns(self, name: Name) -> bool:
         """Return whether any copy at a node may be outdated."""
         return name in self._astray_at or name in self._left_at
@@ -97,7 +99,6 @@ class Outdated:
         expired = any(EMPTIED < e.write.expires <= latest_us for e in missed)
         for other in missed:
             if other.made_at <= self._astray_at.get(name, -1.0):
-                self.late.update(held)
                 self._revive(copy & other.removed, self._kept_until[name])
             has_left = other.made_at <= self._left_at.get(name, -1.0)
             if has_left and (expired or (deleted and is_plain(other.write))):
