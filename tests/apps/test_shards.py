@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import re
-import socket
 import subprocess
 import sys
-from collections.abc import Sequence
 from shutil import rmtree
 from tempfile import mkdtemp
 from typing import Any
 
 from tests.process.harness import clean_environment, free_names, start_all, wait_until
 from tests.process.machines import RealMachinesCase, redis_port, wait_ready
-from tests.process.redis_servers import IN_MEMORY, REPLY_S, Address, RedisServersCase
+from tests.process.redis_servers import IN_MEMORY, Address, RedisServersCase, converse
 from tests.resp.test_routing import FOREIGN, NEIGHBOUR, OWN, foreign_calls
-from twisted_kvs.simulation.redis_client import encode_command
 
 from .test_applications import CHOSEN, HERE, PROGRAM_S
 
@@ -38,14 +34,6 @@ EDGES = f"""
     PUBLISH {FOREIGN} text; KEYS {FOREIGN}; CONFIG GET cluster-enabled; INFO cluster
 """
 """The commands of one connection in each line."""
-
-
-def converse(at: Address, commands: Sequence[Sequence[Any]]) -> bytes:
-    """Return the replies to some commands, without the address in a redirect."""
-    with socket.create_connection(at, REPLY_S) as line:
-        line.sendall(b"".join(encode_command(*one) for one in (*commands, ["QUIT"])))
-        with line.makefile("rb") as replies:
-            return re.sub(rb"(-MOVED \d+) \S+", rb"\1", replies.read())
 
 
 class ShardTests(RealMachinesCase, RedisServersCase):

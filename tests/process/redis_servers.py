@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import socket
 import subprocess
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
+
+from twisted_kvs.simulation.redis_client import encode_command
 
 from .harness import TWISTD, ProcessCase, start_all, wait_serving, wait_until
 
@@ -16,6 +20,14 @@ SEED = int(os.environ.get("KVS_ORACLE_SEED", "0"))
 REPLY_S = 60.0
 IN_MEMORY = Path("/dev/shm")
 Address = tuple[str, int]
+
+
+def converse(at: Address, commands: Sequence[Sequence[Any]]) -> bytes:
+    """Return the replies to some commands, without the address in a redirect."""
+    with socket.create_connection(at, REPLY_S) as line:
+        line.sendall(b"".join(encode_command(*one) for one in (*commands, ["QUIT"])))
+        with line.makefile("rb") as replies:
+            return re.sub(rb"(-MOVED \d+) \S+", rb"\1", replies.read())
 
 
 class RedisServersCase(ProcessCase):
