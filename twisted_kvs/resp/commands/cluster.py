@@ -62,9 +62,10 @@ def _describe(share: Share, shard: Shard) -> DescribedShard:
 
 
 def _slots(client: RedisClient, shards: list[DescribedShard]) -> Reply:
-    return [
-        [first, last, *[[*node, {}] for node in nodes]] for first, last, nodes in shards
-    ]
+    def fields(node: ShardNode) -> Reply:
+        return [*node, {}]
+
+    return [[first, last, *map(fields, nodes)] for first, last, nodes in shards]
 
 
 def _shards(client: RedisClient, shards: list[DescribedShard]) -> Reply:
