@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import signal
 import time
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -77,7 +77,7 @@ class ImageTests(ContainerCase):
         node.ready()
         child = node.within("cat", "/proc/1/task/1/children").split()[0]
         # The end of the container may come before that of the command.
-        with suppress(DockerFailed):
+        with contextlib.suppress(DockerFailed):
             node.within("sh", "-c", f"kill -9 {child}")
         self.assertEqual(docker("wait", node.id), "1")
         self.assertIn("group 0 has ended by signal 9", node.log_text)

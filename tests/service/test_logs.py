@@ -357,7 +357,12 @@ class GroupLineTests(SynchronousTestCase):
     def test_other_text(self) -> None:
         """Whatever else a process prints is an error of the logger stderr."""
         good = json.loads(self.failure_line())
-        faults = {"level": "loud"}, {"level": []}, {"time": 1}, {"fields": 1}
+        faults: list[dict[str, object]] = [
+            {"level": "loud"},
+            {"level": []},
+            {"time": 1},
+            {"fields": 1},
+        ]
         texts = "kvs: {bad}", "1", "[]", "{}", "null", "[" * 100_000
         for line in (*texts, *(json.dumps(good | fault) for fault in faults)):
             found = json.loads(self.passed_on(line, "json"))

@@ -162,5 +162,7 @@ def _take_signals(service: KVSService, reactor: Any) -> None:
 
     calls = {signal.SIGTERM: stop, HURRY: hurry, signal.SIGHUP: service.read_again}
     for number in calls:
-        signal.signal(number, lambda n, _: reactor.callFromThread(calls[n]))
+        signal.signal(
+            number, lambda n, _: reactor.callFromThread(calls[signal.Signals(n)])
+        )
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGHUP])
