@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import pairwise
 
 from .load import (
     LAST_PAYLOAD,
@@ -18,7 +19,7 @@ from .load import (
     put,
     run,
 )
-from .observing import children, cpu_s, pss_bytes
+from .observing import children, cpu_s, median, pss_bytes
 from .pairs import Pairs, alternate
 from .processes import Node, NotInstalled, Sandbox
 from .report import Row, row, shown, without
@@ -37,7 +38,7 @@ class Plan:
 
     groups: tuple[int, ...] = (2, 4)
     turns: int = 5
-    seconds: float = 1.0
+    seconds: float = 0.8
     """Of a run over HTTP.  redis-benchmark gets twice as long: it ends late."""
     rest_s: float = 6.0
     """How long the machines settle, and how long they are then observed."""
@@ -101,14 +102,19 @@ def _start(sandbox: Sandbox, groups: int) -> Machine:
 
 def _at_rest(machines: Mapping[int, Machine], plan: Plan) -> Iterator[Row]:
     time.sleep(plan.rest_s)
-    before = {groups: machine.cpu_s() for groups, machine in machines.items()}
-    time.sleep(plan.rest_s)
+    # The median of three periods: work that the writes have left may fall into one.
+    period_s, spent = plan.rest_s / 3, []
+    for seconds in (0, period_s, period_s, period_s):
+        time.sleep(seconds)
+        spent.append({groups: one.cpu_s() for groups, one in machines.items()})
     for groups, machine in machines.items():
+        cores = [(b[groups] - a[groups]) / period_s for a, b in pairwise(spent)]
         yield row(
             f"groups.{groups}.idle",
             f"CPU at rest, groups: {groups}",
-            (machine.cpu_s() - before[groups]) / plan.rest_s * 100,
+            median(cores) * 100,
             unit=" % of a core",
+            besides=f"by period: {', '.join(shown(one * 100) for one in cores)}",
         )
         each = [pss_bytes(pid) / 2**20 for pid in machine.pids()]
         yield row(
