@@ -11,7 +11,7 @@ from tests.test_tap import configured
 from tests.web.fakes import gate_of
 from twisted_kvs.client import BadRequest, KVSClient, Unanswered
 from twisted_kvs.client.backup import export, load
-from twisted_kvs.client.own_ports import AVOID_S, PROBE_S
+from twisted_kvs.client.own_ports import AVOID_S, PROBE_S, OwnPorts
 from twisted_kvs.client.session import ANSWER_S, PAYLOAD_HEADER_BYTES_MAX
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.payload import Payload, PayloadCodec
@@ -21,6 +21,7 @@ from twisted_kvs.web.port.site import Site
 
 from .memory import AsyncInMemory, InMemory, TwistedInMemory, World
 from .scripted_node import ScriptedNode
+from .test_session import response
 from .test_treq_client import MemoryRequests
 
 HOST, SECOND = "10.0.0.1", "10.0.0.2"
@@ -164,6 +165,15 @@ class FailureTests(GroupsCase):
         self.assertEqual({*self.ports(lambda: counting.get(KEY))}, {PORT})
         self.assertEqual(counting.get(KEY), 2)
 
+    def test_a_connection_breaks(self) -> None:
+        """The public port does not get an increment that the own port may have made."""
+        self.machine(2)
+        kvs = self.going_directly(HOST)
+        self.world.lose_answers(HOST)
+        self.world.callLater(PROBE_S / 2, self.world.cut, HOST)
+        self.assertRaises(Unanswered, kvs.incr, KEY)
+        self.assertEqual(kvs.get(KEY), 2)
+
     def test_a_machine_hangs(self) -> None:
         """The next one is asked as soon as without groups, whatever the client knew."""
         self.cluster(2, 2, 2)
@@ -213,6 +223,13 @@ class MappedPortTests(GroupsCase):
         name = f"{HOST}:{PORT}"
         for header in (f"2; {SECOND}:{PORT}", f"2; {HOST}:80", f"0; {name}", "2", ""):
             self.assertEqual(self.read_thrice(header).asked, [], header)
+
+    def test_names_without_ports_above(self) -> None:
+        """No header leads to a port that does not exist."""
+        for name in ("host", "host:80/path", "host:65534"):
+            ports = OwnPorts(f"http://{name}")
+            ports.learn(response(200, {}, f"KVS-Groups: 2; {name}"))
+            self.assertIsNone(ports.port_of(KEY))
 
     def test_the_same_name(self) -> None:
         """A container may have the name of its mapped port: they get only a probe."""

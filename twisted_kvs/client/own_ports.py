@@ -20,6 +20,7 @@ PROBE_S = 0.25
 AVOID_S = 30.0
 """After a failure, no port of the machine is probed for so long."""
 _GROUPS = {str(count): count for count in COUNTS}
+_PORT_MAX = 65535
 
 
 class OwnPorts:
@@ -32,6 +33,9 @@ class OwnPorts:
     def __init__(self, url: str) -> None:
         """:param url: of the public port, as the program has named it."""
         self._name = url.partition("//")[2].lower()
+        port = self._name.rpartition(":")[2]
+        self._port = int(port) if port.isdecimal() else _PORT_MAX
+        """A URL of ``KVSClient`` may have a path, or no port: it has no own ports."""
         self._share = Share()
         self._reached: set[int] = set()
         self._avoided_until = float("-inf")
@@ -44,7 +48,7 @@ class OwnPorts:
         group = self._share.owner(
             slot_of(key.encode() if isinstance(key, str) else key)
         )
-        return int(self._name.rpartition(":")[2]) + Share(group, groups).port_offset
+        return self._port + Share(group, groups).port_offset
 
     def is_reached(self, port: int) -> bool:
         """Whether a port has answered a probe, and none has failed since."""
@@ -75,4 +79,5 @@ class OwnPorts:
 
     def _groups_in(self, response: Response) -> int:
         count, _, name = response.headers.get("kvs-groups", "").partition("; ")
-        return _GROUPS.get(count, 1) if name.lower() == self._name else 1
+        groups = _GROUPS.get(count, 1) if name.lower() == self._name else 1
+        return groups if self._port + groups <= _PORT_MAX else 1
