@@ -257,6 +257,14 @@ class FoundTests(RedisCase):
         storm = Storm(SETTINGS["brisk and local"], seed=52002346, nodes=2, k=3, keys=1)
         self.assertEqual(storm.run(history, brief=True).events["twin"], 2)
 
+    def test_a_node_refuses_just_before_it_is_added_again(self) -> None:
+        """Found by seed 52100245: the checker never saw it as removed."""
+        storm = Storm(SETTINGS["small limits"], seed=52100245, nodes=2, k=1, keys=1)
+        told: list[str] = []
+        storm.clients.observe = told.append
+        storm.run([("banish", 0, 1), ("restart", 0), ("tally", 160)], brief=True)
+        self.assertIn("was removed from the view", "".join(told))
+
 
 class GrowthTests(MergingCase):
     """What a counter stores."""

@@ -249,8 +249,12 @@ class Counting:
         """Return whether the guarantees allow the error that a client has got."""
         if self._clients.healthy and self._racing.is_updated():
             return False
+        # A node may learn of its removal and of its return within one step.
+        removed_at = self._witness.merges.outdated.last_removed.get(one.process.name)
+        was_removed = removed_at is not None and removed_at >= one.began - ANSWER_S
         return (
             one.refusable
+            or (was_removed and "was removed" in str(one.reply))
             or str(one.reply).startswith("UNKNOWN")
             or self._racing.may_refuse(one.process, one.began)
         )

@@ -56,7 +56,7 @@ class Merges:
         self._stable: dict[Process, VersionVector] = {}
         self._settled: set[Booking] = set()
         """The entries that have been stable at any node."""
-        self._outdated = Outdated(cluster)
+        self.outdated = Outdated(cluster)
         self._ahead: set[Actor] = set()
         """Processes whose stamps a value may have raised to another clock (R34)."""
         self._judged: set[tuple[object, ...]] = set()
@@ -65,7 +65,7 @@ class Merges:
 
     def watch(self, process: Process) -> None:
         """See the requests that a process executes; its versions do not name them."""
-        self._outdated.started(process)
+        self.outdated.started(process)
         minting = process.node.writes._execution._minting
         vars(minting)["mint"] = partial(self._execute, process, minting.mint)
 
@@ -232,7 +232,7 @@ class Merges:
     def _too_late(self, known: Sequence[Booking]) -> tuple[set[Effect], set[Effect]]:
         """Return what may be ignored, and come back, when history was dropped (R34)."""
         lost, back = set[Effect](), set[Effect]()
-        outdated, set_back = self._outdated, self._cluster.set_back
+        outdated, set_back = self.outdated, self._cluster.set_back
         # It takes a seal or another write to drop history.
         last = max([entry.made_at for entry in known], default=0.0)
         revivable = {e for e, since in outdated.revivable.items() if since <= last}
@@ -251,7 +251,7 @@ class Merges:
 
     def look(self, changed: Iterable[Replica]) -> None:
         """Check the replicas that have changed in this step."""
-        self._outdated.look()
+        self.outdated.look()
         if not self._entries:
             return
         for process in self._cluster.processes:
@@ -260,7 +260,7 @@ class Merges:
                 self._stable[process] = stable
                 self._settle(process, stable)
         for process in self._cluster.processes:
-            if self._outdated.concerns(process.name):
+            if self.outdated.concerns(process.name):
                 self._note_copies(process)
         with checking("merging"):
             for replica in changed:
@@ -284,7 +284,7 @@ class Merges:
             held = self._known(key, state.vv)
             lacked = [e for e in self._settled.difference(held) if e.write.key == key]
             if held and lacked:
-                self._outdated.note(process.name, held, lacked)
+                self.outdated.note(process.name, held, lacked)
 
     def _judge(self, replica: Replica, key: str) -> None:
         state, chain = replica.applied, replica.chains.applied(key)

@@ -27,6 +27,8 @@ class Outdated:
         self._began_alone: set[Name] = set()
         self._removed_at: dict[Name, float] = {}
         """Since when the view of any process says that a node is removed."""
+        self.last_removed: dict[Name, float] = {}
+        """The last moment at which one said so."""
         self._told: set[Name] = set()
         """Those of them that have learned it."""
         self._astray_at: dict[Name, float] = {}
@@ -63,6 +65,7 @@ class Outdated:
     def _follow(self, removed: set[Name]) -> None:
         cluster, now = self._cluster, self._cluster.clock.seconds()
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
+        self.last_removed.update(dict.fromkeys(removed, now))
         self._told &= removed
         self._told |= {p.name for p in cluster.processes if p.node.members.removed}
         for name, since in self._removed_at.items():
