@@ -103,7 +103,9 @@ class LimitTests(OneNodeCase):
         self.assert_replies(("ZUNIONSTORE copy 1 k", ITEMS_MAX))
         self.assertEqual(self.ask("ZPOPMIN", "copy", ITEMS_MAX), shown)
         self.assert_replies(("ZUNIONSTORE copy 3 k k k", ITEMS_MAX))
-        self.assert_refused(self.ask("ZINTER", 4, *["k"] * 4), "is 80000")
+        three = self.ask("ZINTER", 3, *["k"] * 3, "WITHSCORES", "AGGREGATE", "MAX")
+        self.assertEqual(three, shown)
+        self.assert_refused(self.ask("ZUNIONSTORE", "copy", 4, *["k"] * 4), "is 80000")
 
 
 class SharingTests(OneNodeCase):

@@ -128,7 +128,7 @@ def _scored(
         return dict(_weighed(left, 1.0, nan=0.0)), scored
     # The smallest first, as Redis does: the order changes the last digits of a sum.
     weighted = sorted(zip(sources, weights, strict=True), key=lambda one: len(one[0]))
-    args.quota.visit(sum(map(len, sources)) * 3 // 2)
+    args.quota.visit(sum(map(len, sources)) * 4 // 3)
     first, weight = weighted[0]
     scores = dict(_weighed(first, weight, nan=0.0))
     for source, weight in weighted[1:]:
