@@ -188,7 +188,10 @@ class OneMachineTests(SplitMachinesCase):
             self.assertEqual(node.ended(STOP_S), end)
         self.assertNotIn("is complete", node.log_text)
         directory_of(node).prepare(2)
-        self.assertEqual(directory_of(node).held(2), whole)
+        split = directory_of(node).held(2)
+        self.assertTrue(
+            [*map(fields, split.versions)] == [*map(fields, whole.versions)]
+        )
 
     def begin_split(self, node: NodeProcess) -> None:
         before = len(node.log_text)

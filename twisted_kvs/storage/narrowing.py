@@ -188,6 +188,8 @@ class _Copy:
 
     def commit(self) -> None:
         self._execute("COMMIT")
+        # A store would do this with a journal, which a power cut can leave behind.
+        self._execute("PRAGMA main.journal_mode = WAL")
 
 
 def _fill(
