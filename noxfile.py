@@ -204,14 +204,16 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same 200 histories at every run."""
+    """Simulate the same 200 histories at every run, and 25 with splits."""
     session.run(TOOLS / "kvs", "simulate", "--runs=200", "--seed=1", "--jobs=2")
+    session.run(TOOLS / "kvs", "simulate", "--groups", "--runs=25", "--seed=11")
 
 
 @with_tools
 def seeds(session: nox.Session) -> None:
-    """Simulate 2,000 new histories; the first line of the output has the seed."""
+    """Simulate 2,000 new histories, and 500 with splits; each run prints its seed."""
     session.run(TOOLS / "kvs", "simulate", "--runs=2000", "--jobs=2")
+    session.run(TOOLS / "kvs", "simulate", "--groups", "--runs=500", "--jobs=2")
 
 
 @with_tools

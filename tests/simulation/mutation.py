@@ -18,6 +18,8 @@ class Mutation:
     """The ordinary test that notices it, if thousands of histories may not."""
     merging: bool = False
     """Whether it is tried on the histories of ``kvs simulate --merging``."""
+    groups: bool = False
+    """The same for ``--groups``."""
 
     def __str__(self) -> str:
         """Return rule and description."""

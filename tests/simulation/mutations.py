@@ -22,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_merges import MERGES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
@@ -30,7 +31,7 @@ from tests.simulation.mutation import Mutation
 from twisted_kvs.simulation.cluster import Died
 from twisted_kvs.simulation.faults import Op
 
-MUTATIONS = (*RULES, *READS, *STEPS, *MERGES)
+MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
 NOT_PATCHED = "simulation"
 PROGRAM = """
@@ -109,7 +110,7 @@ def check(
             str(copy),
             str(seed),
             str(limit),
-            json.dumps([history, mutation.merging]),
+            json.dumps([history, mutation.merging, mutation.groups]),
         )
         output = subprocess.run(
             [sys.executable, "-c", PROGRAM, *given],

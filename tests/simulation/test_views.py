@@ -86,16 +86,6 @@ class ViewTests(ClusterCase):
         self.assertFalse(self.node(0).group.replica.durable.vv)
         self.assertRaises(BadRequest, self.change_view, 0, "last", FRESH)
 
-    def test_no_node_catches_up_with_a_replica_that_was_moved(self) -> None:
-        """Found by `kvs simulate --groups`: it still said that it serves."""
-        self.start(3, k=1)
-        one, two, three = self.names
-        self.change_view(0, "last", one)
-        self.client().put(two, "k0", "v")
-        self.cluster.disks[two].delay_s = (0.05, 0.06)
-        self.change_view(0, "last", two)
-        self.assertEqual(self.client().get(three, "k0"), "v")
-
     def test_a_move_does_not_undo_a_removal_that_its_node_has_missed(self) -> None:
         """It is refused during the partition, and until the views are equal again."""
         self.start(4)

@@ -1,0 +1,105 @@
+"""
+Ways to break the rules for splits and moves; they are tried on histories with those.
+
+``python -m tests.simulation.mutations`` prints the checker that notices each.
+"""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+_ROWS = "if tally.shows(row.stage) and keeps(row.version.key)]"
+_GRAVES = "for dot, key in graves.items() if keeps(key)}"
+_COPY = "Durable(state, count.tally(tally), rows, graves)"
+_MOVES = "tests.simulation.test_groups.MoveTests"
+_HAS_CAUGHT_UP = "return not (has_all and peer in self._members.replicas())"
+
+
+def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
+    return Mutation(rule, says, ((old, new),), groups=True)
+
+
+def _without(says: str, change: str) -> Mutation:
+    copy = _COPY.replace("state", f"state and msgspec.structs.replace(state, {change})")
+    return _broken("G8", f"a split does not copy {says}", _COPY, copy)
+
+
+GROUPS = (
+    _broken(
+        "G2",
+        "all groups have the same keys for messages",
+        '_derive(secret, b"peer") for secret in known',
+        '_derive(secret, b"peer") for secret in self._given',
+    ),
+    _broken(
+        "G5",
+        "a machine that has not split accepts a finer payload",
+        "        if label >= 2 * groups:\n",
+        "        if label >= 2 * groups:\n"
+        "            return list(range(groups))\n"
+        "        if not groups:\n",
+    ),
+    _broken(
+        "G5",
+        "a payload from before a split is ignored",
+        "if label in one.lineage]",
+        "if label == one.label]",
+    ),
+    _broken(
+        "G8",
+        "a split keeps the checksum of the whole store",
+        "live_hash=self._hash,",
+        "live_hash=whole.live_hash,",
+    ),
+    _broken("G8", "a split keeps foreign keys", _ROWS, "if tally.shows(row.stage)]"),
+    _broken(
+        "G8",
+        "a split leaves out what is not folded yet",
+        _ROWS,
+        "if not row.stage and keeps(row.version.key)]",
+    ),
+    _broken(
+        "G8",
+        "a split does not copy fences",
+        "fenced = whole.active_fences",
+        "fenced = {}",
+    ),
+    _broken("G8", "a split does not copy graves", _GRAVES, "for dot, key in ()}"),
+    _broken(
+        "G8", "a split keeps foreign graves", _GRAVES, "for dot, key in graves.items()}"
+    ),
+    _without("VV", "vv=dict(sorted(row.version.dot for row in rows))"),
+    _without("the clock", "clock={}"),
+    _without("the floor", "floor={}"),
+    _without("the cuts", "cuts={}"),
+    _broken(
+        "R16",
+        "a member is moved while another one is silent",
+        "sorted(members.peers):\n            if peer not in theirs:",
+        "sorted(theirs):\n            if peer not in theirs:",
+    ),
+    _broken(
+        "R16",
+        "a member is moved while another one has a different view",
+        "if theirs[peer] != mine:",
+        "if not theirs[peer]:",
+    ),
+    _broken(
+        "R16",
+        "after a move, a former replica counts as serving",
+        _HAS_CAUGHT_UP,
+        "return not has_all",
+    ),
+    Mutation(
+        "R16",
+        "after a move, a delta from before it counts",
+        ((_HAS_CAUGHT_UP, "return peer not in self._members.replicas()"),),
+        test=f"{_MOVES}.test_no_node_catches_up_with_an_earlier_delta",
+    ),
+    Mutation(
+        "R28",
+        "the seal that ends a return has the key of a client",
+        (("writer.mint((NO_KEY,", 'writer.mint(("-",'),),
+        test="tests.test_holes_lost.ReturnTests.test_the_last_seal_deletes_no_value",
+    ),
+)

@@ -1,0 +1,138 @@
+"""Machines split into groups and replicas move, while every step is checked."""
+
+from __future__ import annotations
+
+from click.testing import CliRunner
+
+from tests.simulation.test_excuses import ExcuseCase
+from twisted_kvs.cli.main import main
+from twisted_kvs.core.errors import NotServing
+from twisted_kvs.core.names import parse_name
+from twisted_kvs.simulation.cluster import SimulatedCluster
+from twisted_kvs.simulation.faults import Op
+from twisted_kvs.simulation.group_histories import LEADS_TO, draw_groups
+from twisted_kvs.simulation.histories import ORDINARY, SMALL
+from twisted_kvs.simulation.placement import Placement
+from twisted_kvs.simulation.report import command
+from twisted_kvs.simulation.runner import Order
+from twisted_kvs.simulation.splitting import MOMENTS
+from twisted_kvs.simulation.storm import Storm
+
+
+class SplitTests(ExcuseCase):
+    """What a split does to a running cluster (G8)."""
+
+    def test_a_rolling_split_is_a_partition_that_heals(self) -> None:
+        """A session goes on at machines that have split, and only at those."""
+        self.start(3)
+        one, two, three = self.names
+        client, left = self.client(), self.client()
+        client.put(one, "spare", "of another group")
+        self.storm.splitting.divide(0, 2)
+        left.put(two, "k0", "not split")
+        client.put(one, "k0", "split")
+        self.cluster.advance(5)
+        self.assertEqual(self.cluster.versions(one), {"k0": "split"})
+        self.assertEqual(self.cluster.versions(two)["k0"], "not split")
+        self.assertRaises(NotServing, client.get, two, "k0")
+        self.assertEqual((left.get(one, "k0"), left.stale), ("split", True))
+        self.storm.calm()
+        self.assertEqual((left.get(three, "k0"), left.stale), ("split", False))
+        self.assertEqual(self.cluster.versions(three), {"k0": "split"})
+
+    def test_a_backup_from_before_two_splits(self) -> None:
+        """It is split at its start, and brings no deleted value back."""
+        history: list[Op] = [("batch", 0, 0, 0), ("advance", 50), ("backup", 0)]
+        history += [("roll", 0, 2, 0), ("erase", 0, 0), ("roll", 1, 4, 60)]
+        storm = Storm(SMALL, nodes=3, keys=1)
+        storm.run([*history, ("restore", 0)], brief=True)
+        self.assertEqual(storm.events["restored"], 1)
+        self.assertEqual(storm.cluster.versions(storm.names[0]), {})
+
+    def test_an_empty_disk_moves_no_replica(self) -> None:
+        """Its VIEW is turned for its group, but the order from before stays."""
+        seed = next(n for n in range(9) if Placement(n).share(2).number)
+        storm = Storm(seed=seed, nodes=3, k=1).run([("roll", 0, 2, 0), ("replace", 2)])
+        for node in storm.cluster.nodes.values():
+            self.assertEqual(node.members.view.order, tuple(storm.names))
+
+    def test_a_foreign_write_after_a_missing_one(self) -> None:
+        """Found by seed 21: a peer covers it, and never hears of what it came after."""
+        history: list[Op] = [("tally", 0), ("wipe", 1), ("rotate", 0, 0, 1)]
+        history += [("replace", 0), ("tally", 0), ("stray", 1, 0, 647)]
+        storm = Storm(ORDINARY, seed=21, nodes=2, keys=1)
+        for op in (*history, ("roll", 0, 2, 0)):
+            storm.step(op)
+        storm.calm()
+        known, foreign = storm.scene.known(), storm.cluster.placement.foreign(2)
+        storm.oracle.demand_closed(known, foreign)
+        self.assertRaises(AssertionError, storm.oracle.demand_closed, known)
+
+    def test_a_foreign_key_is_noticed(self) -> None:
+        """Here a split keeps all keys."""
+        self.start(2)
+        self.client().put(self.names[0], "spare", "v")
+        self.cluster.disks[self.names[0]].share = self.cluster.placement.share(2)
+        with self.caught("groups", "foreign keys: ['spare']"):
+            self.storm.splitting.divide(0, 2)
+
+
+class MoveTests(ExcuseCase):
+    """Moves that follow each other within milliseconds (R16)."""
+
+    def test_no_node_catches_up_with_a_former_replica(self) -> None:
+        """Found by seed 44: that one still said that it serves."""
+        for seed in range(3):
+            storm = Storm(ORDINARY, seed=seed, nodes=3, k=1, keys=1)
+            for op in ("batch", 0, 0, 0), ("rotate", 0, 0, 6), ("advance", 50):
+                storm.step(op)
+            self.assertEqual(storm.events["moved"], 6)
+
+    def test_no_node_catches_up_with_an_earlier_delta(self) -> None:
+        """Found by seed 1087: a former replica was still pulling when it returned."""
+        cluster = SimulatedCluster(0, k=2)
+        one, two, three = names = [parse_name(f"10.0.0.{n}:80") for n in (1, 2, 3)]
+        cluster.start(names)
+        cluster.wait(cluster.nodes[three].update_view("last", one))
+        cluster.advance(1)
+        former = cluster.nodes[one]
+        cluster.disks[one].delay_s = (0.2, 0.2)
+        cluster.client().put(three, "pulled", "v")
+        former.exchanges.pull(three)
+        cluster.advance(1, until=lambda: not former.replica.idle)
+        cluster.client().put(three, "later", "v")
+        cluster.wait(cluster.nodes[three].update_view("last", two))
+        self.assertTrue(cluster.advance(3, until=lambda: former.standing.serves))
+        self.assertEqual(cluster.versions(one), {"later": "v", "pulled": "v"})
+
+
+class FamilyTests(ExcuseCase):
+    """``kvs simulate --groups``."""
+
+    def test_some_histories_end_well(self) -> None:
+        """All of them have a split, and the summary counts it."""
+        words = ["simulate", "--groups", "--runs", "10", "--seed", "1"]
+        result = CliRunner().invoke(main, words)
+        self.assertEqual(result.exit_code, 0, result.output)
+        self.assertIn(f"{'split':<16}{10:>14}", result.output)
+        self.assertIn("--groups", command(Order(seed=1, runs=1, groups=True), 1))
+
+    def test_every_group_is_followed(self) -> None:
+        """The seed decides which one."""
+        numbers = {Placement(seed).share(4).number for seed in range(30)}
+        self.assertEqual(numbers, {0, 1, 2, 3})
+
+    def test_every_moment_is_awaited(self) -> None:
+        """Each state that is worth a split is drawn, with a story that leads to it."""
+        ops = [op for seed in range(300) for op in draw_groups(seed).history]
+        self.assertEqual({op[1] for op in ops if op[0] == "waylay"}, set(MOMENTS))
+        self.assertEqual(set(LEADS_TO), set(MOMENTS))
+
+    def test_a_split_waits_for_its_moment(self) -> None:
+        """Here for a full join that is not folded yet."""
+        storm = Storm(SMALL, nodes=3, keys=1)
+        storm.step(("waylay", "fence", 2, 0))
+        storm.step(("advance", 700))
+        self.assertEqual(storm.events["split"], 0)
+        storm.run([("relapse", 0, 0)], brief=True)
+        self.assertEqual(storm.events["split at: fence"], 1)
