@@ -101,9 +101,10 @@ class MoveTests(ExcuseCase):
         former.exchanges.pull(three)
         cluster.advance(1, until=lambda: not former.replica.idle)
         cluster.client().put(three, "later", "v")
-        cluster.wait(cluster.nodes[three].update_view("last", two))
+        moving = cluster.nodes[three].update_view("last", two)
         self.assertTrue(cluster.advance(3, until=lambda: former.standing.serves))
         self.assertEqual(cluster.versions(one), {"later": "v", "pulled": "v"})
+        cluster.wait(moving)
 
 
 class FamilyTests(ExcuseCase):
