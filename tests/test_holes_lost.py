@@ -17,7 +17,10 @@ from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.simulation.disk import SimulatedDisk
+from twisted_kvs.simulation.faults import Op
+from twisted_kvs.simulation.histories import ORDINARY
 from twisted_kvs.simulation.looking import still_kept
+from twisted_kvs.simulation.storm import Storm
 
 AFTER_S = 5.0
 HEALED_S = 15.0
@@ -228,6 +231,13 @@ class ReturnTests(LostWriteCase):
         self.assertNotIn(
             NO_KEY, dict(Feed("", since).read(replica.chains, replica.durable).keys)
         )
+
+    def test_a_copy_replaces_no_write_that_another_key_names(self) -> None:
+        """Found by `kvs simulate --groups`: an acknowledged increment was lost."""
+        history: list[Op] = [("change", 0, 0), ("mute", 1, 0), ("browse", 1, 890)]
+        history += [("carry", 0, 0, 0), ("throng", 0, 0, 0), ("revenant", 0, 0)]
+        storm = Storm(ORDINARY, seed=3194, nodes=2, k=2, keys=1)
+        self.assertGreater(storm.run(history, brief=True).events["returned"], 0)
 
     def test_one_of_several_nodes_writes_again(self) -> None:
         """Else there would be as many copies of each write; here two sides part."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import random
 
-from .causality import VersionVector, join
+from .causality import VersionVector, join, leq
 from .keys import NO_KEY
 from .replica import Replica
 from .versions import SEAL_TS, Version
@@ -28,12 +28,13 @@ class Returned:
         """
         self._replica = replica
         self._rng = rng
-        self._writers: list[Writer] = []
+        self._writers: dict[tuple[bool, int], Writer] = {}
+        """By whether VV covers the past of a version, and its place among siblings."""
 
     @property
     def dots(self) -> VersionVector:
         """The last writes that this has made."""
-        return {writer.actor: writer.counter for writer in self._writers}
+        return {writer.actor: writer.counter for writer in self._writers.values()}
 
     def write(self, key: str) -> list[Version]:
         """
@@ -47,11 +48,13 @@ class Returned:
         chain, past = replica.chains.applied(key), replica.replaced([key])
         if not any(replica.cuts.above(version.dot) for version in chain):
             return copies
+        # Or all later copies would replace the missing writes that one past names (R3).
+        whole = leq(past, replica.applied.vv)
         for place, version in enumerate(chain):
             # The writes of an actor come after each other, so each version has its own.
-            if place == len(self._writers):
-                self._writers.append(self._draw())
-            writer = self._writers[place]
+            if (whole, place) not in self._writers:
+                self._writers[whole, place] = self._draw()
+            writer = self._writers[whole, place]
             write = version.key, version.value, version.expires
             upto = join(past, writer.upto)
             copies.append(writer.mint(write, ts=version.ts, past=upto))
