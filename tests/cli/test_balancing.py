@@ -162,9 +162,11 @@ class ObstacleTests(_WithKeys):
         self.assertEqual(held_by(first, new), [2, 2])
 
     def test_a_silent_group(self) -> None:
-        """``status`` shows the other groups, and ``balance`` refuses."""
+        """``status`` shows the other groups, and changes fail."""
         machine = self.machine(2)
         machine.ends[0, 1].frozen = True
+        said = self.kvs(machine, "add", machine.name, status=3).stderr
+        self.assertIn("the view may or may not have changed: http", said)
         self.assertIn("GROUP 1 GIVES NO STATUS", self.kvs(machine, "status").stdout)
         self.assertIn(
             "group 1 is unknown", self.kvs(machine, "balance", status=3).stderr

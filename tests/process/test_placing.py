@@ -23,6 +23,11 @@ OLD = {f"old/{number}": number for number in range(4000)}
 TRIES = 10
 
 
+def equals_peers(name: str) -> bool:
+    """Return whether a machine has the writes of all others, and they have its."""
+    return all(peer["equal"] for peer in status(name)["peers"].values())
+
+
 class PlacingTests(CommandCase):
     """Up to five machines, with 45 processes."""
 
@@ -50,6 +55,8 @@ class PlacingTests(CommandCase):
             self.named(leaving).kill()
             wait_for_steps()
         self.assert_shares(names)
+        for name in names:
+            wait_until(f"{name} equals its peers", partial(equals_peers, name))
         for name in names:
             self.assert_complete(name, sessions)
         for session in sessions:
@@ -114,7 +121,7 @@ class PlacingTests(CommandCase):
         self.assertGreaterEqual(sum(held), K * len(OLD))
         share = sum(held) / len(names)
         for versions in held:
-            self.assertAlmostEqual(versions, share, delta=UNEVEN * share)
+            self.assertLessEqual(abs(versions - share), UNEVEN * share, held)
 
     def assert_complete(self, name: str, sessions: Sequence[CheckingSession]) -> None:
         """A machine shows all that was acknowledged."""

@@ -12,7 +12,7 @@ from dataclasses import KW_ONLY, dataclass
 from typing import NamedTuple
 
 from twisted_kvs.client import Client, Value
-from twisted_kvs.core.errors import BadRequest, KVSError
+from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 
 from .placing import ReplicaMove, loads, plan
 from .status_table import NodeStatus, SilentGroup, parse_groups
@@ -51,7 +51,14 @@ def update_view(
     """Change the view of one group, or of all; return the answer."""
     only = "" if group is None else f"&group={group}"
     path = f"/kv-store/update_view?type={kind}{only}"
-    return client.ask("PUT", path, {"ip_port": node})
+    try:
+        return client.ask("PUT", path, {"ip_port": node})
+    except Unanswered as error:
+        # The client's own advice is to read a key.
+        cause = str(error).partition(": ")[2]
+        raise Unanswered(
+            f"the view may or may not have changed: {cause}; the command can be repeated"
+        ) from None
 
 
 @dataclass(eq=False, repr=False)
