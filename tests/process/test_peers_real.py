@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import struct
 import time
+from dataclasses import replace
 from pathlib import Path
 from threading import Event
 from typing import Any
@@ -43,7 +44,7 @@ from twisted_kvs.web.port.site import Site
 
 reactor: Any = any_reactor
 PEER_PATH = peer_path(PROTOCOL_VERSION)
-SETTINGS = Settings(gossip_progress_s=1.0)
+SETTINGS = Settings(gossip_progress_s=PATIENCE_S, gossip_connect_s=PATIENCE_S)
 
 
 class Raw(Protocol):
@@ -93,15 +94,18 @@ class RealCase(TestCase):
             certificates=self.certificates,
         )
         self.port.factory = self.site
-        self.transport = TreqTransport(
+        self.transport = self.make_transport(SETTINGS)
+        self.addCleanup(self.check_end)
+
+    def make_transport(self, settings: Settings) -> TreqTransport:
+        """Return a transport with these time limits."""
+        return TreqTransport(
             reactor,
             signer=Signer(me=Name("10.0.0.1:80"), boot_id=7, keys=[KEY]),
             codec=self.codec,
-            settings=SETTINGS,
+            settings=settings,
             certificates=self.certificates,
         )
-
-        self.addCleanup(self.check_end)
 
     def answer_client(self, request: HttpRequest) -> Reply | Deferred[Answer]:
         """Answer a client, or keep it waiting."""
@@ -207,7 +211,8 @@ class PeerTests(RealCase):
         name = Name(f"localhost:{self.port.getHost().port}")
         # The node there goes by its address, and says so: it was reached.
         error = await self.assertFailure(
-            self.transport.ask(name, ASK, connect_s=5, total_s=5), Exception
+            self.transport.ask(name, ASK, connect_s=PATIENCE_S, total_s=PATIENCE_S),
+            Exception,
         )
         self.assertIn(self.name, str(error))
 
@@ -225,6 +230,9 @@ class PeerTests(RealCase):
 
     async def test_silent_peer_is_given_up(self) -> None:
         """A peer that accepts and says nothing costs the limit, no more."""
+        await self.transport.close()
+        hasty = replace(SETTINGS, gossip_progress_s=1.0)
+        self.transport = self.make_transport(hasty)
         with socket.socket() as silent:
             silent.bind(("127.0.0.1", 0))
             silent.listen()
@@ -233,7 +241,9 @@ class PeerTests(RealCase):
             large = Push(lamport=0, versions=[version(1, size=16 * 2**20)])
             for request in (ASK, large):
                 await self.assertFailure(
-                    self.transport.ask(name, request, connect_s=5, total_s=5),
+                    self.transport.ask(
+                        name, request, connect_s=PATIENCE_S, total_s=PATIENCE_S
+                    ),
                     PeerTimedOut,
                 )
             self.assertLess(time.monotonic() - began, limit_s(4))
@@ -260,7 +270,7 @@ class PeerTests(RealCase):
             seen.append(self.node.asker_left())
             asked.set()
             # Meanwhile the reactor hears nothing.
-            left.wait(10)
+            left.wait(PATIENCE_S)
             seen.append(self.node.asker_left())
             return succeed(ANSWER)
 
@@ -276,7 +286,7 @@ class PeerTests(RealCase):
         def ask_and_leave() -> None:
             with self.connect() as client:
                 client.sendall(head.encode() + body)
-                asked.wait(10)
+                asked.wait(PATIENCE_S)
                 # As a node does that gives up: with a reset.
                 now = struct.pack("ii", 1, 0)
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, now)
