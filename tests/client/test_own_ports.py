@@ -208,7 +208,11 @@ class MappedPortTests(GroupsCase):
 
     def read_thrice(self, header: str) -> ScriptedNode:
         """Read at a port that answers with this header; return the program beside."""
-        public, other = ScriptedNode(), ScriptedNode().then(200, b"ok")
+        # As the public port of another container with the same name would.
+        public, other = (
+            ScriptedNode(),
+            ScriptedNode().then(200, b"ok", KVS_Groups=header),
+        )
         self.serve(PORT, public)
         self.serve(OWN, other)
         kvs = self.connect(HOST, token="secret")

@@ -5,7 +5,7 @@ Every port answers for all keys, so a wrong choice only costs time.
 
 Invariant: the own port of a group gets a request of the program, or an access token,
 only if the client knows the machine by its name, and the port has answered a probe with
-that name.  Behind a port mapping or a load balancer, it is another service.
+that name and its group.  Behind a port mapping, it is another service.
 """
 
 from __future__ import annotations
@@ -63,7 +63,8 @@ class OwnPorts:
 
     def end_probe(self, port: int, response: Response) -> None:
         """Take the answer to a probe, which may be that of any program."""
-        if self._groups_in(response) == self._share.groups:
+        expected = f"{self._share.groups}; {self._name}; {port - self._port - 1}"
+        if response.headers.get("kvs-groups", "").lower() == expected:
             self._reached.add(port)
             self._avoided_until = float("-inf")
 
@@ -78,6 +79,6 @@ class OwnPorts:
             self._share, self._reached = Share(0, groups), set()
 
     def _groups_in(self, response: Response) -> int:
-        count, _, name = response.headers.get("kvs-groups", "").partition("; ")
+        count, name, *_ = *response.headers.get("kvs-groups", "").split("; "), ""
         groups = _GROUPS.get(count, 1) if name.lower() == self._name else 1
         return groups if self._port + groups <= _PORT_MAX else 1

@@ -26,7 +26,7 @@ from .parts import GroupParts
 from .relay import LONG_HTTP, relay, serve_relayed
 
 GROUPS_HEADER = "KVS-Groups"
-"""Of every answer: the number of groups, and the name of the machine."""
+"""Of every answer: number of groups, name of the machine, group of an own port."""
 
 
 class LinkedSiblings(NamedTuple):
@@ -74,5 +74,6 @@ def make_ports(node: Node, site: Site, links: Links) -> tuple[Site, Site]:
     serve_lists(links, node)
     GroupFeeds(links, node)
     front = Front(links, site.match, machine_operations(links))
-    line = f"{GROUPS_HEADER}: {links.share.groups}; {node.me}\r\n"
-    return site.beside(front.match_own, line), site.beside(front.match_public, line)
+    line = f"{GROUPS_HEADER}: {links.share.groups}; {node.me}"
+    own = site.beside(front.match_own, f"{line}; {links.share.number}\r\n")
+    return own, site.beside(front.match_public, f"{line}\r\n")
