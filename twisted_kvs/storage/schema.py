@@ -150,7 +150,7 @@ def create_database(path: Path, store_id: str) -> None:
     :raises sqlite3.Error: if SQLite cannot write it.
     """
     unfinished = path.with_name(path.name + ".new")
-    for left_over in (".new", ".new-journal", "-wal", "-shm", "-journal"):
+    for left_over in (".new", ".new-journal", ".new-wal", ".new-shm", "-wal", "-shm", "-journal"):
         path.with_name(path.name + left_over).unlink(missing_ok=True)
     # SQLite itself would create the file with mode 0644.
     os.close(os.open(unfinished, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
@@ -165,6 +165,8 @@ def create_database(path: Path, store_id: str) -> None:
         connection.execute("INSERT INTO meta VALUES ('store', ?)", (store_id.encode(),))
         connection.execute(f"PRAGMA user_version = {FORMAT_KEPT}")
         connection.execute("COMMIT")
+        # Later a power cut could leave a journal, which no read-only check can undo.
+        connection.execute("PRAGMA journal_mode = WAL")
     finally:
         connection.close()
     unfinished.rename(path)
