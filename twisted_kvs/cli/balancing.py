@@ -57,7 +57,7 @@ def update_view(
         # The client's own advice is to read a key.
         cause = str(error).partition(": ")[2]
         raise Unanswered(
-            f"the view may or may not have changed: {cause}; the command can be repeated"
+            f"the view may or may not have changed: {cause}; repeat the command"
         ) from None
 
 
