@@ -22,8 +22,9 @@ def groups_of(machine: Machine) -> Any:
 
 def held_by(*machines: Machine) -> list[int]:
     """Return how many groups each machine serves, with their key."""
+    held = "replica", "serving", 1
     return [
-        sum(one["standing"] == "serving" and one["versions"] == 1 for one in groups)
+        sum((one["role"], one["standing"], one["versions"]) == held for one in groups)
         for groups in map(groups_of, machines)
     ]
 

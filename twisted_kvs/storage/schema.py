@@ -150,7 +150,15 @@ def create_database(path: Path, store_id: str) -> None:
     :raises sqlite3.Error: if SQLite cannot write it.
     """
     unfinished = path.with_name(path.name + ".new")
-    for left_over in (".new", ".new-journal", ".new-wal", ".new-shm", "-wal", "-shm", "-journal"):
+    for left_over in (
+        ".new",
+        ".new-journal",
+        ".new-wal",
+        ".new-shm",
+        "-wal",
+        "-shm",
+        "-journal",
+    ):
         path.with_name(path.name + left_over).unlink(missing_ok=True)
     # SQLite itself would create the file with mode 0644.
     os.close(os.open(unfinished, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
