@@ -265,6 +265,14 @@ class FoundTests(RedisCase):
         storm.run([("banish", 0, 1), ("restart", 0), ("tally", 160)], brief=True)
         self.assertIn("was removed from the view", "".join(told))
 
+    def test_a_delete_replaces_a_removal_that_its_node_lacks(self) -> None:
+        """Found by seed 52201482: the guarantees did not say that a field returns."""
+        history: list[Op] = [("tally", 948), ("tally", 993)]
+        history += [("pause", 3, 1100), ("pause", 4, 1100), ("tally", 389)]
+        storm = Storm(SETTINGS["brisk and local"], seed=52201482, nodes=3, k=2, keys=1)
+        entries = storm.run(history, brief=True).witness.merges._entries
+        self.assertTrue(any(entry.undone for entry in entries.values()))
+
 
 class GrowthTests(MergingCase):
     """What a counter stores."""

@@ -62,6 +62,8 @@ class Booking:
     removed: set[Effect] = field(default_factory=set)
     unsure: set[Effect] = field(default_factory=set)
     """These may be missing, even if they were not removed."""
+    undone: set[Effect] = field(default_factory=set)
+    """These were removed in versions that it has replaced without having them."""
     missed: set[Booking] = field(default_factory=set)
     """Entries that became stable at a node which lacked this one."""
 
@@ -74,6 +76,7 @@ class Booking:
         self.added |= other.added
         self.removed |= other.removed
         self.unsure |= other.unsure
+        self.undone |= other.undone
 
     def remove(self, cell: str | None = None) -> None:
         """Remove all that this entry has of a cell, or of the value."""

@@ -128,6 +128,7 @@ class Merges:
             for other in self._known(write.key, write.past, but=write):
                 if other not in known:
                     entry.unsure |= other.added - had
+                    entry.undone |= other.removed - entry.removed
         lives = [now + 1000 * int(words[2]) for words in run if renews(words)]
         lives += [0, EMPTIED, shown.expires if shown else 0]
         assert write.value is None or write.expires in lives, f"{write}: not {lives}"
@@ -206,10 +207,22 @@ class Merges:
             # A join may take a sibling that has expired for deleted.
             for one in filter(self._has_expired, siblings):
                 unsure |= self._entry(one.dot).live
-        for lost, back in (self._outranked(kept), self._too_late(kept)):
+        undone = set[Effect](), self._undone(kept, siblings)
+        for lost, back in (self._outranked(kept), self._too_late(kept), undone):
             unsure |= lost | back
             removed -= back
         return Bounds(live - removed - unsure, live - removed)
+
+    def _undone(
+        self, known: Sequence[Booking], siblings: Sequence[Version | Write]
+    ) -> set[Effect]:
+        """Return what a sibling contains, and only a replaced version had removed."""
+        undone = {effect for entry in known for effect in entry.undone}
+        if not undone:
+            return undone
+        entries = [self._entry(one.dot) for one in siblings]
+        contained = {effect for entry in entries for effect in entry.live}
+        return (undone & contained).difference(*[entry.removed for entry in entries])
 
     def _outranked(self, known: Sequence[Booking]) -> tuple[set[Effect], set[Effect]]:
         """Return the plain values that timestamps may hide, and may show again (R5)."""
