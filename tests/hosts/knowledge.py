@@ -101,7 +101,7 @@ class Known(Oracle):
         self, vector: VersionVector, foreign: Container[str] = ()
     ) -> None:
         """See ``Oracle``; an actor's last write stands for those before it."""
-        assert not foreign, "the hosts have one group"
+        assert foreign == (), "the hosts have one group"
         for actor, counter in vector.items():
             counters = self._counters.get(actor, [])
             place = bisect_right(counters, counter)

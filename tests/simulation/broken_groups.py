@@ -84,11 +84,11 @@ GROUPS = (
         "if theirs[peer] != mine:",
         "if not theirs[peer]:",
     ),
-    _broken(
+    Mutation(
         "R16",
         "after a move, a former replica counts as serving",
-        _HAS_CAUGHT_UP,
-        "return not has_all",
+        ((_HAS_CAUGHT_UP, "return not has_all"),),
+        test=f"{_MOVES}.test_no_node_catches_up_with_a_former_replica",
     ),
     Mutation(
         "R16",

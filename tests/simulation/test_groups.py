@@ -17,6 +17,7 @@ from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order
 from twisted_kvs.simulation.splitting import MOMENTS
 from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.violation import Violation
 
 
 class SplitTests(ExcuseCase):
@@ -84,8 +85,11 @@ class MoveTests(ExcuseCase):
         """Found by seed 44: that one still said that it serves."""
         for seed in range(3):
             storm = Storm(ORDINARY, seed=seed, nodes=3, k=1, keys=1)
-            for op in ("batch", 0, 0, 0), ("rotate", 0, 0, 6), ("advance", 50):
-                storm.step(op)
+            try:
+                for op in ("batch", 0, 0, 0), ("rotate", 0, 0, 6), ("advance", 50):
+                    storm.step(op)
+            except Violation as violation:
+                self.fail(violation)
             self.assertEqual(storm.events["moved"], 6)
 
     def test_no_node_catches_up_with_an_earlier_delta(self) -> None:
