@@ -498,8 +498,7 @@ class Stories:
         """
         A member is removed while its last write is on its way (R12).
 
-        The others had deleted the key with a later timestamp, and must go on to show
-        that.
+        The others had deleted the key later, and must go on to show that.
         """
         at = self._delete_without(node, key)
         if at is None:
@@ -507,13 +506,14 @@ class Stories:
         exact, heir = self.witness.exact, self.cluster.nodes.get(self.at(at))
         if heir is None:
             return
-        waits_until = heir.members.peer(self.at(node)).heard_at
-        waits_until += self.cluster.settings.leaving_s
+        heard_at = heir.members.peer(self.at(node)).heard_at
         self.weather.view(at, node)
         self.cluster.advance(self._forgets_s)
         self.weather.heal()
         self.cluster.advance(REPORTED_S)
-        late = self.cluster.clock.seconds() > waits_until
+        late = self.cluster.clock.seconds() > heard_at + self.cluster.settings.leaving_s
+        # With small limits a write is given up sooner; by default both take 30 s (R28).
+        late = late or self.events["given up"] > 0
         if not exact or late or heir not in self.cluster.nodes.values():
             return
         known, name = heir.replica.durable.vv, self.clients.key(key)
