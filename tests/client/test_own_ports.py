@@ -315,10 +315,11 @@ class CallTests(GroupsCase):
         kvs = self.filled(HOST)
         secrets = configured(IPPORT=f"{HOST}:{PORT}", KVS_DATA_DIR="").secrets
         actors = [Actor(f"{'n' * 60}{n}.example:80#{'0' * 16}") for n in range(40)]
-        token = PayloadCodec(secrets.labelled(4)).encode(
-            Payload(dict.fromkeys(actors, 1), 1)
+        payload = Payload(dict.fromkeys(actors, 1), 1)
+        long = ".".join(
+            f"{label}{PayloadCodec(secrets.labelled(label)).encode(payload)[2:]}"
+            for label in (4, 5, 6)
         )
-        long = ".".join(f"{label}{token[2:]}" for label in (4, 5, 6))
         kvs, key = kvs.session(f"v2.{long}"), key_in(3, 4)
         for call in (
             partial(kvs.put, key, 1),

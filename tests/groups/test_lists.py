@@ -122,6 +122,15 @@ class LoadTests(MachinesCase):
         self.assertEqual([refused.fields[name] for name in ("at", "written")], [21, 20])
         self.assertEqual({value for _, value in content(machine)[0]}, set(range(20)))
 
+    def test_bad_payload(self) -> None:
+        """If one part of the payload is invalid, no group stores a line."""
+        machine, keys = self.machine(2), [key_in(group, 2) for group in (0, 1)]
+        payload = machine.put(keys[1], 0, machine.put(keys[0], 0).payload).payload
+        lines = [{"key": key, "value": 1} for key in keys]
+        refused = load(machine, lines, KVS_Causal_Payload=payload[:-16] + "A" * 16)
+        self.assertEqual(refused.fields["code"], "bad_payload")
+        self.assertEqual(dict(content(machine)[0]), dict.fromkeys(keys, 0))
+
     def test_only_new(self) -> None:
         """Values of other writers stay, and those of the load's own lines do not."""
         machine, keys = self.machine(2), [key_in(group, 2) for group in (0, 1)]

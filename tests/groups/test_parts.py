@@ -84,6 +84,8 @@ class PayloadTests(SynchronousTestCase):
             *(f"v2.{label}{part}" for label in ("3", "4", "1", "0", "03", "32", "")),
             f"v1{part}",
             f"v2.3{foreign[2:]}",
+            f"v2.2{foreign[2:]}",
+            answered(Share(1, 2), [token], SOME).replace(token, token[:-1]),
             *("v2", "v2.", "v2.3.", f"{token}.", f"{token}.3"),
             f'v2.2.a"\r\nb: c.d.3{part}',
             "v2" + f".2{part}" * 17,

@@ -28,8 +28,6 @@ from twisted_kvs.slots import COUNTS, Share
 PAYLOAD, CHECKPOINT = "v", "c"
 """The letters with which tokens begin."""
 _LABELS = {str(label): label for label in range(2, 2 * COUNTS[-1])}
-_is_plain = re.compile(r"[A-Za-z0-9_.-]+").fullmatch
-"""Parts of other groups are handed back unverified, in headers and in JSON."""
 
 
 class GroupParts:
@@ -56,9 +54,6 @@ class GroupParts:
         # The payloads of a client's parallel calls have most of their parts in common.
         distinct = {one: None for token in tokens for one in _labelled(token, PAYLOAD)}
         for label, part in distinct:
-            if groups <= label < 2 * groups:
-                found.setdefault(label - groups, []).append((label, part))
-                continue
             self._codec(label).decode(part)
             for group in self._cut_from(label):
                 found.setdefault(group, []).append((label, part))
@@ -80,7 +75,7 @@ class GroupParts:
                 parts[group] = codec.encode_checkpoint(checkpoint)
         return parts
 
-    def _cut_from(self, label: int) -> list[int]:
+    def _cut_from(self, label: int) -> range:
         groups = self._share.groups
         if label >= 2 * groups:
             raise NotServing(
@@ -88,7 +83,8 @@ class GroupParts:
                 f"{1 << (label.bit_length() - 1)} groups, but this one has {groups}; "
                 "ask a machine that has been split, see KVS_GROUPS"
             )
-        return [one.number for one in Share.all_of(groups) if label in one.lineage]
+        halves = 1 << (groups.bit_length() - label.bit_length())
+        return range(label * halves - groups, (label + 1) * halves - groups)
 
     def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
         """
@@ -99,10 +95,12 @@ class GroupParts:
         if self._share.groups == 1:
             whole = self.glue(self.cut(tokens))
             return self._own.decode(whole), lambda token: token or whole
-        # Most requests have one token as ``glue`` has made it, which needs no cutting.
-        match = self._around_own
-        found = match(",".join(tokens)) or match(self.glue(self.cut(tokens)))
-        assert found is not None
+        # Most requests have one token as ``glue`` has made it.  If its own part is of
+        # this cluster, the others are not verified: each would cost a tenth of a GET.
+        found = self._around_own(",".join(tokens))
+        if found is None or found[2] is None:
+            found = self._around_own(self.glue(self.cut(tokens)))
+            assert found is not None
         before, own, after = found.groups()
         head, given = f"{PAYLOAD}2{before}{self._label}", found.string
 
@@ -125,7 +123,7 @@ class GroupParts:
 
 def _pattern(share: Share) -> re.Pattern[str]:
     """Match a payload or none: the parts before that of a group, it, those after."""
-    rest = r"\.[A-Za-z0-9_-]*+\.[A-Za-z0-9_-]*+"
+    rest = r"\.[A-Za-z0-9_-]*+\.[A-Za-z0-9_-]{16}"
     each = [rf"(?:\.{one.label}{rest})?" for one in Share.all_of(share.groups)]
     before, after = "".join(each[: share.number]), "".join(each[share.number + 1 :])
     own = rf"(?:\.{share.label}({rest}))?"
@@ -135,7 +133,7 @@ def _pattern(share: Share) -> re.Pattern[str]:
 def _labelled(token: str, letter: str) -> list[tuple[int, str]]:
     """Return the labels and the parts of a token, unverified."""
     words = token.split(".")
-    if words[0] == f"{letter}2" and len(words) % 3 == 1 and _is_plain(token):
+    if words[0] == f"{letter}2" and len(words) % 3 == 1:
         found = [
             (_LABELS.get(words[at], 0), f"{letter}1.{words[at + 1]}.{words[at + 2]}")
             for at in range(1, min(len(words), 3 * COUNTS[-1] + 1), 3)
