@@ -273,6 +273,23 @@ class FoundTests(RedisCase):
         entries = storm.run(history, brief=True).witness.merges._entries
         self.assertTrue(any(entry.undone for entry in entries.values()))
 
+    def test_a_write_outlives_the_disk_of_its_node(self) -> None:
+        """Found by seed 52301524: a delete was sealed without it, and was undone."""
+        history: list[Op] = [("tally", 397), ("advance", 50), ("advance", 3)]
+        history += [("change", 3, 813), ("banish", 4, 1), ("browse", 3, 963)]
+        history += [("ambush", 1, 4, "HelloAnswer"), ("kill", 0), ("banish", 2, 2)]
+        storm = Storm(SETTINGS["small limits"], seed=52301524, nodes=3, k=2, keys=2)
+        self.assertEqual(storm.run(history, brief=True).events["disk lost"], 1)
+
+    def test_a_new_node_hears_of_an_older_member(self) -> None:
+        """Found by seed 52302035: it refuses the command that it has just got."""
+        history: list[Op] = [("tally", 745), ("browse", 2, 680), ("wipe", 1)]
+        history += [("wipe", 0), ("view", 2, 1), ("reinstall", 4), ("tally", 76)]
+        storm = Storm(
+            SETTINGS["brisk"], seed=52302035, nodes=3, k=2, keys=1, older=True
+        )
+        self.assertTrue(storm.run(history, brief=True).events["updated"])
+
 
 class GrowthTests(MergingCase):
     """What a counter stores."""

@@ -106,6 +106,13 @@ MERGES = (
     _broken(
         "R12", "a proxy that stores writes reports its clock", *PROXY_REPORTS_CLOCK
     ),
+    Mutation(
+        "R12",
+        "reports outlive the restart of another member",
+        (("self._group.restarted(peer)", "self._group.of(peer).restarted()"),),
+        test="tests.test_holes_merging.FoundTests"
+        ".test_a_write_outlives_the_disk_of_its_node",
+    ),
     _broken(
         "R24",
         "a list without values does not join siblings",

@@ -83,7 +83,7 @@ class PeerState:
     vv: VersionVector = field(default_factory=dict)
     """Its VV; empty after it has restarted."""
     report: VersionVector | None = None
-    """Its report (R12).  None if it has not reported since it started."""
+    """Its report (R12).  None if it has not reported since any peer restarted."""
 
     acknowledged: CaughtUp = field(default_factory=CaughtUp)
     """With all writes that the peer had acknowledged (R25)."""
@@ -98,7 +98,7 @@ class PeerState:
         """Forget what the peer may have lost by restarting."""
         self.standing, self.place = Standing.LAGGING, 0
         self.vv = EMPTY
-        self.report = self.actor = self.redis = self.release = None
+        self.actor = self.redis = self.release = None
         self.retired, self.log = NOTHING, ""
 
 
@@ -141,6 +141,12 @@ class Group:
         """Forget peers that were never in the view."""
         for name in [n for n in self._states if not self._members.view.knows(n)]:
             del self._states[name]
+
+    def restarted(self, peer: Name) -> None:
+        """Forget what a peer may have lost by restarting, and all reports (R12)."""
+        self.of(peer).restarted()
+        for state in self._states.values():
+            state.report = None
 
     def forget_reports(self) -> None:
         """Forget all reports: they are valid only while this node keeps its data."""

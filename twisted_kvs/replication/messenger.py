@@ -170,7 +170,7 @@ class Messenger:
         """Record a verified message of a peer."""
         self._deciders.reconsider()
         if self._members.heard(peer, boot_id):
-            self._group.of(peer).restarted()
+            self._group.restarted(peer)
             self._standing.restarted(peer)
 
     def learn_header(self, peer: Name, boot_id: int, header: Header) -> None:

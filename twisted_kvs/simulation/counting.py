@@ -21,6 +21,7 @@ import msgspec
 from twisted.internet.defer import maybeDeferred
 
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.protocol import STEPS_PROTOCOL
 from twisted_kvs.core.requests import Operation, Write
 from twisted_kvs.core.versions import visible
 from twisted_kvs.web.answers import Answers
@@ -254,6 +255,8 @@ class Counting:
         was_removed = removed_at is not None and removed_at >= one.began - ANSWER_S
         return (
             one.refusable
+            # A new node may hear of an older member while it has the command (R29).
+            or one.process.node.protocol.version < STEPS_PROTOCOL
             or (was_removed and "was removed" in str(one.reply))
             or str(one.reply).startswith("UNKNOWN")
             or self._racing.may_refuse(one.process, one.began)
