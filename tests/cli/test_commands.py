@@ -12,10 +12,14 @@ from click.testing import CliRunner, Result
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.memory import MemoryClient, World
+from tests.web.fakes import match_of
 from twisted_kvs.cli.conflicts import explain
 from twisted_kvs.cli.main import COMMANDS, main
 from twisted_kvs.client import Client
 from twisted_kvs.core.causality import Name
+from twisted_kvs.web.api import Answer
+from twisted_kvs.web.bodies import to_json
+from twisted_kvs.web.status_api import describe
 
 
 class _WithNodes(SynchronousTestCase):
@@ -294,6 +298,10 @@ class MemberTests(_WithNodes):
 
     def test_add_and_remove(self) -> None:
         """A node that runs can be added, and any can be removed."""
+        node = self.world.cluster.nodes[Name(self.names[0])]
+        # The commands read the status, to learn whether there are groups.
+        status = Answer(200, to_json(describe(node)))
+        self.world.serve(self.names[0], match_of(node, status=lambda _: status))
         new = Name("10.0.0.30:8080")
         self.world.cluster.start_alone(new)
         self.world.cluster.advance(1)
