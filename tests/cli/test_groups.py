@@ -95,7 +95,7 @@ class StatusTests(CommandsCase):
         lines = [" ".join(line.split()) for line in printed.splitlines()]
         self.assertEqual(
             lines[:2],
-            [f"{second.name} replica of 1/2, serving", "2 groups of 2 replicas"],
+            [f"{second.name} replica of 1/2, serving", "2 groups, K=2"],
         )
         self.assertRegex(lines[5], rf"^0 {first.name} \S+ replica of 2/2 serving")
         self.assertRegex(lines[-2], r"^0 replica 0 .* 0, 1$")

@@ -52,7 +52,7 @@ MERGES = (
     _broken(
         "R32",
         "a removal takes concurrent increments with it",
-        "Share(latest.began, latest.last, latest.total, spent.spent_at, spent.spent)",
+        "WriterShare(latest.began, latest.last, latest.total, spent.spent_at, spent.spent)",
         "spent",
     ),
     _broken(

@@ -145,7 +145,7 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
     replicas = ", ".join(node.replicas) or "none"
     lines = [
         head + (", removed from the view" if node.removed else ""),
-        f"{len(groups)} groups of {node.replica_count} replicas"
+        f"{len(groups)} groups, K={node.replica_count}"
         if groups
         else f"{len(node.replicas)} of {node.replica_count} replicas: {replicas}",
         f"versions: {node.versions}, size: {_bytes(node.size_bytes)}, commits since "
@@ -162,7 +162,8 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
         for name, count in sorted(node.other_group_counts.items())
     ]
     held = loads([one.view[: one.replica_count] for one in known], node.view).values()
-    if known and len(known) == len(groups) and max(held) - min(held) > 1:
+    is_whole = known and len(known) == len(groups) and {*node.view} <= {*node.alive}
+    if is_whole and max(held) - min(held) > 1:
         lines.append("the machines hold unequal shares; to even them, run: kvs balance")
     if node.joining:
         lines.append(f"not a member yet: {node.joining}")

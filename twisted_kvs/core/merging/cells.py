@@ -39,7 +39,7 @@ def is_process(writer: bytes) -> bool:
     return writer[-1] % 2 == 1
 
 
-class Share(msgspec.Struct, array_like=True, gc=False):
+class WriterShare(msgspec.Struct, array_like=True, gc=False):
     """What one writer has added, from the stamp ``began`` to the stamp ``last``."""
 
     began: int
@@ -55,7 +55,7 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
 
     entries: list[bytes] = []
     """Concurrent writes, each a tag and a content; the highest tag first."""
-    shares: dict[bytes, Share] = {}
+    shares: dict[bytes, WriterShare] = {}
     cleared: int = 0
     """Grows with each removal of shares."""
 
@@ -90,7 +90,7 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
         """Add to the share of a writer."""
         share = self.shares.get(writer)
         if share is None or share.last == share.spent_at:
-            self.shares[writer] = Share(stamp, stamp, amount)
+            self.shares[writer] = WriterShare(stamp, stamp, amount)
         else:
             share.last, share.total = max(stamp, share.last), plus(share.total, amount)
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache, partial, reduce
 from typing import NamedTuple
 
-from .cells import FOLDED, TAG_BYTES, Cell, Share, is_process, pack_cell
+from .cells import FOLDED, TAG_BYTES, Cell, WriterShare, is_process, pack_cell
 from .contents import ONLY, ValueKind, kind_of
 from .state import History, Lifetime, State
 
@@ -206,16 +206,18 @@ def _spared(cell: Cell, other: Cell, history: History) -> set[bytes]:
     return {e for e in cell.entries if e[:TAG_BYTES] in own or not history.has_seen(e)}
 
 
-def _later(one: Share, other: Share) -> Share:
+def _later(one: WriterShare, other: WriterShare) -> WriterShare:
     """Return the last total of a writer, with the last removal of it."""
     latest = other if other.last > one.last else one
     if one.began != other.began or one.spent_at == other.spent_at:
         return latest
     spent = other if other.spent_at > one.spent_at else one
-    return Share(latest.began, latest.last, latest.total, spent.spent_at, spent.spent)
+    return WriterShare(
+        latest.began, latest.last, latest.total, spent.spent_at, spent.spent
+    )
 
 
-def _has_counted(history: History, writer: bytes, share: Share) -> bool:
+def _has_counted(history: History, writer: bytes, share: WriterShare) -> bool:
     """Return whether a sibling that lacks a share has folded or removed it."""
     seen = history.seen.get(writer)
     if seen is not None:
