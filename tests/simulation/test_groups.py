@@ -92,6 +92,19 @@ class MoveTests(ExcuseCase):
                 self.fail(violation)
             self.assertEqual(storm.events["moved"], 6)
 
+    def test_a_successor_that_does_not_hear_the_replica(self) -> None:
+        """Found by seed 200886: after 3 s it served without any data."""
+        self.start(3, k=1)
+        one, two, _ = self.names
+        client = self.client()
+        client.put(one, "k0", "v")
+        self.storm.weather.mute(0, 1)
+        self.storm.moves.move(2, 0)
+        self.cluster.advance(6)
+        self.assertFalse(self.node(1).standing.serves)
+        self.storm.calm()
+        self.assertEqual((client.get(two, "k0"), client.stale), ("v", False))
+
     def test_no_node_catches_up_with_an_earlier_delta(self) -> None:
         """Found by seed 1087: a former replica was still pulling when it returned."""
         cluster = SimulatedCluster(0, k=2)

@@ -165,10 +165,13 @@ class OwnStanding:
             self.level = Standing.PROVISIONAL
 
     def _is_behind(self) -> bool:
-        """Whether a node that was heard recently may have writes that are not here."""
+        """Whether a node that is waited for may have writes that are not here."""
         durable = self._group.replica.durable.vv
+        heard = self._members.heard_lately
+        # All members were alive at a move, and the former replica may be cut off now.
+        awaited = self._members.peers if self._after_move else ()
         return any(
-            (vv is None or not leq(vv, durable)) and self._members.heard_lately(name)
+            (vv is None or not leq(vv, durable)) and (name in awaited or heard(name))
             for name, vv in self._must_cover.items()
         )
 
