@@ -42,8 +42,8 @@ GROUPS = (
     _broken(
         "G5",
         "a payload from before a split is ignored",
-        "if label in one.lineage]",
-        "if label == one.label]",
+        "(label + 1) * halves - groups)",
+        "(label + 1) * halves - groups)[: halves == 1]",
     ),
     _broken(
         "G8",

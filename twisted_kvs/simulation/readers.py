@@ -7,8 +7,7 @@ operation of a history.  It is away while its node is dead, suspended or not ser
 Each time that a reader moves, another one with the same copy stays away.  At the end of
 a run, all of them continue at every replica.
 
-A split resets real feeds.  These readers go on with the keys of their group, so that
-they would miss a grave that the split has lost.
+After a split a reader goes on with the keys of its group, so it needs their graves.
 
 What is checked:
 
