@@ -52,8 +52,8 @@ MERGES = (
     _broken(
         "R32",
         "a removal takes concurrent increments with it",
-        "WriterShare(latest.began, latest.last, latest.total, spent.spent_at, spent.spent)",
-        "spent",
+        "latest.began, latest.last, latest.total, spent.spent_at,",
+        "spent.began, spent.last, spent.total, spent.spent_at,",
     ),
     _broken(
         "R33",
