@@ -290,6 +290,14 @@ class FoundTests(RedisCase):
         )
         self.assertTrue(storm.run(history, brief=True).events["updated"])
 
+    def test_a_seal_over_an_expired_value_that_others_gave_up(self) -> None:
+        """Found by seed 300409: the checker did not see that it had expired."""
+        history: list[Op] = [("tally", 0), ("quiet",), ("move", 3, 0)]
+        history += [("throng", 0, 2, 853), ("tally", 0), ("tally", 151)]
+        storm = Storm(SETTINGS["small limits"], seed=300409, nodes=4, k=1, keys=1)
+        events = storm.run([*history, ("divorce", 3, 0)], brief=True).events
+        self.assertTrue(events["given up"] and events["sealed"])
+
 
 class GrowthTests(MergingCase):
     """What a counter stores."""

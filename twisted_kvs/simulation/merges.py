@@ -161,12 +161,21 @@ class Merges:
                 if same and write.ts >= 0 and covered(old, write.past):
                     entry.take(self._entry(old.dot))
             if write.ts < 0:
-                sealed = self._oracle.live(write.key, write.past)
-                is_over = _expired(sealed, self._oracle.latest_us())
-                for old in sealed if is_over else filter(self._has_expired, sealed):
-                    entry.unsure |= self._entry(old.dot).live
+                entry.unsure |= self._expired_under(write)
             self._add(entry)
         return self._entries[dot]
+
+    def _expired_under(self, seal: Write) -> set[Effect]:
+        """Return what a seal replaces because it has expired."""
+        oracle, found = self._oracle, set[Effect]()
+        # The node of the seal may still count writes that others have given up.
+        with_all = oracle.live_under(seal.key, seal.past, [{}])
+        for sealed in (oracle.live(seal.key, seal.past), *with_all):
+            is_over = _expired(sealed, oracle.latest_us())
+            for old in sealed if is_over else filter(self._has_expired, sealed):
+                if old is not seal:
+                    found |= self._entry(old.dot).live
+        return found
 
     def _has_expired(self, version: Version | Write) -> bool:
         return EMPTIED < version.expires <= self._oracle.latest_us()
