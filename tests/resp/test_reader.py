@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from hypothesis import given
+from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import TooLarge
@@ -15,6 +17,8 @@ from twisted_kvs.resp.reader import (
 from twisted_kvs.simulation.redis_client import encode_command
 
 BYTES_MAX = 1000
+PIECES = st.sampled_from([b"\r", b"\n", b"\r\n", b"$1", b"$0", b"*1", b"x", b"y" * 20])
+WORDS = st.lists(PIECES, max_size=4).map(b"".join)
 
 
 def read(*pieces: bytes) -> list[list[bytes]]:
@@ -39,6 +43,13 @@ class ReaderTests(SynchronousTestCase):
         self.assertEqual(read(*(bytes([byte]) for byte in data)), expected)
         for at in range(len(data)):
             self.assertEqual(read(data[:at], data[at:]), expected)
+
+    @given(st.lists(st.lists(WORDS, min_size=1, max_size=11), max_size=3))
+    def test_any_arguments(self, commands: list[list[bytes]]) -> None:
+        """Arguments that look like the protocol stay arguments, of any length."""
+        data = b"".join(encode_command(*one) for one in commands)
+        self.assertEqual(read(data), commands)
+        self.assertEqual(read(data[:-1]), commands[:-1])
 
     def test_memory(self) -> None:
         """What a client announces costs nothing before it arrives."""

@@ -83,10 +83,12 @@ class Args:
         )
 
     def take(self) -> bytes:
-        if not self:
-            raise wrong_count(self.name)
+        try:
+            word = self._words[self._at]
+        except IndexError:
+            raise wrong_count(self.name) from None
         self._at += 1
-        return self._words[self._at - 1]
+        return word
 
     def rest(self) -> list[bytes]:
         at, self._at = self._at, len(self._words)

@@ -134,16 +134,13 @@ class Keyspace:
         self.used = Quota()
         """Counts what the commands do with values."""
         self._read_quota = Quota()
-        self._sizes: dict[str, int] = {}
-        """The stored bytes of each key that was read or written."""
+        self._chains: dict[str, Antichain] = {}
+        """Of the keys that were read or written."""
+        self.stored_bytes = 0
+        """Of their values."""
         self._scripts_s = stock.scripts_s
         self.messages: list[Reply] = []
         """What scripts have published: a channel, its text, and so on."""
-
-    @property
-    def stored_bytes(self) -> int:
-        """How much the step has loaded from the store."""
-        return sum(self._sizes.values())
 
     def finish(self, value_bytes_max: int) -> dict[str, Edit]:
         """
@@ -246,7 +243,7 @@ class Keyspace:
     def mark(self, key: str) -> str:
         """Return a text by which ``has_changed`` knows the stored state of a key."""
         self._read(key)
-        chain = self._stock.chain(key)
+        chain = self._chain(key)
         if visible(chain, wall_us=self.wall_us):
             return siblings_etag(chain)
         return _ABSENT + " ".join([etag([version.dot]) for version in chain])
@@ -260,7 +257,7 @@ class Keyspace:
             # Compaction seals what was there, and then drops it; that is no change.
             return any(
                 etag([version.dot]) not in mark
-                for version in self._stock.chain(key)
+                for version in self._chain(key)
                 if mark == _ABSENT or not version.is_seal
             )
         return now != mark
@@ -374,7 +371,7 @@ class Keyspace:
                 state = State.of(edit.held.value)
             draft = editor.resume(state, self.wall_us)
         else:
-            draft = editor.begin(self._stock.chain(key), self.wall_us)
+            draft = editor.begin(self._chain(key), self.wall_us)
             self.used.visit(len(draft.state.items) // _UNPACKED_SHARE)
             if edit is not None:
                 draft.redo(edit.held, renewed=edit.renewed_ts is not None)
@@ -383,7 +380,8 @@ class Keyspace:
 
     def _read(self, key: str) -> None:
         self._check(key, "read")
-        self._read_quota.spend(self._load(key))
+        if size := self._load(key):
+            self._read_quota.spend(size)
 
     def _write(self, key: str) -> None:
         self._check(key, "write")
@@ -407,10 +405,16 @@ class Keyspace:
 
     def _load(self, key: str) -> int:
         """Count the stored bytes of a key; return them the first time, else 0."""
-        if key in self._sizes:
-            return 0
-        self._sizes[key] = sum([len(v.value or b"") for v in self._stock.chain(key)])
-        return self._sizes[key]
+        size = 0
+        if key not in self._chains:
+            self._chains[key] = chain = self._stock.chain(key)
+            for version in chain:
+                size += len(version.value or b"")
+            self.stored_bytes += size
+        return size
+
+    def _chain(self, key: str) -> Antichain:
+        return self._chains.get(key) or self._stock.chain(key)
 
     def _exists(self, key: str) -> bool:
         draft = self._drafts.get(key)
@@ -427,7 +431,7 @@ class Keyspace:
         return None if version is None else version.ts
 
     def _version(self, key: str) -> Version | None:
-        return visible(self._stock.chain(key), wall_us=self.wall_us)
+        return visible(self._chain(key), wall_us=self.wall_us)
 
     def _held(self, key: str) -> Held | None:
         if edit := self._edit(key):

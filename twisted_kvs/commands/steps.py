@@ -51,18 +51,19 @@ def plan(
     :raises KVSError: if this store cannot have one of the keys, or the client may not.
     """
     keys, needs = list(watched), {Needs.READS} if watched else set()
+    commands, others = [], False
     for call in calls:
+        command, words, _, database = call
         keys += call.allowed(token)
         needs.add(call.needs())
-    commands = [
-        (call.command.name.encode(), call.words, call.database) for call in calls
-    ]
+        commands.append((command.name.encode(), words, database))
+        others |= command.keys is UNNAMED
     limit = calls[0].value_bytes_max if calls else 0
     # Writes that go with reads are as good as conditional: the client acts on both.
-    need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
     if len(needs) == 1:
         need = needs.pop()
-    others = any(call.command.keys is UNNAMED for call in calls)
+    else:
+        need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
     return StepPlan(Step(commands, limit, dict(watched), token), keys, need, others)
 
 
@@ -89,7 +90,8 @@ def run_steps(
             outcome = _run(step, keyspace)
             failed = step.whole and outcome and isinstance(outcome[-1], KVSError)
             more = {} if failed else keyspace.finish(step.value_bytes_max)
-            if edits and len(edits) + sum([k not in edits for k in more]) > WRITES_MAX:
+            may_exceed = edits and len(edits) + len(more) > WRITES_MAX
+            if may_exceed and len(edits.keys() | more) > WRITES_MAX:
                 break  # Only after a script; the step runs again with the next request.
             edits.update(more)
         except (LongRead, ValueDamaged):
@@ -107,8 +109,9 @@ def run_steps(
 
 
 def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
-    if any(keyspace.has_changed(key, mark) for key, mark in step.watched.items()):
-        return None
+    for key, mark in step.watched.items():
+        if keyspace.has_changed(key, mark):
+            return None
     replies: list[Reply] = []
     for name, words, database in step.commands:
         command = KEY_COMMANDS.get(name.upper())

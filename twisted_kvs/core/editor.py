@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from functools import lru_cache
 from typing import NamedTuple
 
 from .causality import (
@@ -23,6 +24,7 @@ from .values import DAMAGED, merges
 from .versions import Antichain, doubted, winner
 
 
+@lru_cache(maxsize=256)
 def writer_of(actor: Actor) -> bytes:
     """Return the name of a process in tags; both of its actors have the same."""
     return (int(actor[-16:], 16) | 1).to_bytes(8)
@@ -77,12 +79,13 @@ class Editor:
         if won.value == DAMAGED:
             raise ValueDamaged("a value is damaged on the disk of this node")
         state = State.of(won.value, won.ts, won.expires)
+        history, kept = state.history, self._known.writers_kept
         if not (won.expires or merges(won.value)):
             # Most likely it never had a time to live, so a concurrent one holds.
-            state.history.lifetime = Lifetime()
+            history.lifetime = Lifetime()
         if len(chain) > 1:
             self.inspect(chain)
-        else:
+        elif history.sweep or history.removed or len(history.seen) > kept:
             self._sweep(state)
             self._plan_sweep(state, won.dot, won.ts)
             self._sweep(state)

@@ -26,6 +26,9 @@ WINDOW_BYTES = 256 * 1024
 """How much of the input that waits is taken at once, unless an argument needs more."""
 LINE_BYTES_MAX = 64 * 1024
 _HEAD_BYTES_MAX = 24
+_SHORT_BYTES = 256
+_COUNTS = {b"*%d\r\n" % count: count for count in range(1, 10)}
+_HEADS = [b"$%d" % length for length in range(_SHORT_BYTES)]
 _NUMBER = re.compile(rb"-?[0-9]{1,18}")
 _WORD = re.compile(
     rb"""\s*+([^ \t\r"']*+)(?:"((?:\\.|[^"])*+)"|'((?:\\'|[^'])*+)')?(?=\s|\Z)"""
@@ -120,9 +123,25 @@ class CommandReader:
             if len(self._later) < max(self._needed, 1):
                 return None
             self._join()
+        if not self._missing and (short := self._read_short()):
+            return short
         if (self._missing or self._begin()) and self._read_arguments():
             return self._finish()
         return []
+
+    def _read_short(self) -> list[bytes] | None:
+        """Read a short command at once, if it is here and has no line break inside."""
+        data, at = self._input, self._at
+        count = _COUNTS.get(data[at : at + 4])
+        if count is None:
+            return None
+        window = data[at + 4 : at + min(_SHORT_BYTES, self._bytes_max)]
+        lines = window.split(b"\r\n", 2 * count)
+        args = lines[1::2]
+        if len(lines) <= 2 * count or lines[:-1:2] != [_HEADS[len(x)] for x in args]:
+            return None
+        self.skip(at + 4 + len(window) - len(lines[-1]))
+        return args
 
     def _join(self) -> None:
         taken = max(self._needed, WINDOW_BYTES)

@@ -69,7 +69,9 @@ class Bundle:
     @classmethod
     def of(cls, plan: StepPlan) -> Bundle:
         """Return one step."""
-        size = sum([sum(map(len, words)) for _, words, _ in plan.step.commands])
+        size = 0
+        for _, words, _ in plan.step.commands:
+            size += sum(map(len, words))
         return cls([plan], len(plan.keys), size, plan.needs)
 
 
