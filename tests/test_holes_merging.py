@@ -12,6 +12,7 @@ from tests.resp.redis_case import RedisCase
 from twisted_kvs.simulation.faults import Op
 from twisted_kvs.simulation.histories import ORDINARY, SETTINGS
 from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.violation import Violation
 
 REMOVED_S = 45.0
 """After this the others no longer wait for a removed member, and have compacted."""
@@ -279,7 +280,20 @@ class FoundTests(RedisCase):
         history += [("change", 3, 813), ("banish", 4, 1), ("browse", 3, 963)]
         history += [("ambush", 1, 4, "HelloAnswer"), ("kill", 0), ("banish", 2, 2)]
         storm = Storm(SETTINGS["small limits"], seed=52301524, nodes=3, k=2, keys=2)
-        self.assertEqual(storm.run(history, brief=True).events["disk lost"], 1)
+        try:
+            storm.run(history, brief=True)
+        except Violation as violation:
+            # The table of mutations counts only failures.
+            self.fail(violation)
+        self.assertEqual(storm.events["disk lost"], 1)
+
+    def test_a_delete_reads_and_then_waits_for_a_slow_disk(self) -> None:
+        """Found by seed 453: during an update, it was answered after 1.4 s."""
+        history: list[Op] = [("slow", 4, 900), ("lose", 5), ("crowd", 4, 0)]
+        storm = Storm(SETTINGS["ordinary"], seed=453, nodes=3, k=3, keys=1, older=True)
+        self.assertTrue(
+            storm.run([*history, ("banish", 0, 0)]).events["merging command"]
+        )
 
     def test_a_new_node_hears_of_an_older_member(self) -> None:
         """Found by seed 52302035: it refuses the command that it has just got."""

@@ -114,6 +114,7 @@ class WriteRequests:
         if (
             self._forwarder.answers_alone
             and self._group.committer.prevented is None
+            and (deadline is None or self._has_just_begun(deadline))
             and options.id not in self._under_way
             and not options.ordered
             and options.max_staleness_s is None
@@ -122,6 +123,11 @@ class WriteRequests:
         ):
             return self.gathering.execute(request).addErrback(self._found_full, request)
         return self._running.run(self._answer_once(request))
+
+    def _has_just_begun(self, deadline: float) -> bool:
+        """Whether a write may wait for the disk as long as a new request does."""
+        settings = self._runtime.settings
+        return deadline - self._runtime.now() > settings.request_s - settings.push_ack_s
 
     def _must_ask(self, request: KeyRequest) -> bool:
         """Whether other nodes are asked before this one judges conditions (R23)."""
