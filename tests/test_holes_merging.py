@@ -312,6 +312,11 @@ class FoundTests(RedisCase):
         events = storm.run([*history, ("divorce", 3, 0)], brief=True).events
         self.assertTrue(events["given up"] and events["sealed"])
 
+    def test_a_node_is_added_again_during_a_pass(self) -> None:
+        """Found by seed 419272374: the pass sealed a delete that was kept for it."""
+        storm = Storm(SETTINGS["ordinary"], seed=419272374, nodes=2, k=2, keys=1)
+        self.assertTrue(storm.run([("banish", 0, 0), ("relic", 0, 0)]).events["sealed"])
+
 
 class GrowthTests(MergingCase):
     """What a counter stores."""

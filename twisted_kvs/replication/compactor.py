@@ -227,7 +227,13 @@ class Compactor:
         runtime, passes = self._runtime, self._passes
         self.passes += 1
         began, examined, compacted = runtime.now(), passes.examined, passes.compacted
-        await passes.run(goal, passed_us=passed_us, kept_from_us=self._kept_from_us)
+        first_us = self._kept_from_us()
+
+        def kept_from_us() -> int:
+            # A removed node may be added again meanwhile; the goal lacks its report.
+            return min(first_us, self._kept_from_us())
+
+        await passes.run(goal, passed_us=passed_us, kept_from_us=kept_from_us)
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
             # Most keys are blocked by something else; reading them again is useless.
             took = runtime.now() - began
