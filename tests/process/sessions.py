@@ -2,7 +2,7 @@
 Sessions that know what they must read, while machines stop and start.
 
 Each has plain keys of its own and a field in a shared hash, and increments a shared
-counter.  It sends its payload with every request, and repeats what is not answered.
+counter.  It sends its payload with every request, and retries unanswered requests.
 """
 
 from __future__ import annotations

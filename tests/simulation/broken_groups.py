@@ -54,7 +54,7 @@ GROUPS = (
     _broken("G8", "a split keeps foreign keys", _ROWS, "if tally.shows(row.stage)]"),
     _broken(
         "G8",
-        "a split leaves out what is not folded yet",
+        "a split leaves out the versions of stages",
         _ROWS,
         "if not row.stage and keeps(row.version.key)]",
     ),
