@@ -250,6 +250,14 @@ class FoundTests(RedisCase):
         executions = storm.witness.merges.executions["HINCRBY", "m.hash", "y", "2"]
         self.assertEqual(len(executions), 2)
 
+    def test_a_renewal_in_a_process_that_was_killed(self) -> None:
+        """Found by seed 401763 of ``--groups``: the checker took it for a write."""
+        history: list[Op] = [("advance", 5000), ("throng", 0, 0, 591), ("view", 0, 0)]
+        history += [("slow", 0, 40), ("move", 0, 0), ("carry", 0, 1, 140), ("lose", 5)]
+        history += [("carry", 0, 2, 0), ("roll", 0, 2, 60), ("renew", 0)]
+        storm = Storm(ORDINARY, seed=401763, nodes=4, k=3, keys=2)
+        self.assertEqual(storm.run(history).events["split"], 4)
+
     def test_a_writer_is_folded_because_of_its_twin(self) -> None:
         """Found by seed 52002346: the checker did not excuse that."""
         history: list[Op] = [("tally", 790), ("twin", 3, False), ("tally", 605)]

@@ -80,7 +80,8 @@ class Merges:
             if key in KEYS or key in RACED_KEYS
         }
         mint(batch)
-        if not before:
+        # The timers of a killed process still fire, but nothing leaves it.
+        if not before or self._cluster.process(process.node) is None:
             return
         try:
             for version in replica.uncommitted():
