@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 
+from msgspec import Struct
+
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys import stored_key
@@ -22,11 +24,11 @@ VISITS_MAX = 80_000
 """A visit is the work for one field or member, about half a microsecond."""
 
 
-class Quota:
+class Quota(Struct, gc=False):
     """Limits what one command or transaction shows and copies, and so its work."""
 
-    def __init__(self) -> None:
-        self.spent = self.visits = 0
+    spent: int = 0
+    visits: int = 0
 
     def visit(self, count: int) -> None:
         """Count fields and members, before they are used; like ``spend``."""

@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from enum import Flag, auto
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from msgspec import Struct
+
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.requests import Needs
@@ -73,7 +75,7 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
             raise wrong_count(self.name)
 
 
-class RedisCall(NamedTuple):
+class RedisCall(Struct, frozen=True):
     """A command with the arguments that a client has sent."""
 
     command: Command[Any, Any]

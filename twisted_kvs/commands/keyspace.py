@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from msgspec import Struct
+
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.databases import FIRST_PLAIN, in_words, is_marked
 from twisted_kvs.core.editor import Editor
@@ -49,7 +51,7 @@ class Held(NamedTuple):
     """Microseconds since the epoch; 0: never."""
 
 
-class Edit(NamedTuple):
+class Edit(Struct, frozen=True):
     """What commands have done to a key."""
 
     held: Held | None
@@ -138,7 +140,8 @@ class Keyspace:
         """Of the keys that were read or written."""
         self.stored_bytes = 0
         """Of their values."""
-        self._scripts_s = stock.scripts_s
+        self._scripts_s: float | None = None
+        """When the first script began, by ``Stock.scripts_s``."""
         self.messages: list[Reply] = []
         """What scripts have published: a channel, its text, and so on."""
 
@@ -272,6 +275,8 @@ class Keyspace:
             raise NotServing(
                 "scripts can run once all members of the cluster run 0.3.0 or later"
             )
+        if self._scripts_s is None:
+            self._scripts_s = self._stock.scripts_s
         return self._stock.lua.run(script, call, since_s=self._scripts_s)
 
     def keys(self, prefix: str) -> list[str]:
@@ -323,8 +328,11 @@ class Keyspace:
 
     def items(self, key: str, kind: ValueKind) -> Items:
         """Return the items of a value; do not change them."""
-        if not self._is(key, kind):
+        found = self.kind(key)
+        if found is None:
             return {}
+        if found.type != kind.type:
+            raise RedisError(WRONG_TYPE)
         if draft := self._drafts.get(key):
             return draft.state.items
         held, known = self._held(key), self._stock.unpacked.get(key)
@@ -336,26 +344,27 @@ class Keyspace:
 
     def draft(self, key: str, kind: ValueKind) -> Draft:
         """Return a value to be changed; check all arguments before you change it."""
-        exists = self._is(key, kind)
+        self._read(key)
+        was_open = key in self._drafts
         draft = self._open(key)
-        if not exists:
-            draft.state.kind = kind
+        state = draft.state
+        if not state.items:
+            state.kind = kind
+        elif state.kind.type != kind.type:
+            if not was_open:
+                del self._drafts[key]
+            raise RedisError(WRONG_TYPE)
         return draft
 
     def fill(self, draft: Draft, items: Items) -> None:
         """Write fields or members."""
-        self._count_writes(draft, items)
-        draft.put(items)
+        draft.put(items, self._count_writes(draft, items))
 
-    def _count_writes(self, draft: Draft, items: Items) -> None:
-        counted = len(draft.state.with_cells(items))
-        self.used.visit(len(items) + _COUNTED_VISITS * counted)
-
-    def _is(self, key: str, kind: ValueKind) -> bool:
-        found = self.kind(key)
-        if found is not None and found.type != kind.type:
-            raise RedisError(WRONG_TYPE)
-        return found is not None
+    def _count_writes(self, draft: Draft, items: Items) -> list[bytes]:
+        """Count the work of writing items; return those that have cells."""
+        counted = draft.state.with_cells(items)
+        self.used.visit(len(items) + _COUNTED_VISITS * len(counted))
+        return counted
 
     def _open(self, key: str) -> Draft:
         if draft := self._drafts.get(key):

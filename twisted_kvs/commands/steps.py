@@ -7,7 +7,8 @@ The caller mints what they have written in the same turn, so no step runs twice.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
@@ -32,7 +33,7 @@ class LongRead(Exception):
     """Raised by a stock: a step reads more than its request has time for."""
 
 
-class StepPlan(NamedTuple):
+class StepPlan(Struct, frozen=True):
     """A step, with what the node that has its client needs to know of it."""
 
     step: Step
@@ -53,10 +54,10 @@ def plan(
     keys, needs = list(watched), {Needs.READS} if watched else set()
     commands, others = [], False
     for call in calls:
-        command, words, _, database = call
+        command = call.command
         keys += call.allowed(token)
         needs.add(call.needs())
-        commands.append((command.name.encode(), words, database))
+        commands.append((command.name.encode(), call.words, call.database))
         others |= command.keys is UNNAMED
     limit = calls[0].value_bytes_max if calls else 0
     # Writes that go with reads are as good as conditional: the client acts on both.
@@ -118,13 +119,8 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         if command is None:
             raise BadRequest(f"the replica does not know the command {name!r}")
         try:
-            args = Args(
-                command.name,
-                words,
-                step.value_bytes_max,
-                keyspace.used,
-                database=database,
-            )
+            limit, used = step.value_bytes_max, keyspace.used
+            args = Args(command.name, words, limit, used, database=database)
             replies.append(command.run(keyspace, args))
         except RedisError as error:
             replies.append(error)

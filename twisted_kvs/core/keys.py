@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from .databases import CONTROL, NAME_BYTES_MAX, marked_key
 from .errors import BadRequest, TooLarge
 
@@ -33,6 +35,8 @@ def check_key(key: str) -> str:
     return key
 
 
+# A command asks for its keys when it is accepted, and again when it runs.
+@lru_cache(maxsize=256)
 def stored_key(database: int, name: bytes) -> str:
     """
     Return the stored key for any name in any database (R35).

@@ -172,7 +172,7 @@ class Replica(AppliedState):
             upto = [v.upto for key, *_ in writes for v in self.chains.applied(key)]
             upto.append(payload.vector)
             past = join(self._floor, *[one for one in upto if leq(one, self._vv)])
-        knew = past
+        knew, keeps_siblings = past, derived and past is not self._vv
         writer, past = self.writers.begin(past, self._vv, writes=len(writes))
         # Covers all of them: so does the past of each.
         last = writer.actor, writer.counter + len(writes)
@@ -185,7 +185,7 @@ class Replica(AppliedState):
                 write = key, *self.editor.replacing(chain, value, expires, ts)
             stamp = renewed.get(key, ts) if renewed else ts
             version = writer.mint(write, ts=stamp, past=past)
-            if derived and not all(covers(past, old.dot) for old in chain):
+            if keeps_siblings and not all(covers(past, old.dot) for old in chain):
                 self.add_concurrent(version)
             else:
                 self._add(version, chain)

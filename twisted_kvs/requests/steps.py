@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
@@ -23,7 +23,7 @@ from .reads import ReadRequests
 from .writes import WriteRequests
 
 
-class Way(NamedTuple):
+class Way(Struct, frozen=True, gc=False):
     """How steps are run; those with the same way can share a request."""
 
     needs: Needs

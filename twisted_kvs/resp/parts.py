@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from twisted_kvs.commands.args import Quota, wrong_count
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.replies import Encoded, Reply
@@ -70,7 +72,7 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
 
 def _divide(call: RedisCall, words: int) -> Iterator[RedisCall]:
     for at in range(0, len(call.words), words):
-        yield call._replace(words=call.words[at : at + words])
+        yield replace(call, words=call.words[at : at + words])
 
 
 async def _run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:

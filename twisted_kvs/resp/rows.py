@@ -34,39 +34,38 @@ class CommandRow:
     def add(self, args: list[bytes]) -> bool:
         """Add a command if it fits and is valid so far; return whether it was added."""
         client, plans = self._client, self.bundle.plans
+        shared = client.shared
         name = args[0].upper()
         if name == b"PUBLISH" and not plans and client.is_plain:
             self.publishes = True
             self.commands.append(args)
             return True
-        known = client.shared.commands.get(name)
+        known = shared.commands.get(name)
         if known is None or known.keys is None or self.publishes or not client.is_plain:
             return False
         try:
             known.check(len(args))
-            call = RedisCall(
-                known,
-                args[1:],
-                client.shared.node.settings.value_bytes_max,
-                client.database,
-            )
+            limit = shared.node.settings.value_bytes_max
+            call = RedisCall(known, args[1:], limit, client.database)
             if is_long(call):
                 return False
-            if client.shared.router is not None:
-                client.shared.router.check([call], client.own_address)
-            step = plan([client.shared.scripts.resolve(call)], {}, client.token())
+            if shared.router is not None:
+                shared.router.check([call], client.own_address)
+            step = plan([shared.scripts.resolve(call)], {}, client.token())
         except KVSError:
             return False
-        if plans and step.needs is not self.bundle.needs and not self._mixes(step):
-            return False
-        if not self.bundle.add(Bundle.of(step)):
+        if not plans:
+            self.bundle = Bundle.of(step)
+        elif not (self._mixes(step) and self.bundle.add(Bundle.of(step))):
             return False
         self.commands.append(args)
         self.kinds.append(known.kind)
         return True
 
     def _mixes(self, step: StepPlan) -> bool:
-        """Return whether a step may join others that need something else."""
+        """Return whether a step may join the others, which may need something else."""
+        if step.needs is self.bundle.needs:
+            return True
         # Reads of many keys may have long replies, which a write has no time for.
         reads_much = len(step.keys) > 1 or step.uses_others
         if self.bundle.needs is Needs.READS or (

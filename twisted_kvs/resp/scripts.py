@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred, gatherResults
 
 from twisted_kvs.commands.command import RedisCall
@@ -59,7 +60,7 @@ class KnownScripts:
         if name in _BY_HASH:
             if (source := self.find(first)) is not None:
                 command = KEY_COMMANDS[_BY_HASH[name]]
-                return call._replace(command=command, words=[source, *rest])
+                return replace(call, command=command, words=[source, *rest])
         elif name != "script":
             self.add(first)
         return call

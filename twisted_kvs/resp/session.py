@@ -13,14 +13,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from twisted.internet.defer import Deferred, ensureDeferred
+from msgspec import Struct
+from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twisted_kvs.commands.replies import Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, VersionVector, including, join, leq
-from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.errors import KVSError, ValueDamaged
 from twisted_kvs.core.outcomes import Frontier
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.requests import (
@@ -42,14 +43,13 @@ SHARED_BYTES_MAX = 256 * 1024
 LONG_REPLY_BYTES = 128 * 1024
 """Longer replies are encoded in a turn of their own."""
 # Attributes of an enum are slow before Python 3.12.
-_PUT, _BATCH = Operation.PUT, Operation.BATCH
+_PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
 
 
-@dataclass(slots=True)
-class Bundle:
+class Bundle(Struct):
     """Steps that fit into one request."""
 
-    plans: list[StepPlan] = field(default_factory=list)
+    plans: list[StepPlan] = []
     keys: int = 0
     size: int = 0
     needs: Needs = Needs.READS
@@ -81,7 +81,7 @@ class _Leaving:
 
     since: float
     bundle: Bundle = field(default_factory=Bundle)
-    waiting: list[tuple[Deferred[list[Reply] | None], slice]] = field(
+    waiting: list[tuple[Deferred[list[Reply]], Bundle, Callable[[], None]]] = field(
         default_factory=list
     )
 
@@ -133,42 +133,39 @@ class RedisSession:
             )
             self._covering = None
 
-    async def run(
-        self, bundle: Bundle, way: Way, check_waits: Callable[[], None]
-    ) -> list[Reply]:
+    def run(
+        self,
+        bundle: Bundle,
+        way: Way,
+        check_waits: Callable[[], None],
+        *,
+        alone: bool = False,
+    ) -> Deferred[list[Reply]]:
         """
         Run the steps of one client in their order, at least the first one.
 
+        It is no coroutine, because that would add a tenth to the cost of a step.
+
         :param check_waits: raises an error if the client may have given up.
+        :param alone: whether they must not share a request.
         :returns: the outcome of each one that has run; see ``run_steps``.
         """
-        writes = way.needs is not Needs.READS
-        shares = writes or self._node.steps.travel(way)
-        while True:
-            if writes:
+        writes = way.needs is not _READS
+        if writes:
+            try:
                 check_waits()
-            if not shares:
-                return await self._send(bundle.plans, way)
-            outcomes = await self._share(bundle, way)
-            if outcomes:
-                return outcomes
-            shares = outcomes is not None
-
-    def _share(self, bundle: Bundle, way: Way) -> Deferred[list[Reply] | None]:
-        """
-        Return the outcomes; empty if the steps of other clients have left no room.
-
-        None: they must run alone.
-        """
+            except KVSError:
+                return fail()
+        if alone or not (writes or self._node.steps.travel(way)):
+            return ensureDeferred(self._send(bundle.plans, way))
         leaving = full = self._leaving.get(way)
         if leaving is None or not leaving.bundle.add(bundle):
             leaving = self._leaving[way] = _Leaving(self._node.runtime.now())
             leaving.bundle.add(bundle)
             if full is None:
                 self._node.runtime.clock.callLater(0, self._end_turn, way)
-        end = len(leaving.bundle.plans)
-        outcomes: Deferred[list[Reply] | None] = Deferred()
-        leaving.waiting.append((outcomes, slice(end - len(bundle.plans), end)))
+        outcomes: Deferred[list[Reply]] = Deferred()
+        leaving.waiting.append((outcomes, bundle, check_waits))
         if full is not None and full is not leaving:
             # The port limits its turns, so it must see how long many steps take.
             self._leave(way, full)
@@ -178,19 +175,29 @@ class RedisSession:
         self._leave(way, self._leaving.pop(way))
 
     def _leave(self, way: Way, leaving: _Leaving) -> None:
-        def answered(outcomes: list[Reply] | Failure | None) -> None:
-            if isinstance(outcomes, Failure) and outcomes.check(ValueDamaged):
-                outcomes = None  # No step has run, and only the first one is to blame.
-            for waiting, own in leaving.waiting:
-                if isinstance(outcomes, Failure):
-                    waiting.errback(outcomes)
+        def answered(outcomes: list[Reply]) -> None:
+            """:param outcomes: empty if the steps of each client must run alone."""
+            end = 0
+            for waiting, bundle, check_waits in leaving.waiting:
+                start, end = end, end + len(bundle.plans)
+                if own := outcomes[start:end]:
+                    waiting.callback(own)
                 else:
-                    waiting.callback(outcomes and outcomes[own])
+                    again = self.run(bundle, way, check_waits, alone=not outcomes)
+                    again.chainDeferred(waiting)
+
+        def failed(failure: Failure) -> None:
+            if failure.check(ValueDamaged):
+                answered([])  # No step has run, and only the first one is to blame.
+                return
+            for waiting, _, _ in leaving.waiting:
+                waiting.errback(failure)
 
         if self._node.runtime.now() - leaving.since > LONG_TURN_S:
-            answered(None)
+            answered([])
         else:
-            ensureDeferred(self._send(leaving.bundle.plans, way)).addBoth(answered)
+            sent = ensureDeferred(self._send(leaving.bundle.plans, way))
+            sent.addCallbacks(answered, failed)
 
     async def _send(self, plans: Sequence[StepPlan], way: Way) -> list[Reply]:
         result = await self._node.steps.run(plans, way, self.past)
@@ -199,7 +206,7 @@ class RedisSession:
             self.written = including(self.written, result.executed.last)
         if sum(map(len, result.replies)) > LONG_REPLY_BYTES:
             await deferLater(self._node.runtime.clock, 0)
-        return [unpack_reply(packed) for packed in result.replies]
+        return list(map(unpack_reply, result.replies))
 
     def write(
         self, writes: tuple[Write, ...], client_left: Callable[[], bool]

@@ -104,7 +104,7 @@ def parse_commands(
             token.check_key(condition.key)
     step = msgspec.structs.replace(planned.step, whole=True)
     needs = Needs.DECISION if conditions else planned.needs
-    return Planned(planned._replace(step=step, needs=needs), conditions)
+    return Planned(msgspec.structs.replace(planned, step=step, needs=needs), conditions)
 
 
 def _call(words: list[Word], database: int | None, value_bytes_max: int) -> RedisCall:

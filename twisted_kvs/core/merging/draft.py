@@ -51,13 +51,19 @@ class Draft:
             history.born, history.lifetime = self._wall_us, Lifetime()
         return self._stamp()
 
-    def put(self, items: Items) -> None:
-        """Write items.  Also equal ones: a concurrent removal then spares them."""
+    def put(self, items: Items, with_cells: list[bytes] | None = None) -> None:
+        """
+        Write items.  Also equal ones: a concurrent removal then spares them.
+
+        :param with_cells: what ``State.with_cells`` returns, if the caller has it.
+        """
         state, stamp = self.state, self._change()
         tag = make_tag(stamp, self._writer)
-        cells = [(name, state.cell(name)) for name in state.with_cells(items)]
+        if with_cells is None:
+            with_cells = state.with_cells(items)
+        cells = list(map(state.cell, with_cells))
         state.show_all(items, tag)
-        for name, cell in cells:
+        for name, cell in zip(with_cells, cells, strict=True):
             cell.remove(stamp)
             cell.entries = [tag + items[name]]
             state.store(name, cell)

@@ -97,8 +97,9 @@ class State(Content):
 
         :raises ValueDamaged: if the value cannot be decoded.
         """
-        content = Content(ValueKind.STRING, {} if value is None else {ONLY: value})
-        if value is not None and merges(value):
+        if value is None or not merges(value):
+            content = Content(ValueKind.STRING, {} if value is None else {ONLY: value})
+        else:
             content, packed = unpack_content(value)
             try:
                 if history := _unpack_history(packed):
@@ -185,12 +186,11 @@ class State(Content):
 
     def show_all(self, items: Items, tag: bytes) -> None:
         """Replace items, and give each the same tag."""
-        old = self.items
-        self.history.size += sum(map(len, items.values())) + sum(
-            [-len(old[name]) if name in old else len(name) for name in items]
-        )
-        old.update(items)
-        self.marks.update(dict.fromkeys(items, tag))
+        old, marks, grown = self.items, self.marks, 0
+        for name, content in items.items():
+            grown += len(content) + (-len(old[name]) if name in old else len(name))
+            old[name], marks[name] = content, tag
+        self.history.size += grown
 
     def drop(self, name: bytes) -> None:
         """Remove an item without a trace, if it is there."""

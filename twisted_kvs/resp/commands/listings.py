@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
+from msgspec.structs import replace
+
 from twisted_kvs.commands.args import SYNTAX, Args, Quota, cursor_of, integer
 from twisted_kvs.commands.globs import Matcher, fixed_bytes, matcher
 from twisted_kvs.commands.replies import OK, Encoded, RedisError, Reply
@@ -194,7 +196,7 @@ async def flush(client: RedisClient, args: Args, *, everywhere: bool = False) ->
 
 
 async def _delete(client: RedisClient, database: int, names: list[bytes]) -> None:
-    call = client.call(b"DEL", names)._replace(database=database)
+    call = replace(client.call(b"DEL", names), database=database)
     for _ in range(FLUSH_REPEATS):
         with suppress(Unanswered):
             await run_in_parts(client, call)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from contextlib import suppress
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.commands.args import Args, Quota, database_of
@@ -37,7 +38,7 @@ def multi(client: RedisClient, args: Args) -> Reply:
 def enqueue(client: RedisClient, call: RedisCall) -> None:
     """Keep a command for EXEC."""
     assert client.queue is not None
-    call = call._replace(database=client.queued_database)
+    call = replace(call, database=client.queued_database)
     if len(call.words) <= QUEUED_WORDS_MAX:
         call.allowed(client.token())
     if call.command.run is publish:
