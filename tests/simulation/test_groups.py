@@ -11,7 +11,7 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.simulation.cluster import SimulatedCluster
 from twisted_kvs.simulation.faults import Op
 from twisted_kvs.simulation.group_histories import LEADS_TO, draw_groups
-from twisted_kvs.simulation.histories import ORDINARY, SMALL
+from twisted_kvs.simulation.histories import BRISK, ORDINARY, SMALL
 from twisted_kvs.simulation.placement import Placement
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order
@@ -91,6 +91,16 @@ class MoveTests(ExcuseCase):
             except Violation as violation:
                 self.fail(violation)
             self.assertEqual(storm.events["moved"], 6)
+
+    def test_a_promotion_beside_a_new_replica(self) -> None:
+        """Found by seed 510270: the checker wanted more than that replica had."""
+        history: list[Op] = [
+            ("batch", 0, 4, 2),
+            ("batch", 0, 0, 1),
+            ("rotate", 0, 0, 2),
+        ]
+        storm = Storm(BRISK, seed=510270, nodes=3, k=2, keys=3)
+        self.assertEqual(storm.run([*history, ("recopy", 0, 0)]).events["moved"], 2)
 
     def test_a_successor_that_does_not_hear_the_replica(self) -> None:
         """Found by seed 200886: after 3 s it served without any data."""

@@ -7,8 +7,7 @@ Checks of what is stable, sealed and served, with a view of all nodes (R9, R12, 
   it leads to a wrong winner.
 * A seal comes after what its node has and nothing else, and hides no value.  It
   replaces no delete that still has to hide a write that was given up (R28).
-* A node that begins to serve has everything that all serving replicas had when it
-  became a replica.
+* A node that begins to serve has everything that all replicas had when it became one.
 
 Checked only as long as no node has lost its state and the view has not changed.  After
 that, reports may promise too much, and full joins make up for it.
@@ -61,7 +60,7 @@ class Stability:
         self._settled: VersionVector = {}
         """What all serving replicas have had at the same moment."""
         self._owed: dict[int, VersionVector] = {}
-        """By boot id: ``_settled`` when the process became a replica."""
+        """By boot id: ``_common`` when the process became a replica."""
         self._serving: set[int] = set()
         self._views: dict[int, View] = {}
         """By boot id, at the last check."""
@@ -138,8 +137,8 @@ class Stability:
         """
         Check that a node which begins to serve has all that it must have.
 
-        That is what all serving replicas had when it became a replica.  Only valid as
-        long as no process was killed: all replicas that had it may be gone.
+        That is what all replicas had when it became one.  Only valid as long as no
+        process was killed: all replicas that had it may be gone.
 
         :param moved: whether members were moved.  A move makes a replica at the moment
             at which it is made, even if that node hears of it later.
@@ -154,8 +153,10 @@ class Stability:
                 self._owed.pop(process.boot_id, None)
                 self._serving.discard(process.boot_id)
                 continue
-            due = by_view.get(process.boot_id, self._settled)
-            owed = self._owed.setdefault(process.boot_id, due)
+            if process.boot_id not in self._owed:
+                due = by_view.get(process.boot_id)
+                self._owed[process.boot_id] = self._common() if due is None else due
+            owed = self._owed[process.boot_id]
             if node.standing.level is not Standing.SERVING:
                 self._serving.discard(process.boot_id)
                 continue
@@ -170,19 +171,23 @@ class Stability:
         if low is not None and not leq(low, self._settled):
             self._settled = joined(self._settled, low)
 
+    def _common(self) -> VersionVector:
+        """Return what every replica has, or must have before it serves."""
+        # A new replica may catch up with one that has only just caught up itself.
+        least = [
+            joined(self._owed[one.boot_id], one.node.replica.durable.vv)
+            for one in self._cluster.processes
+            if one.boot_id in self._owed
+        ]
+        return reduce(meet, least, self._settled)
+
     def _note_views(self) -> dict[int, VersionVector]:
         """Return what each process owes whose view has just changed, by boot id."""
-        processes, owed = self._cluster.processes, {}
-        for process in processes:
+        owed = {}
+        for process in self._cluster.processes:
             view = process.node.members.view
             if view not in self._owed_by:
-                # It may catch up with a replica that has only just caught up itself.
-                least = [
-                    joined(self._owed[one.boot_id], one.node.replica.durable.vv)
-                    for one in processes
-                    if one.boot_id in self._owed
-                ]
-                self._owed_by[view] = reduce(meet, least, self._settled)
+                self._owed_by[view] = self._common()
             if self._views.setdefault(process.boot_id, view) is not view:
                 self._views[process.boot_id] = view
                 owed[process.boot_id] = self._owed_by[view]
