@@ -325,6 +325,19 @@ class FoundTests(RedisCase):
         storm = Storm(SETTINGS["ordinary"], seed=419272374, nodes=2, k=2, keys=1)
         self.assertTrue(storm.run([("banish", 0, 0), ("relic", 0, 0)]).events["sealed"])
 
+    def test_a_slow_clock_is_added_during_a_pass(self) -> None:
+        """Found by seed 510107 of ``--groups``: it sealed what that node showed."""
+        history: list[Op] = [("tally", 511), ("browse", 0, 203), ("change", 1, 238)]
+        history += [("stray", 1, 3, 702), ("move", 0, 0), ("slow", 0, 40)]
+        history += [("throng", 1, 2, 492), ("mourn", 0, 0), ("tally", 901)]
+        history += [("roll", 0, 2, 1500), ("rewind", 2, 1), ("mourn", 0, 0)]
+        storm = Storm(SETTINGS["small limits"], seed=510107, nodes=3, k=2, keys=2)
+        try:
+            storm.run([*history, ("k", 4, 2), ("tally", 903)], brief=True)
+        except Violation as violation:
+            self.fail(violation)
+        self.assertTrue(storm.events["sealed"])
+
 
 class GrowthTests(MergingCase):
     """What a counter stores."""

@@ -107,6 +107,13 @@ MERGES = (
         "R12", "a proxy that stores writes reports its clock", *PROXY_REPORTS_CLOCK
     ),
     Mutation(
+        "R27",
+        "a pass of compaction goes on after the view has changed",
+        (("return self._members.view == view and ", "return "),),
+        test="tests.test_holes_merging.FoundTests"
+        ".test_a_slow_clock_is_added_during_a_pass",
+    ),
+    Mutation(
         "R12",
         "reports outlive the restart of another member",
         (("self._group.restarted(peer)", "self._group.of(peer).restarted()"),),

@@ -227,13 +227,13 @@ class Compactor:
         runtime, passes = self._runtime, self._passes
         self.passes += 1
         began, examined, compacted = runtime.now(), passes.examined, passes.compacted
-        first_us = self._kept_from_us()
+        view, kept_us = self._members.view, self._kept_from_us()
 
-        def kept_from_us() -> int:
-            # A removed node may be added again meanwhile; the goal lacks its report.
-            return min(first_us, self._kept_from_us())
+        def valid() -> bool:
+            # The goal and the times know nothing of a node that was added meanwhile.
+            return self._members.view == view and self._kept_from_us() >= kept_us
 
-        await passes.run(goal, passed_us=passed_us, kept_from_us=kept_from_us)
+        await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
             # Most keys are blocked by something else; reading them again is useless.
             took = runtime.now() - began

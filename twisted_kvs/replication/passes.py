@@ -60,6 +60,7 @@ class Passes:
         self._writes = 0
         """What ``_count_writes`` returned when the pass began."""
         self._visits = 0.0
+        self._valid: Callable[[], bool] = lambda: True
         self._turn_ends = self._slice_began = 0.0
         self.stopped = False
         self.done: Goal | None = None
@@ -81,17 +82,23 @@ class Passes:
         )
 
     async def run(
-        self, goal: Goal, *, passed_us: int, kept_from_us: Callable[[], int]
+        self,
+        goal: Goal,
+        *,
+        passed_us: int,
+        kept_from_us: int,
+        valid: Callable[[], bool],
     ) -> None:
         """
         Remove what can be removed.
 
         :param passed_us: a time that the wall clocks of all members have passed.
         :param kept_from_us: merging values that were emptied since then stay (R34).
-        :raises Interrupted: if compaction is not ``able`` any more.
+        :param valid: returns whether the other arguments still hold.
+        :raises Interrupted: if they do not, or compaction is not ``able`` any more.
         :raises DiskFull: if one of its commits fails.
         """
-        replica = self._group.replica
+        replica, self._valid = self._group.replica, valid
         self._writes, self._visits = self._count_writes(), 0
         self._turn_ends = self._slice_began = self._runtime.now()
         # If only time has passed, what the last pass could not remove stays.
@@ -105,7 +112,7 @@ class Passes:
                 goal.stable,
                 seal=goal.seal,
                 passed_us=passed_us,
-                kept_from_us=kept_from_us(),
+                kept_from_us=kept_from_us,
             )
             self.examined += len(keys)
             self.compacted += compacted.changed
@@ -214,7 +221,7 @@ class Passes:
         self._go_on()
 
     def _go_on(self) -> None:
-        if not self.able:
+        if not (self.able and self._valid()):
             raise Interrupted
         self._slice_began = self._runtime.now()
         self._turn_ends = self._slice_began + BEHIND_TURN_S
