@@ -201,6 +201,18 @@ class RefusedSplitTests(SplitCase):
         [warning] = self.logged(2)
         self.assertIn(f"{place} is empty: group 1", warning)
 
+    def test_swapped_groups(self) -> None:
+        """A restore has mixed up the directories."""
+        self.machine.prepare(2)
+        one, two = (directory_of(self.root, share) for share in Share.all_of(2))
+        aside = one.rename(self.root / "aside")
+        two.rename(one)
+        aside.rename(two)
+        self.assertIn(
+            f"{one}: has the data of group 1 of 2, expected group 0 of 2",
+            self.refusal(StoreRefused, 2),
+        )
+
     def test_groups_that_the_identity_does_not_name(self) -> None:
         """They may have the only copy of writes, so no start replaces them."""
         before = Path(shutil.copytree(self.root, self.mktemp()))

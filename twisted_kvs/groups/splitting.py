@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -189,6 +189,22 @@ class _Machine:
         fingerprints = self._secrets.labelled(share.label).fingerprints
         return StoreDirectory(place, name=self._name, fingerprints=fingerprints)
 
+    def _inspect(self, store: StoreDirectory, share: Share) -> Identity | None:
+        """Return the identity of a store; that of another group has another secret."""
+        try:
+            return store.inspect()
+        except StoreRefused:
+            for other in [one for count in COUNTS for one in Share.all_of(count)]:
+                with suppress(StoreRefused):
+                    self._store(store.path, other).inspect()
+                    break
+            else:
+                raise
+        raise StoreRefused(
+            f"{store.path}: has the data of group {other.number} of {other.groups}, "
+            f"expected group {share.number} of {share.groups}"
+        )
+
     def _lock_stores(
         self, identity: Identity, locks: ExitStack
     ) -> list[tuple[Share, Path, Identity]]:
@@ -205,7 +221,7 @@ class _Machine:
                     "so that this group gets its data from the other replicas"
                 )
             store = self._store(place, share)
-            if store.inspect() is None:
+            if self._inspect(store, share) is None:
                 self._log.warn(
                     "{place} is empty: group {group} of this machine has no data "
                     "until it gets it from the other replicas",
