@@ -119,7 +119,7 @@ class _WatchCase(SynchronousTestCase):
         self.next(watching)
         began = self.world.seconds()
         self.next(watching)
-        self.assertAlmostEqual(self.world.seconds() - began, BEAT_S, delta=0.1)
+        self.assertAlmostEqual(self.world.seconds() - began, BEAT_S)
         self.world.hang(NAMES[0])
         self.next(watching)
         took_s = self.world.seconds() - began - BEAT_S

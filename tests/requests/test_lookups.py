@@ -266,7 +266,7 @@ class PaceTests(SynchronousTestCase):
     def test_pages_get_a_tenth_of_a_busy_loop(self) -> None:
         """A busy event loop delays the next page, but an idle one does not."""
         self.assertLess(self.wait(0.1), 0.002)
-        self.assertAlmostEqual(self.wait(0.9), 0.01 / SHARE, delta=0.01)
+        self.assertAlmostEqual(self.wait(0.9), 0.01 / SHARE)
 
 
 class LiveTests(ClusterCase):

@@ -366,7 +366,7 @@ class Gossip(SynchronousTestCase):
         self.assertGreaterEqual(min(gaps), 0.4 - 0.011)
         self.assertLessEqual(max(gaps), 0.6 + 0.011)
         self.assertGreater(max(gaps) - min(gaps), 0.1, "no jitter")
-        self.assertAlmostEqual(len(at), 200, delta=2)
+        self.assertEqual(len(at), 200)
 
     def test_nodes_started_together_do_not_beat_together(self) -> None:
         """The first round comes after a random part of the interval."""

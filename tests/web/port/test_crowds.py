@@ -217,9 +217,9 @@ class TurnTests(CrowdCase):
         lengths = [length() for _ in range(10)]
         for before, after in itertools.pairwise(lengths):
             self.assertLessEqual(after, before + 0.002)
-        self.assertAlmostEqual(lengths[0], admission.TURN_S, delta=0.002)
-        self.assertAlmostEqual(lengths[-1], admission.TURN_LEAST_S, delta=0.002)
+        self.assertAlmostEqual(lengths[0], admission.TURN_S)
+        self.assertAlmostEqual(lengths[-1], admission.TURN_LEAST_S)
         for _ in range(20):
             turn.check()
             self.turns.advance(0)
-        self.assertAlmostEqual(length(), admission.TURN_S, delta=0.002)
+        self.assertAlmostEqual(length(), admission.TURN_S)
