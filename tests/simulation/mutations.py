@@ -28,8 +28,8 @@ from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
 from tests.simulation.broken_steps import STEPS
 from tests.simulation.mutation import Mutation
+from tests.simulation.rare import history_for
 from twisted_kvs.simulation.cluster import Died
-from twisted_kvs.simulation.faults import Op
 
 MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
@@ -87,13 +87,11 @@ def patched(mutation: Mutation) -> Iterator[tuple[Path, str]]:
         yield path.relative_to(PACKAGE), text
 
 
-def check(
-    mutation: Mutation, *, seed: int, limit: int, history: Sequence[Op] = ()
-) -> Caught:
+def check(mutation: Mutation, *, seed: int, limit: int, drawn: bool = False) -> Caught:
     """
     Run the simulator, or the test of the mutation, on a copy in which a rule is broken.
 
-    :param history: what all runs do; empty: they are drawn.
+    :param drawn: whether histories are drawn even if one was written for the mutation.
     """
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="kvs-mutation-") as directory:
@@ -106,6 +104,7 @@ def check(
         if mutation.test:
             checker = mutation.test if _fails(mutation.test, directory) else ""
             return Caught(mutation, checker, 0, time.monotonic() - began)
+        history = [] if drawn else history_for(mutation)
         given = (
             str(copy),
             str(seed),
@@ -151,6 +150,7 @@ def main(arguments: Iterable[str]) -> int:
     parser.add_argument("--limit", type=int, default=3000, help="histories for each")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--jobs", type=int, default=2)
+    parser.add_argument("--drawn", action="store_true", help="use no written history")
     parser.add_argument("--list", action="store_true", help="list them, and run none")
     given = parser.parse_args(list(arguments))
     if given.list:
@@ -164,8 +164,8 @@ def main(arguments: Iterable[str]) -> int:
     survived = 0
     with ThreadPoolExecutor(given.jobs) as pool:
         running = [
-            pool.submit(check, mutation, seed=given.seed, limit=given.limit)
-            for mutation in chosen(given.only)
+            pool.submit(check, m, seed=given.seed, limit=given.limit, drawn=given.drawn)
+            for m in chosen(given.only)
         ]
         for future in running:
             caught = future.result()

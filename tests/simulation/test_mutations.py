@@ -7,34 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.mutation import Mutation
 from tests.simulation.mutations import MUTATIONS, check, patched
-from twisted_kvs.simulation.faults import Op
+from tests.simulation.rare import STORIES, WRITTEN, history_for
 
-STORIES = {
-    "whisper": "(H17)",
-    "handover": "node dropped",
-    "hearsay": "(H18)",
-    "backlog": "(H20)",
-    "blind": "another client has named",
-    "succession": "data of removed members",
-    "farewell": "last writes of removed members",
-    "feud": "only the last one stays",
-    "relic": "if its key has other versions",
-    "relapse": "join does not raise the horizon",
-    "overhaul": "all live members",
-    "freeze": "virtual machine",
-    "divorce": "had deleted",
-    "funeral": "(H26)",
-    "revenant": "(H27)",
-    "logout": "exceeds VV",
-    "leftover": "any node may renew",
-    "recount": "forgotten before they are stable",
-    "refold": "folding does not raise",
-    "banish": "nothing is kept for a node",
-    "mourn": "emptied each other",
-    "straggle": "a proxy that stores writes",
-    "enlist": "before it has joined",
-    "relaunch": "a removed node may join",
-}
 CHECKERS = {
     "R13": "unseen",
     "R16": "answers",
@@ -80,16 +54,18 @@ class MutationTests(SynchronousTestCase):
 
     def test_renewals_on_both_sides(self) -> None:
         """Drawn histories seldom have them."""
-        history: list[Op] = [("put", 0, 0, 0), ("advance", 700), ("partition", 1)]
-        history += [("advance", 4000), ("renew", 0), ("heal",)]
-        caught = check(named("shortest renewal"), seed=1, limit=20, history=history)
+        caught = check(named("shortest renewal"), seed=1, limit=20)
         self.assertEqual(caught.checker, "convergence")
+
+    def test_each_written_history_has_its_mutation(self) -> None:
+        """Exactly one."""
+        for words in WRITTEN:
+            self.assertEqual(history_for(named(words)), WRITTEN[words])
 
     def test_each_story_catches_what_it_is_for(self) -> None:
         """With each story alone, some history reveals its hole."""
         for story, hole in STORIES.items():
-            op = (story, 0, 0)
-            caught = check(named(hole), seed=1, limit=300, history=[op])
+            caught = check(named(hole), seed=1, limit=300)
             by_rule = CHECKERS.get(caught.mutation.rule, "stability")
             wanted = CHECKERS.get(story, by_rule)
             self.assertEqual(caught.checker, wanted, caught)
