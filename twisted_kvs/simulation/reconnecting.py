@@ -7,6 +7,8 @@ nothing is wrong with the cluster.
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+
 import msgspec
 
 from twisted_kvs.core.causality import Dot, Name
@@ -46,29 +48,32 @@ class Reconnecting:
         first = self._connect(self._scene.at(node))
         if first is None:
             return
-        first[1].send("SET", key, value)
-        wrote = self._reply(*first, self._cluster.clock.seconds())
+        [wrote] = self._ask([first], "SET", key, value)
         self._witness.note()
         if isinstance(wrote, RefusedCommand):
             return
         lines = list(filter(None, map(self._connect, self._scene.names)))
-        sent = self._cluster.clock.seconds()
-        for _, line in lines:
-            line.send("GET", key)
-        for process, line in lines:
-            found = self._reply(process, line, sent)
+        for found in self._ask(lines, "GET", key):
             if sure:
                 self._check(key, self._dots(value.encode()), found)
 
-    def _reply(self, process: Process, line: RedisLine, sent: float) -> object:
-        """Check that a plain command is answered in time, and is not refused."""
-        with checking("answers"):
-            reply = line.answer(limit_s=sent + REPLY_S - self._cluster.clock.seconds())
-            if isinstance(reply, RefusedCommand):
-                excused = self._racing.may_refuse(process, sent)
-                assert excused and not self._clients.healthy, f"refused: {reply}"
-        line.hang_up()
-        return reply
+    def _ask(
+        self, lines: Sequence[tuple[Process, RedisLine]], *words: str
+    ) -> Iterator[object]:
+        """Send a plain command; check that it is answered in time, and not refused."""
+        now = self._cluster.clock.seconds
+        # A node may be added again while the reply of another one is awaited.
+        sent, removed = now(), [p for p, _ in lines if p.node.members.removed]
+        for _, line in lines:
+            line.send(*words)
+        for process, line in lines:
+            with checking("answers"):
+                reply = line.answer(limit_s=sent + REPLY_S - now())
+                if isinstance(reply, RefusedCommand) and process not in removed:
+                    excused = self._racing.may_refuse(process, sent)
+                    assert excused and not self._clients.healthy, f"refused: {reply}"
+            line.hang_up()
+            yield reply
 
     def _connect(self, name: Name) -> tuple[Process, RedisLine] | None:
         """Connect to a node; None if it does not run."""
