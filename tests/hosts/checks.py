@@ -51,6 +51,7 @@ STALLED_S = 0.3
 """A machine that was late by so much may have a slow disk."""
 MAYBE = "may or may not"
 """Said of a write that a slow disk has not taken in time."""
+NOT_ITS_PAYLOAD = "the payload is not that of the write, nor of its batch"
 AWAY = {"kill": "ready", "pause": "resume", "disconnect": "connect", "spoil": "mend"}
 """What makes that a node need not answer in time, and what ends it."""
 ENDS = frozenset({"heal", *AWAY.values()})
@@ -104,6 +105,8 @@ class Check:
         )
         self._tokens = Tokens(records)
         self._known = Known()
+        self._batches: list[tuple[Request, Write, int]] = []
+        """Each known write, with the counter that its payload has for its actor."""
         self._written: dict[str, dict[str, list[tuple[Request, Write | None]]]] = {}
         for request in self._requests:
             self._check_answer(request)
@@ -186,6 +189,12 @@ class Check:
             values.setdefault(value or "", []).append((request, write))
             if self._may_be_loose(request, write):
                 self._known.loose.setdefault(asked.key, []).append(request)
+        for request, write, last in self._batches:
+            # The writes of one turn share their payload and their timestamp (R21).
+            for counter in range(write.counter + 1, last + 1):
+                other = self._known.writes.get((write.actor, counter))
+                if other and (other.ts != write.ts or other.key == write.key):
+                    self._violated("identity", NOT_ITS_PAYLOAD, request)
         try:
             self._known.demand_all_closed()
         except AssertionError as error:
@@ -206,10 +215,11 @@ class Check:
         given = self._tokens.payload(request.asked.payload)
         got = self._tokens.payload(answer.payload)
         past = dict(got.vector)
-        if past.get(Actor(name)) != int(counter):
-            self._violated("identity", "the payload is not that of the write", request)
+        last = past.get(Actor(name), 0)
+        if last < int(counter):
+            self._violated("identity", NOT_ITS_PAYLOAD, request)
             return None
-        past[Actor(name)] -= 1
+        past[Actor(name)] = int(counter) - 1
         write = Write(
             actor=Actor(name),
             counter=int(counter),
@@ -218,6 +228,7 @@ class Check:
             ts=microseconds(answer.timestamp),
             past={actor: n for actor, n in past.items() if n},
         )
+        self._batches.append((request, write, last))
         if not before(given, got) or not leq(given.vector, write.past):
             self._violated("sessions", "a write comes after what was read", request)
         if self._number(name) != answer.node_id:

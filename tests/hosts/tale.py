@@ -66,13 +66,15 @@ class Tale:
         *,
         given: Told = NOTHING,
         past: Mapping[Actor, int] | None = None,
+        last: int = 0,
     ) -> Told:
         """
         Have a write acknowledged.
 
         :param past: what it comes after; absent: what its client knows.
+        :param last: the counter of a later write that its payload names.
         """
-        vector = {**(given.vector if past is None else past), actor: counter}
+        vector = {**(given.vector if past is None else past), actor: last or counter}
         told = self._tell(value, vector, actor)
         asked = self._ask(value, told.place, given, phase="quiet")
         self._answer(asked, told, 0.01, dot=f"{actor}:{counter}")

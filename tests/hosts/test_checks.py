@@ -40,6 +40,13 @@ class SessionTests(CheckCase):
         tale.settle(tale.get(later, given=three))
         self.assert_broken()
 
+    def test_a_payload_names_only_writes_of_its_batch(self) -> None:
+        """A later write of the same key is none of these."""
+        self.tale.put(FIRST, 1, "one", last=2)
+        self.assert_broken()
+        self.tale.put(FIRST, 2, "two", past={FIRST: 1})
+        self.assert_broken("identity")
+
     def test_a_read_of_what_was_replaced_is_seen(self) -> None:
         """A client that knows a write is shown the one that it has replaced."""
         old = self.tale.put(FIRST, 1, "old")
