@@ -19,6 +19,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.cluster import SimulatedCluster
+from twisted_kvs.simulation.faults import Op
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.storage.memory import MemoryStorage
@@ -418,3 +419,14 @@ class OvertakenHeaderTests(SynchronousTestCase):
         storm = Storm(SETTINGS["small limits"], seed=152, nodes=5, k=3, keys=1)
         nodes = storm.cluster.nodes.values()
         self.assertEqual(sum(node.deciders.decides() for node in nodes), 1)
+
+    def test_only_proxies_know_of_a_cut(self) -> None:
+        """Found by seed 610879: the check began before the replica had heard of it."""
+        history: list[Op] = [("lend", 0, 2, 0, 1), ("lend", 0, 0, 1, 1), ("quiet",)]
+        history += [("twin", 4, False), ("gather", 0, 3, 2), ("mute", 2, 1)]
+        history += [("advance", 200), ("pause", 0, 40), ("freeze", 2, 0)]
+        history += [("batch", 1, 2, 0), ("rewind", 4, 60), ("double", 10)]
+        history += [("advance", 200), ("watch", 1, 3, True), ("fill", 1)]
+        history += [("reset", 4, 1), ("delete", 0, 3, 1)]
+        storm = Storm(SETTINGS["small limits"], seed=610879, nodes=4, k=1, keys=3)
+        self.assertTrue(storm.run(history, ["full-disk"]).events["returned"])

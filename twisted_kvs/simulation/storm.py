@@ -266,7 +266,10 @@ class Storm:
 
     def _has_all(self, node: Node, known: VersionVector) -> bool:
         serves = node.standing.level is Standing.SERVING
-        return serves and node.replica.durable.vv == known
+        durable, others = node.replica.durable, self.cluster.nodes.values()
+        # Only proxies may know of a cut (R28), if the process that made it has ended.
+        cut = {actor for other in others for actor in other.replica.durable.cuts}
+        return serves and durable.vv == known and cut <= durable.cuts.keys()
 
     def _sure(self) -> bool:
         """Return whether every node answers without the stale mark."""
