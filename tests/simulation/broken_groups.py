@@ -97,6 +97,12 @@ GROUPS = (
         test=f"{_MOVES}.test_no_node_catches_up_with_an_earlier_delta",
     ),
     Mutation(
+        "R15",
+        "equal hashes confirm a view that has changed since",
+        (("hello.header, vv, view)", "hello.header, vv, self.members.view)"),),
+        test=f"{_MOVES}.test_a_move_while_equal_hashes_are_on_their_way",
+    ),
+    Mutation(
         "R28",
         "the seal that ends a return has the key of a client",
         (("writer.mint((NO_KEY,", 'writer.mint(("-",'),),

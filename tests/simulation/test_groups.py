@@ -102,6 +102,16 @@ class MoveTests(ExcuseCase):
         storm = Storm(BRISK, seed=510270, nodes=3, k=2, keys=3)
         self.assertEqual(storm.run([*history, ("recopy", 0, 0)]).events["moved"], 2)
 
+    def test_a_move_while_equal_hashes_are_on_their_way(self) -> None:
+        """Found by seed 522410: they counted as a confirmation of the new view."""
+        history: list[Op] = [("batch", 0, 1, 0), ("double", 10), ("rollback", 4)]
+        storm = Storm(ORDINARY, seed=522410, nodes=3, k=1, keys=1)
+        try:
+            storm.run([*history, ("swap", 0, 2, 0), ("rotate", 2, 0, 2)])
+        except Violation as violation:
+            self.fail(violation)
+        self.assertEqual(storm.events["moved"], 2)
+
     def test_a_successor_that_does_not_hear_the_replica(self) -> None:
         """Found by seed 200886: after 3 s it served without any data."""
         self.start(3, k=1)

@@ -173,13 +173,13 @@ class Exchanges:
 
     async def _exchange_with(self, peer: Name) -> Outcome:
         messenger, replica = self.messenger, self.group.replica
-        mine, vv = messenger.header(), replica.durable.vv
+        mine, vv, view = messenger.header(), replica.durable.vv, self.members.view
         asked_at = self.runtime.moment()
         hello = await self._ask(peer, Hello(mine))
         if not isinstance(hello, HelloAnswer):
             return Outcome.REFUSED
         if hello.vectors is None:
-            self._equal(peer, mine, hello.header, vv)
+            self._equal(peer, mine, hello.header, vv, view)
             whole = vv if hello.header.whole else None
             self.group.told(peer, asked_at, vv, whole)
             return Outcome.EQUAL
@@ -253,7 +253,7 @@ class Exchanges:
         mine = self.messenger.header()
         if request.header.digest == mine.digest:
             vv = self.group.replica.durable.vv
-            self._equal(peer, mine, request.header, vv)
+            self._equal(peer, mine, request.header, vv, self.members.view)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
         """Apply the asker's delta, and answer with what it lacks."""
@@ -336,11 +336,15 @@ class Exchanges:
         return True
 
     def _equal(
-        self, peer: Name, mine: Header, theirs: Header, vv: VersionVector
+        self, peer: Name, mine: Header, theirs: Header, vv: VersionVector, view: View
     ) -> None:
-        """Treat equal hashes as an empty delta with the claim ``vv``, fully applied."""
+        """
+        Treat equal hashes as an empty delta with the claim ``vv``, fully applied.
+
+        :param view: the one in the hash; the peer may not know a later one (R15).
+        """
         group = self.group
-        self.members.peer(peer).view = self.members.view
+        self.members.peer(peer).view = view
         self.messenger.learn_vv(peer, vv)
         # This node may have just begun to drop its data.
         if theirs.whole and group.keeps(vv):
