@@ -33,6 +33,8 @@ LIBRARIES = "redis-py", "glide"
 REDIS_PORT = 7379
 ROUNDS = 30
 """So many good rounds in a row show that a client goes on."""
+DISORDER_S = 5.0
+"""No order is promised for so long after a partition."""
 AFTER_KILL_S = limit_s(2.0)
 
 
@@ -145,11 +147,11 @@ class ClusterFailoverTests(HostCase):
         print(event, *[f"{name}: {s:.1f} s" for name, s in pauses.items()], sep=", ")
         return max(pauses.values())
 
-    def assert_own_writes(self, kills: Sequence[tuple[float, float]] = ()) -> None:
+    def assert_own_writes(self, faults: Sequence[tuple[float, float]]) -> None:
         """
         Check that clients have read their writes wherever one order is promised.
 
-        :param kills: the moments before and after each kill.
+        :param faults: from when to when a client may change its master.
         """
         rounds = [one for loop in self.loops for one in loop.rounds()]
         slow = [
@@ -160,7 +162,7 @@ class ClusterFailoverTests(HostCase):
         for one in rounds:
             if one.outcome == "missed":
                 print(one)
-                excuses = [a < one.ended and one.began < b for a, b in (*kills, *slow)]
+                excuses = [a < one.ended and one.began < b for a, b in (*faults, *slow)]
                 self.assertTrue(any(excuses), "a client has missed its own write")
 
     def test_killed_masters(self) -> None:
@@ -196,9 +198,10 @@ class ClusterFailoverTests(HostCase):
             for loop in self.loops
             for key in loop.keys
         }
+        healed = time.monotonic()
         self.network.heal()
         self.wait_working("healed")
-        self.assert_own_writes()
+        self.assert_own_writes([(healed, healed + DISORDER_S)])
         self.master()
         wait_until(
             "each node has what both sides have written",
