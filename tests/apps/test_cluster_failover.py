@@ -33,6 +33,8 @@ LIBRARIES = "redis-py", "glide"
 REDIS_PORT = 7379
 ROUNDS = 30
 """So many good rounds in a row show that a client goes on."""
+REFRESH_S = 1.0
+"""redis-py asks for the master at most once in this time, also after its start."""
 DISORDER_S = 5.0
 """No order is promised for so long after a partition."""
 AFTER_KILL_S = limit_s(2.0)
@@ -170,7 +172,9 @@ class ClusterFailoverTests(HostCase):
         self.start_clients(self.hosts[0], self.master())
         kills = []
         for _ in self.hosts:
-            node, before = self.process(self.master()), time.monotonic()
+            node = self.process(self.master())
+            time.sleep(REFRESH_S)
+            before = time.monotonic()
             node.kill()
             kills.append((before, time.monotonic()))
             self.assertLess(self.wait_working("killed"), AFTER_KILL_S)

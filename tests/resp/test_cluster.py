@@ -126,6 +126,14 @@ class ShardTests(ShardCase):
         self.cluster.advance(1)
         self.assert_shard(3, 1, 2, 3)
 
+    def test_just_after_another_client(self) -> None:
+        """A client that has lost its master is not sent to it again."""
+        self.open()
+        self.assert_shard(1, 0, 1, 2, 3)
+        self.storm.weather.kill(0)
+        self.cluster.advance(0.015)
+        self.assert_shard(1, 1, 2, 3)
+
     def test_cheap(self) -> None:
         """The master answers at once; so do the others, while their probe counts."""
         self.open()

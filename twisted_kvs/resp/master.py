@@ -29,8 +29,11 @@ SERVICE = b"kvs"
 SWITCH = b"+switch-master"
 QUESTION_S = 0.08
 """How long a question waits for the decider.  Clients often allow a Sentinel 0.1 s."""
-PROBE_KEPT_S = 0.1
-"""How long a probe counts for cluster clients.  PHP asks in every web request."""
+PROBE_KEPT_S = 0.01
+"""How long the answer to a probe counts for cluster clients.  PHP asks in every web
+request; but redis-py asks just after its master has died, and then not for a second."""
+SILENCE_KEPT_S = 0.1
+"""The same for a probe without an answer."""
 
 Address = tuple[str, int]
 
@@ -118,7 +121,8 @@ class Master:
         if now() >= until:
             answered = await self._answers(peer, QUESTION_S)
             self._probed = {n: x for n, x in self._probed.items() if x[0] > now()}
-            self._probed[peer] = now() + PROBE_KEPT_S, answered
+            kept_s = PROBE_KEPT_S if answered else SILENCE_KEPT_S
+            self._probed[peer] = now() + kept_s, answered
         return answered
 
     def _answer(
