@@ -206,6 +206,7 @@ class Witness:
                 self._could_read[version.dot] = retired
                 self.admissions.minted(process.name)
                 self.unseen.minted(process.node, version)
+                self.repeats.minted(process, version)
                 self.given_up.minted(process.node, version)
                 if not self.given_up.is_copy(version):
                     vv = process.node.replica.applied.vv

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, meet
 from twisted_kvs.core.executed import CLIENTS_S, FORWARDED_S
 from twisted_kvs.core.requests import Write
+from twisted_kvs.core.versions import Version
 
 from .cluster import Process, SimulatedCluster
 
@@ -46,7 +47,8 @@ class Repeats:
         """The first execution of each request, by value and by id."""
         self._stamps: dict[bytes, set[int]] = {}
         """The timestamps with which each value was written."""
-        self._seen: set[Dot] = set()
+        self._minted: dict[int, list[Version]] = {}
+        """What each process has written in this step, by boot id."""
         self._known: dict[int, VersionVector] = {}
         """VV of each process at the end of the last step, by boot id."""
         self._started = 0.0
@@ -61,6 +63,10 @@ class Repeats:
                 self._blind.add(write.value)
             self._ids[write.value] = name
 
+    def minted(self, process: Process, version: Version) -> None:
+        """Note a new write; its commit may have begun before the step ends."""
+        self._minted.setdefault(process.boot_id, []).append(version)
+
     def known(self, process: Process) -> VersionVector:
         """Return the VV that a process had at the end of the last step."""
         return self._known.get(process.boot_id, EMPTY)
@@ -68,19 +74,18 @@ class Repeats:
     def look(self, process: Process) -> None:
         """Check what a process has executed in this step."""
         now, replica = self._cluster.clock.seconds(), process.node.replica
+        versions = self._minted.pop(process.boot_id, ())
         if process.boot_id not in self._known:
             self._started = now
-        elif replica.idle:
-            self._known[process.boot_id] = replica.durable.vv
+        if not versions:
+            self._known[process.boot_id] = replica.applied.vv
             return
-        versions = [v for v in replica.uncommitted() if v.dot not in self._seen]
         for request in replica.executed.of(versions):
             execution = _Execution(request.first, now)
             self._first.setdefault(request.id, execution)
         # A full disk may have undone what was heard.
         heard = meet(self.known(process), replica.applied.vv)
         for version in versions:
-            self._seen.add(version.dot)
             value = version.value
             if value is None or value in self._blind:
                 continue
