@@ -171,8 +171,10 @@ class Racing:
 
     def _send(self, one: _Connected) -> None:
         for call in one.racer.pipelines[0]:
-            for words in filter(renews, call.commands):
-                self._witness.renewals.sent(words, updated=self.is_updated())
+            for words in call.commands:
+                self._witness.repeats.sent_command(words)
+                if renews(words):
+                    self._witness.renewals.sent(words, updated=self.is_updated())
         one.since = self._cluster.clock.seconds()
         one.line.write(one.racer.send())
         self._witness.note()

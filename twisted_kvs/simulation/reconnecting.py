@@ -64,6 +64,7 @@ class Reconnecting:
         now = self._cluster.clock.seconds
         # A node may be added again while the reply of another one is awaited.
         sent, removed = now(), [p for p, _ in lines if p.node.members.removed]
+        self._witness.repeats.sent_command(words)
         for _, line in lines:
             line.send(*words)
         for process, line in lines:

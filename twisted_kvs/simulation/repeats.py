@@ -3,14 +3,14 @@ Whether each request was executed once (R22): no node executes one that it has h
 
 A node has heard of a request if it has the request's versions, and got them since it
 started: what it knows of requests is not on its disk.  VV also covers writes that were
-given up (R28), which the node may never have had.  All values that clients write are
-different, so a value that was written twice belongs to a repeated request.
+given up (R28), which the node may never have had.  All values that the clients of a
+storm send are different, so one that was written twice belongs to a repeated request.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, meet
@@ -63,6 +63,12 @@ class Repeats:
                 self._blind.add(write.value)
             self._ids[write.value] = name
 
+    def sent_command(self, words: Sequence[str]) -> None:
+        """The same for a Redis client."""
+        if words[0] in {"SET", "MSET"}:
+            texts = words[2::2] if words[0] == "MSET" else words[2:3]
+            self.sent(tuple(Write("", f'"{text}"'.encode()) for text in texts), "")
+
     def minted(self, process: Process, version: Version) -> None:
         """Note a new write; its commit may have begun before the step ends."""
         self._minted.setdefault(process.boot_id, []).append(version)
@@ -87,7 +93,7 @@ class Repeats:
         heard = meet(self.known(process), replica.applied.vv)
         for version in versions:
             value = version.value
-            if value is None or value in self._blind:
+            if value is None or value not in self._ids or value in self._blind:
                 continue
             execution = _Execution(version.dot, now)
             first = self._first.setdefault(value, execution)
@@ -98,7 +104,7 @@ class Repeats:
             if stamps and is_new:
                 self._events["executed twice"] += 1
                 knew = covers(heard, first.dot) and not replica.cuts.above(first.dot)
-                assert not (knew and self._remembered(self._ids.get(value), first)), (
+                assert not (knew and self._remembered(self._ids[value], first)), (
                     f"{process.name} has written {value!r} as {version.dot}, and had "
                     f"heard of {first.dot}"
                 )
