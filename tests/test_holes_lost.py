@@ -10,7 +10,7 @@ from __future__ import annotations
 import copy
 
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.feed import Feed
 from twisted_kvs.core.keys import NO_KEY
 from twisted_kvs.core.payload import Checkpoint
@@ -139,6 +139,20 @@ class GivenUpTests(LostWriteCase):
             self.cluster.advance(0.1)
         self.assertFalse(self.flags(client))
 
+    def test_h24_writes_are_given_up_with_their_past(self) -> None:
+        """Only a reader names two lost writes, of which one comes after the other."""
+        client = self.lose(nodes=4, k=4, alone=0b1100)
+        client.put(self.names[2], "other", "new")
+        for name in self.names[2:]:
+            self.change_view(0, "remove", name)
+        self.assertTrue(self.flags(client))
+        replica = self.node(1).replica
+        self.assertTrue(
+            self.cluster.advance(HEALED_S, until=lambda: replica.cuts.known)
+        )
+        lost = list(self.storm.oracle.writes)[-2:]
+        self.assertEqual([covers(replica.applied.vv, dot) for dot in lost], [True] * 2)
+
     def test_h12_dropped_writes_of_a_proxy(self) -> None:
         """They are on no disk, and the proxy names them for ever."""
         self.start(2, k=1, lost_after_s=AFTER_S, demotion_s=2.0)
@@ -185,6 +199,8 @@ class ReturnTests(LostWriteCase):
         self.come_back(self.names[2])
         self.assertEqual(self.shown("key"), {"new"})
         self.assertEqual(self.shown("quiet"), {"here only"})
+        replica = self.node(2).replica
+        self.assertNotIn(replica.actor, replica.cuts.known)
 
     def test_h23_what_it_has_deleted_stays_deleted(self) -> None:
         """Although both sides have forgotten everything about it."""
@@ -208,6 +224,20 @@ class ReturnTests(LostWriteCase):
         chain = self.cluster.disks[self.names[0]].versions("key")
         self.assertEqual({v.value for v in chain}, {b'"new"', b'"newer"'})
         self.assertEqual(self.shown("key"), {"newer"})
+
+    def test_h25_a_delta_arrives_before_the_cuts(self) -> None:
+        """The node with the old disk pulls before its first exchange."""
+        self.lose().put(self.names[0], "mail", "sent")
+        disk = self.replace_disk()
+        self.cluster.advance(HEALED_S)
+        self.client().put(self.names[0], "key", "newer")
+        self.storm.weather.partition(0b100)
+        self.put_back(disk)
+        self.storm.weather.heal()
+        self.node(2).exchanges.pull(self.names[0])
+        self.cluster.advance(10)
+        chain = self.cluster.disks[self.names[0]].versions("key")
+        self.assertEqual({v.value for v in chain}, {b'"new"', b'"newer"'})
 
     def test_the_last_seal_deletes_no_value(self) -> None:
         """Found by `kvs simulate --groups`: with nothing to copy, it had the key -."""

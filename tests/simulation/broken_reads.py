@@ -231,6 +231,8 @@ READS = (
                 "self._know(including(self._vv, min(lost.items())), EMPTY)",
             ),
         ),
+        test="tests.test_holes_lost.GivenUpTests"
+        ".test_h24_writes_are_given_up_with_their_past",
     ),
     Mutation(
         "R28",
@@ -240,6 +242,8 @@ READS = (
             ("if request.cuts != cuts_id(replica.cuts.known):", "if not request:"),
             ("return known.known == cuts", "return known is not None"),
         ),
+        test="tests.test_holes_lost.ReturnTests"
+        ".test_h25_a_delta_arrives_before_the_cuts",
     ),
     Mutation(
         "R28",
@@ -259,6 +263,8 @@ READS = (
         "R28",
         "a node goes on under an actor that was cut",
         (("if any(actor in replica.cuts.heard for", "if any(not actor for"),),
+        test="tests.test_holes_lost.ReturnTests"
+        ".test_h23_a_removed_node_returns_with_its_writes",
     ),
     Mutation(
         "R28",

@@ -177,6 +177,8 @@ RULES = (
         "R7",
         "a process can continue a delta in parts that another one began",
         (("runtime.rng.getrandbits(SESSION_BITS)", "SESSION_BITS"),),
+        test="tests.simulation.test_parts.SessionTests"
+        ".test_a_delta_ends_with_the_process_that_began_it",
     ),
     Mutation(
         "R8",
@@ -308,6 +310,8 @@ RULES = (
                 _CLAIMS.replace("(base,", "(base if replica.holds_all else {},"),
             ),
         ),
+        test="tests.test_holes.DeltaTests"
+        ".test_h05_a_late_delta_of_a_proxy_has_a_base_too",
     ),
     Mutation(
         "R13",

@@ -134,8 +134,8 @@ def _fails(test: str, directory: str) -> bool:
         stdout=subprocess.PIPE,
         text=True,
     )
-    # An error may only mean that the patch is faulty.
-    return "[FAIL]" in ran.stdout
+    # Any other error may only mean that the patch is faulty.
+    return "[FAIL]" in ran.stdout or ".Violation: " in ran.stdout
 
 
 def chosen(only: Sequence[str]) -> list[Mutation]:

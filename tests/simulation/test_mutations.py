@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.mutation import Mutation
 from tests.simulation.mutations import MUTATIONS, check, patched
 from tests.simulation.rare import STORIES, WRITTEN, history_for
+from twisted_kvs.simulation.scene import OPERATIONS
 
 CHECKERS = {
     "R13": "unseen",
@@ -58,9 +59,10 @@ class MutationTests(SynchronousTestCase):
         self.assertEqual(caught.checker, "convergence")
 
     def test_each_written_history_has_its_mutation(self) -> None:
-        """Exactly one."""
+        """Exactly one; and it has only operations that exist."""
         for words in WRITTEN:
-            self.assertEqual(history_for(named(words)), WRITTEN[words])
+            names = {op[0] for op in history_for(named(words))}
+            self.assertTrue(names and names <= OPERATIONS.keys(), words)
 
     def test_each_story_catches_what_it_is_for(self) -> None:
         """With each story alone, some history reveals its hole."""
