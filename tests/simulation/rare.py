@@ -141,6 +141,15 @@ WRITTEN = {
     "of a READONLY client": "race 0 0 False; race 1 0 False; race 2 0 True",
     "does not see the earlier": "race 0 0 False; race 1 0 False; tally 2",
     "a renewal gets a new": "put 0 0 0; advance 200; renew 0",
+    "does not copy fences": "waylay 'fence' 2 0; relapse 0 0",
+    "does not copy graves": (
+        "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
+        "erase 0 0; advance 5000; advance 5000; roll 0 2 0; advance 700"
+    ),
+    "keeps foreign graves": (
+        "stray 0 0 0; stray 0 0 1; advance 200; batch 0 0 0; advance 200; erase 0 0; "
+        "erase 0 1; erase 0 2; advance 5000; advance 5000; roll 0 4 0; advance 700"
+    ),
 }
 """By words of their mutation.  Nodes 0 and 1 are replicas, 2 and 3 proxies."""
 
