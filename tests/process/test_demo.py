@@ -93,7 +93,9 @@ class DemoTests(CommandCase):
         path = "/nodes/1/kv-store/a%2Fb%20c"
         written = ask(page, "PUT", path, body=b"val=1%2B1", headers=form)
         self.assertEqual((written.status, written.fields["node_id"]), (201, 1))
-        [found] = ask(page, "GET", "/nodes/2/v1/keys?prefix=a%2F").fields["keys"]
+        session = {"KVS-Causal-Payload": written.fields["causal_payload"]}
+        listed = ask(page, "GET", "/nodes/2/v1/keys?prefix=a%2F", headers=session)
+        [found] = listed.fields["keys"]
         self.assertEqual((found["key"], found["value"]), ("a/b c", "1+1"))
         self.assertIn("expires", found)
 

@@ -77,6 +77,8 @@ class LauncherCase(RealMachinesCase):
         self.children = children(machine)
         for pid in self.children:
             self.addCleanup(end, pid)
+        # It runs first: a launcher would log the end of a child as a fault.
+        self.addCleanup(machine.discard)
 
     def started(self, command: Sequence[str] = TWISTD, **settings: str) -> NodeProcess:
         machine = self.start(command, **settings)
