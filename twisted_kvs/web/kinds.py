@@ -97,7 +97,7 @@ def parse_content(name: KindName, text: bytes, bytes_max: int | None) -> bytes:
             items_max = VALUE_BYTES_MAX // TAG_BYTES if bytes_max is None else ITEMS_MAX
             raw = _from_base64 if name.endswith(_BASE64) else str.encode
             items = _items(kind, text, raw, items_max)
-    except ValueError:
+    except (ValueError, msgspec.DecodeError):
         raise BadRequest(f"the value of a {name} must be {_EXPECTED[kind]}") from None
     if not items:
         raise BadRequest(f"a {name} cannot be empty; to remove it, send deleted: true")

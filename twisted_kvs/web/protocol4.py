@@ -73,6 +73,7 @@ _REJECTIONS = {
     error.status: error.code
     for error in (ConditionFailed, IdempotencyMismatch, NotServing, TooLarge)
 }
+_UNREADABLE = KVSError, LookupError, TypeError, ValueError, msgspec.DecodeError
 _decode = msgspec.json.decode
 _read_line = msgspec.json.Decoder(KeyLine | ResetLine | CheckpointLine).decode
 
@@ -172,7 +173,7 @@ class TextReadingTransport:
             return reply
         try:
             result = self._read(text, request)
-        except (KVSError, LookupError, TypeError, ValueError) as error:
+        except _UNREADABLE as error:
             raise BadPeerMessage(f"an answer cannot be read: {error}") from None
         return reply._replace(answer=Forwarded(text.lamport, [result]))
 

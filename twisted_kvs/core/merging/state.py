@@ -105,7 +105,7 @@ class State(Content):
                 if history := _unpack_history(packed):
                     marks = dict(zip(content.items, history.marks, strict=True))
                     return cls(content.kind, content.items, marks, history)
-            except ValueError:
+            except (ValueError, msgspec.DecodeError):
                 raise ValueDamaged("a value cannot be decoded") from None
         items, tag = content.items, make_tag(ts, PLAIN)
         history = History(seen={PLAIN: ts} if ts else {}, born=ts)
