@@ -258,6 +258,15 @@ class FoundTests(RedisCase):
         storm = Storm(ORDINARY, seed=401763, nodes=4, k=3, keys=2)
         self.assertEqual(storm.run(history).events["split"], 4)
 
+    def test_a_removal_is_sealed_while_a_twin_gives_it_up(self) -> None:
+        """Found by seed 55000134: the checker wanted to see the removed member."""
+        history: list[Op] = [("tally", 317), ("delay", 20), ("twin", 0, True)]
+        storm = Storm(SETTINGS["brisk"], seed=55000134, nodes=3, k=1, keys=2)
+        events = storm.run(
+            [*history, ("tally", 328), ("churn", 0, 1)], brief=True
+        ).events
+        self.assertTrue(events["given up"] and events["sealed"])
+
     def test_a_writer_is_folded_because_of_its_twin(self) -> None:
         """Found by seed 52002346: the checker did not excuse that."""
         history: list[Op] = [("tally", 790), ("twin", 3, False), ("tally", 605)]

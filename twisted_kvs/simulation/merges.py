@@ -207,6 +207,9 @@ class Merges:
                 # A seal that was given up takes effect with a full join (R28).
                 for sealed in self._known(entry.write.key, entry.write.past):
                     unsure |= sealed.added
+            elif any(s.write.ts < 0 and after(s.write, entry.write) for s in kept):
+                # A removal that was compacted on its side returns without a copy.
+                unsure |= entry.removed
         if kept:
             # A version may come after a compacted removal that has not arrived yet.
             named = joined(*[entry.write.past for entry in kept])
