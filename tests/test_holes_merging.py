@@ -267,6 +267,12 @@ class FoundTests(RedisCase):
         ).events
         self.assertTrue(events["given up"] and events["sealed"])
 
+    def test_a_plain_delete_meets_a_counter_that_returns(self) -> None:
+        """Found by seed 55000977: the checker wanted its older plain value."""
+        history: list[Op] = [("tally", 76), ("reset", 0, 0), ("banish", 0, 0)]
+        storm = Storm(ORDINARY, seed=55000977, nodes=2, k=1, keys=1)
+        self.assertTrue(storm.run(history, brief=True).events["returned"])
+
     def test_a_writer_is_folded_because_of_its_twin(self) -> None:
         """Found by seed 52002346: the checker did not excuse that."""
         history: list[Op] = [("tally", 790), ("twin", 3, False), ("tally", 605)]

@@ -241,7 +241,8 @@ class Merges:
         """Return the plain values that timestamps may hide, and may show again (R5)."""
         lost, back = set[Effect](), set[Effect]()
         plain = [entry for entry in known if is_plain(entry.write)]
-        values = {e for entry in plain for e in entry.added if is_plain(e.origin)}
+        # A copy (R28) may be all that is left of a plain value.
+        values = {e for entry in known for e in entry.added if is_plain(e.origin)}
         for entry in plain:
             for effect in values - entry.live:
                 if effect.origin.ts <= entry.write.ts:
