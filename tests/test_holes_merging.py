@@ -273,6 +273,15 @@ class FoundTests(RedisCase):
         storm = Storm(ORDINARY, seed=55000977, nodes=2, k=1, keys=1)
         self.assertTrue(storm.run(history, brief=True).events["returned"])
 
+    def test_a_removal_at_a_proxy_that_never_had_the_value(self) -> None:
+        """Found by seed 55007906: it let a folded share win against a real removal."""
+        history: list[Op] = [("tally", 0), ("reset", 1, 0), ("carry", 4, 4, 0)]
+        history += [("browse", 2, 213), ("twin", 4, False), ("browse", 0, 513)]
+        history += [("refold", 0, 0), ("partition", 5), ("browse", 2, 893)]
+        storm = Storm(SETTINGS["brisk"], seed=55007906, nodes=3, k=2, keys=1)
+        storm.run([*history, ("refold", 2, 0), ("tally", 874)], brief=True)
+        self.assertTrue(storm.events["joins judged"])
+
     def test_a_writer_is_folded_because_of_its_twin(self) -> None:
         """Found by seed 52002346: the checker did not excuse that."""
         history: list[Op] = [("tally", 790), ("twin", 3, False), ("tally", 605)]

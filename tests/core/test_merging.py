@@ -247,6 +247,32 @@ def sibling(number: int, value: bytes | None, ts: int = 1) -> Version:
     return Version(Actor(f"10.0.0.1:8080#{number:016x}"), 1, "k", value, ts, {})
 
 
+class StrangerTests(SynchronousTestCase):
+    """Site 1 folds, and a proxy that never had the value makes the last removal."""
+
+    def setUp(self) -> None:
+        self.world = world = World(ValueKind.HASH)
+        world.run([("restart", 0, b"a", Decimal(n)) for n in (1, 2, 4)])
+        world.run([("calm", 0), ("count", 0, b"a", Decimal(8))])
+        world.run([("pull", 2, 0), ("pull", 1, 0), ("settle", 1)])
+        world.sites[2] = Site(world._actor())
+        self.stranger: list[Op] = [("count", 2, b"a", Decimal(16)), ("remove", 2, b"a")]
+
+    def test_the_other_site_removes(self) -> None:
+        """The folded share does not come back in a join of all three."""
+        self.world.sites[0].editor.learn(Forgettable())
+        self.world.run([("remove", 0, b"a"), ("count", 1, b"a", Decimal(32))])
+        self.world.run([*self.stranger, ("pull", 2, 1), ("pull", 2, 0)])
+        self.assertEqual(shown(self.world.values()[2]), {b"a": 32})
+
+    def test_the_folding_site_removes(self) -> None:
+        """Nor do the shares of a site that has stored its join with the proxy."""
+        self.world.run([("remove", 1, b"a"), ("count", 1, b"a", Decimal(32))])
+        self.world.run([*self.stranger, ("pull", 0, 2), ("count", 0, b"b", Decimal(1))])
+        self.world.run([("pull", 0, 1)])
+        self.assertEqual(shown(self.world.values()[0]), {b"a": 32, b"b": 1})
+
+
 class DamageTests(SynchronousTestCase):
     """One of two siblings cannot be read."""
 

@@ -107,6 +107,13 @@ MERGES = (
         "R12", "a proxy that stores writes reports its clock", *PROXY_REPORTS_CLOCK
     ),
     Mutation(
+        "R34",
+        "the removal of a proxy that lacks the folded writers counts as the later one",
+        (("(cell if lead > 0 else rest).cleared = 0", "assert cell"),),
+        test="tests.test_holes_merging.FoundTests"
+        ".test_a_removal_at_a_proxy_that_never_had_the_value",
+    ),
+    Mutation(
         "R27",
         "a pass of compaction goes on after the view has changed",
         (("return self._members.view == view and ", "return "),),

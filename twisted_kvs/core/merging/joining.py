@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache, partial, reduce
+from itertools import filterfalse
 from typing import NamedTuple
 
 from .cells import FOLDED, TAG_BYTES, Cell, WriterShare, is_process, pack_cell
@@ -48,7 +49,8 @@ def join_values(siblings: Sequence[Dated]) -> Joined:
             if state.kind.type != kind.type or _has_ended(state, dated)
         ]:
             state.clear(max(ts, 1))
-        joined = reduce(partial(_join, kind), states)
+        horizon = max([state.history.horizon for state in states])
+        joined = reduce(partial(_join, kind, horizon), states)
         if joined.items:
             break
     _join_lifetimes(joined, states)
@@ -76,8 +78,12 @@ def _supersedes(one: State, other: State) -> bool:
     return tag != one.history.lifetime.tag and one.history.has_seen(tag)
 
 
-def _join(kind: ValueKind, one: State, other: State) -> State:
-    """Return the items of two siblings, and what they have seen."""
+def _join(kind: ValueKind, horizon: int, one: State, other: State) -> State:
+    """
+    Return the items of two siblings, and what they have seen.
+
+    :param horizon: the highest of all siblings.
+    """
     histories = one.history, other.history
     writers = sorted({writer for history in histories for writer in history.seen})
     history = History(
@@ -88,7 +94,9 @@ def _join(kind: ValueKind, one: State, other: State) -> State:
     joined = State(kind, dict(one.items), dict(one.marks), history)
     tagged, others = _differing(kind, one, other)
     _join_tags(joined, tagged, one, other)
-    cells = _join_cells(map(one.cell, others), map(other.cell, others), *histories)
+    lead = _lead(*histories, horizon) or _lead(*histories, history.horizon)
+    own, theirs = map(one.cell, others), map(other.cell, others)
+    cells = _join_cells(own, theirs, *histories, lead=lead)
     _store(joined, zip(others, cells, strict=True), other)
     joined.measure()
     return joined
@@ -141,18 +149,25 @@ def _join_tags(joined: State, names: list[bytes], one: State, other: State) -> N
 
 
 def _join_cells(
-    own: Iterable[Cell], theirs: Iterable[Cell], one: History, other: History
+    own: Iterable[Cell],
+    theirs: Iterable[Cell],
+    one: History,
+    other: History,
+    *,
+    lead: int,
 ) -> Iterator[Cell]:
     """
     Take the shares of the sibling with the later removal, and add what it has not seen.
 
     Siblings may have folded different writers.  Each one has seen all that the other
     has folded, so nothing is counted twice or left out.
+
+    :param lead: from ``_lead``; the removals of the sibling behind are never later.
     """
-    horizon = max(one.horizon, other.horizon)
-    lead = _is_kin(other, horizon) - _is_kin(one, horizon)
     for cell, rest in zip(own, theirs, strict=True):
         history, rest_history = one, other
+        if lead:
+            (cell if lead > 0 else rest).cleared = 0
         leads = lead or rest.cleared - cell.cleared
         if rest.shares and (leads > 0 or not cell.shares):
             cell, rest, history, rest_history = rest, cell, other, one
@@ -163,8 +178,10 @@ def _join_cells(
             cell.cleared = 0
         elif rest.cleared > cell.cleared:
             cell.cleared = rest.cleared
-        if not rest.shares:
-            for writer in list(shares):
+        if not rest.shares or (
+            rest_history.horizon > history.horizon and _has_removed_folded(rest)
+        ):
+            for writer in [*filterfalse(rest.shares.__contains__, shares)]:
                 if _has_counted(rest_history, writer, shares[writer]):
                     del shares[writer]
         for writer, share in rest.shares.items():
@@ -194,6 +211,11 @@ def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> 
                 items[name], marks[name] = content, mark
 
 
+def _lead(one: History, other: History, horizon: int) -> int:
+    """Return 1 if only ``other`` has seen all folded writers, -1 if only ``one``."""
+    return _is_kin(other, horizon) - _is_kin(one, horizon)
+
+
 def _is_kin(history: History, horizon: int) -> bool:
     """Return whether a sibling has seen the last folded writer, and so all of them."""
     return not horizon or horizon in (history.horizon, *history.seen.values())
@@ -215,6 +237,12 @@ def _later(one: WriterShare, other: WriterShare) -> WriterShare:
     return WriterShare(
         latest.began, latest.last, latest.total, spent.spent_at, spent.spent
     )
+
+
+def _has_removed_folded(cell: Cell) -> bool:
+    """Return whether nothing is left of the writers that its sibling has folded."""
+    folded = cell.shares.get(FOLDED)
+    return folded is None or folded.last <= folded.spent_at
 
 
 def _has_counted(history: History, writer: bytes, share: WriterShare) -> bool:
