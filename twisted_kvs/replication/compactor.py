@@ -226,7 +226,7 @@ class Compactor:
     async def _pass(self, goal: Goal, passed_us: int) -> None:
         runtime, passes = self._runtime, self._passes
         self.passes += 1
-        began, examined, compacted = runtime.now(), passes.examined, passes.compacted
+        examined, compacted = passes.examined, passes.compacted
         view, kept_us = self._members.view, self._kept_from_us()
 
         def valid() -> bool:
@@ -236,8 +236,7 @@ class Compactor:
         await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
             # Most keys are blocked by something else; reading them again is useless.
-            took = runtime.now() - began
-            self._next = max(self._next, runtime.now() + VAIN_REST * took)
+            self._next = max(self._next, runtime.now() + VAIN_REST * passes.took_s)
 
     def _ended(self, result: Failure | None) -> None:
         self._running = False

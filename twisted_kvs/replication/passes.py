@@ -30,6 +30,8 @@ RANGE_SHARE = 10
 BEHIND_TURN_S = 0.25
 """How long a pass that is behind may keep the event loop: enough for a batch of 500
 writes on a slow machine."""
+SLICE_S_MAX = 0.5
+"""More does not count for the duration of a pass: the machine was suspended."""
 
 
 class Goal(NamedTuple):
@@ -61,7 +63,9 @@ class Passes:
         """What ``_count_writes`` returned when the pass began."""
         self._visits = 0.0
         self._valid: Callable[[], bool] = lambda: True
-        self._turn_ends = self._slice_began = 0.0
+        self._turn_ends = self._slice_began = self._counted_at = 0.0
+        self.took_s = 0.0
+        """The duration of the last pass."""
         self.stopped = False
         self.done: Goal | None = None
         """Of the last complete pass."""
@@ -100,7 +104,8 @@ class Passes:
         """
         replica, self._valid = self._group.replica, valid
         self._writes, self._visits = self._count_writes(), 0
-        self._turn_ends = self._slice_began = self._runtime.now()
+        self._turn_ends = self._slice_began = self._counted_at = self._runtime.now()
+        self.took_s = 0.0
         # If only time has passed, what the last pass could not remove stays.
         before = self.done if self.done and self.done[:2] == goal[:2] else None
         if before is None:
@@ -190,6 +195,8 @@ class Passes:
         now = self._runtime.now()
         self._fit(now - self._slice_began)
         self._visits += visits
+        self.took_s += min(now - self._counted_at, SLICE_S_MAX)
+        self._counted_at = now
         self._slice_began = now
         return now < self._turn_ends and self._is_behind
 
