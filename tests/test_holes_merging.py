@@ -282,6 +282,20 @@ class FoundTests(RedisCase):
         storm.run([*history, ("refold", 2, 0), ("tally", 874)], brief=True)
         self.assertTrue(storm.events["joins judged"])
 
+    def test_a_node_that_knows_only_of_its_first_removal(self) -> None:
+        """Found by seed 56005093: nothing was kept for it after the second one."""
+        history: list[Op] = [("tally", 0), ("restart", 4), ("advance", 50)]
+        history += [("banish", 0, 0), ("restart", 0), ("banish", 0, 0)]
+        storm = Storm(SETTINGS["brisk"], seed=56005093, nodes=3, k=2, keys=1)
+        self.assertTrue(storm.run(history, brief=True).events["joins judged"])
+
+    def test_a_pause_during_a_pass(self) -> None:
+        """Found by seed 55008541: compaction then rested for nine times as long."""
+        history: list[Op] = [("tally", 664), ("pause", 0, 300), ("tally", 0)]
+        history += [("pause", 0, 4000), ("advance", 2500)]
+        storm = Storm(SETTINGS["brisk and local"], seed=55008541, nodes=2, k=1, keys=1)
+        self.assertEqual(storm.run(history, brief=True).events["rested"], 1)
+
     def test_a_writer_is_folded_because_of_its_twin(self) -> None:
         """Found by seed 52002346: the checker did not excuse that."""
         history: list[Op] = [("tally", 790), ("twin", 3, False), ("tally", 605)]

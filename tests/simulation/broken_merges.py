@@ -114,6 +114,13 @@ MERGES = (
         ".test_a_removal_at_a_proxy_that_never_had_the_value",
     ),
     Mutation(
+        "R16",
+        "an earlier removal counts as the confirmation of a later one",
+        (("theirs.entries[name].n >= view.entries[name].n", "True"),),
+        test="tests.test_holes_merging.FoundTests"
+        ".test_a_node_that_knows_only_of_its_first_removal",
+    ),
+    Mutation(
         "R27",
         "a pass of compaction goes on after the view has changed",
         (("return self._members.view == view and ", "return "),),

@@ -265,10 +265,13 @@ class Members:
 
     def _knows_of_removal(self, name: Name, view: View) -> bool:
         theirs = self.peer(name).view
+        if theirs is None:
+            return False
+        if theirs.removed(name):
+            # After an earlier removal it may have been a member again.
+            return theirs.entries[name].n >= view.entries[name].n
         # A node whose view shares no name with this one has joined another cluster.
-        return theirs is not None and (
-            theirs.removed(name) or not theirs.shares_name(view)
-        )
+        return not theirs.shares_name(view)
 
     def knows_view(self, name: Name) -> bool:
         """Whether the last view of a peer contains all changes that this node knows."""
