@@ -296,6 +296,13 @@ class FoundTests(RedisCase):
         storm = Storm(SETTINGS["brisk and local"], seed=55008541, nodes=2, k=1, keys=1)
         self.assertEqual(storm.run(history, brief=True).events["rested"], 1)
 
+    def test_a_removed_node_has_the_sibling_that_expires(self) -> None:
+        """Found by seed 56005663: the checker looked only at what that node lacked."""
+        history: list[Op] = [("tally", 0), ("mute", 1, 0), ("rollback", 0)]
+        storm = Storm(ORDINARY, seed=56005663, nodes=4, k=3, keys=1)
+        storm.run([*history, ("tally", 135), ("banish", 0, 0)], brief=True)
+        self.assertTrue(storm.events["sealed"])
+
     def test_a_writer_is_folded_because_of_its_twin(self) -> None:
         """Found by seed 52002346: the checker did not excuse that."""
         history: list[Op] = [("tally", 790), ("twin", 3, False), ("tally", 605)]

@@ -99,7 +99,11 @@ class Outdated:
         # For a removed node the others keep neither of these.
         deleted = any(is_plain(e.write) and e.write.value is None for e in missed)
         latest_us = max(self._cluster.latest_us.values())
-        expired = any(EMPTIED < e.write.expires <= latest_us for e in missed)
+        # A seal is unsure of what it has replaced because that had expired.
+        expired = any(
+            e.unsure if e.write.ts < 0 else EMPTIED < e.write.expires <= latest_us
+            for e in missed
+        )
         for other in missed:
             if other.made_at <= self._astray_at.get(name, -1.0):
                 self._revive(copy & other.removed, self._kept_until[name])
