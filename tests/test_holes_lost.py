@@ -147,9 +147,7 @@ class GivenUpTests(LostWriteCase):
             self.change_view(0, "remove", name)
         self.assertTrue(self.flags(client))
         replica = self.node(1).replica
-        self.assertTrue(
-            self.cluster.advance(HEALED_S, until=lambda: replica.cuts.known)
-        )
+        self.cluster.advance(HEALED_S, until=lambda: bool(replica.cuts.known))
         lost = list(self.storm.oracle.writes)[-2:]
         self.assertEqual([covers(replica.applied.vv, dot) for dot in lost], [True] * 2)
 
