@@ -303,6 +303,16 @@ class FoundTests(RedisCase):
         storm.run([*history, ("tally", 135), ("banish", 0, 0)], brief=True)
         self.assertTrue(storm.events["sealed"])
 
+    def test_a_slow_clock_meets_the_horizon_of_a_copy(self) -> None:
+        """Found by seed 532358 of ``--groups``: the checker missed a writer."""
+        history: list[Op] = [("tally", 0), ("batch", 0, 4, 0), ("change", 1, 0)]
+        history += [("carry", 2, 0, 0), ("restart", 4), ("rewind", 4, 1)]
+        history += [("twin", 0, True), ("churn", 0, 1), ("double", 10), ("tally", 0)]
+        history += [("advance", 50), ("rewind", 1, 7200), ("carry", 0, 1, 0)]
+        storm = Storm(SETTINGS["small limits"], seed=532358, nodes=3, k=1, keys=1)
+        storm.run([*history, ("roll", 0, 2, 4000)], brief=True)
+        self.assertTrue(storm.events["returned"])
+
     def test_a_writer_is_folded_because_of_its_twin(self) -> None:
         """Found by seed 52002346: the checker did not excuse that."""
         history: list[Op] = [("tally", 790), ("twin", 3, False), ("tally", 605)]

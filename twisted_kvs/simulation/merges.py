@@ -221,7 +221,7 @@ class Merges:
             for one in filter(self._has_expired, siblings):
                 unsure |= self._entry(one.dot).live
         undone = set[Effect](), self._undone(kept, siblings)
-        for lost, back in (self._outranked(kept), self._too_late(kept), undone):
+        for lost, back in (self._outranked(kept), self._too_late(kept, known), undone):
             unsure |= lost | back
             removed -= back
         return Bounds(live - removed - unsure, live - removed)
@@ -256,8 +256,14 @@ class Merges:
                     back.add(effect)
         return lost, back
 
-    def _too_late(self, known: Sequence[Booking]) -> tuple[set[Effect], set[Effect]]:
-        """Return what may be ignored, and come back, when history was dropped (R34)."""
+    def _too_late(
+        self, known: Sequence[Booking], named: Sequence[Booking]
+    ) -> tuple[set[Effect], set[Effect]]:
+        """
+        Return what may be ignored, and come back, when history was dropped (R34).
+
+        :param named: these, and what was given up; its writers are in its copies (R28).
+        """
         lost, back = set[Effect](), set[Effect]()
         outdated, set_back = self.outdated, self._cluster.set_back
         # It takes a seal or another write to drop history.
@@ -269,7 +275,8 @@ class Merges:
             missed = entry.missed.intersection(known) if late or revivable else set()
             for other in missed:
                 back |= entry.live & other.removed & revivable
-            if late and self._has_many_writers([other.write for other in missed]):
+            before = entry.missed.intersection(named) if late else ()
+            if self._has_many_writers([other.write for other in before]):
                 # A copy (R28) also stands for the writes that were given up.
                 others = {one.write for one in known if one is not entry}
                 lost |= {e for e in entry.added if e.origin not in others}
