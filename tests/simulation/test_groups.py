@@ -112,6 +112,14 @@ class MoveTests(ExcuseCase):
             self.fail(violation)
         self.assertEqual(storm.events["moved"], 2)
 
+    def test_a_write_is_sent_again_in_the_same_microsecond(self) -> None:
+        """Found by seed 540516: the checker took it for a renewal."""
+        history: list[Op] = [("batch", 1, 2, 0), ("batch", 0, 3, 0), ("roll", 2, 2, 5)]
+        storm = Storm(ORDINARY, seed=540516, nodes=4, k=1, keys=1)
+        storm.run([*history, ("carry", 0, 0, 0)])
+        first, _, again, *_ = storm.oracle.by_key["k0"]
+        self.assertEqual((first.value, first.ts), (again.value, again.ts))
+
     def test_a_successor_that_does_not_hear_the_replica(self) -> None:
         """Found by seed 200886: after 3 s it served without any data."""
         self.start(3, k=1)

@@ -15,6 +15,7 @@ from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.node import Node
 
+from .cluster import STEP_S
 from .one_redis import FOREVER, LIFE_S, Words
 from .oracle import Oracle, Write, covered, joined, shown_of, twins
 
@@ -52,7 +53,9 @@ class Renewals:
         oracle = self._oracle
         writes = oracle.by_key.get(write.key, [])
         had = [one for one in writes if twins(one, write) and covered(one, vv)]
-        if not had:
+        # A client that sends its write again may get the same microsecond.
+        is_new = oracle.latest_us() - write.ts <= STEP_S * 1e6
+        if not had or (is_new and all(one.expires == write.expires for one in had)):
             self._demand_no_renewal(write, writes)
             return
         oracle.renewals.add(write.dot)
