@@ -477,6 +477,15 @@ RULES = (
                 "self.of(peer) for peer in",
             ),
         ),
+        test="tests.simulation.test_deletes.GrowthTests"
+        ".test_no_marker_before_all_have_said_that_they_know_it",
+    ),
+    Mutation(
+        "R20",
+        "a node only pulls for a marker that it does not know",
+        (("if has_marker(missing):", "if has_marker({}):"),),
+        test="tests.simulation.test_deletes.GrowthTests"
+        ".test_a_read_asks_for_a_marker_that_its_node_does_not_know",
     ),
     Mutation(
         "R20",

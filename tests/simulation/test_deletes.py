@@ -517,6 +517,33 @@ class GrowthTests(DeleteCase):
         self.cluster.advance(REST_S)
         self.assertEqual(len(self.values("k")), 1)
 
+    def marked_for_two(self):
+        """Return a client with a marker that the third node does not know."""
+        self.start(3)
+        client = self.client()
+        client.put(self.names[0], "k", "known")
+        self.cluster.advance(1)
+        replica = self.node(0).replica
+        retired = replica.durable.retired.retire({replica.actor: 1})
+        for node in map(self.node, (0, 1)):
+            node.replica.retire(retired)
+            node.replica.share(retired.head)
+            self.cluster.wait(node.committer.durable(node.replica.last_commit))
+        client.get(self.names[0], "k")
+        self.assertTrue(has_marker(self.node(2).tokens.decode(client.token).vector))
+        return client
+
+    def test_a_read_asks_for_a_marker_that_its_node_does_not_know(self) -> None:
+        """Seed 612806: a twin had confirmed the generation."""
+        client = self.marked_for_two()
+        self.assertEqual(client.get(self.names[2], "k"), "known")
+        self.assertFalse(client.stale)
+
+    def test_a_write_asks_for_a_marker_that_its_node_does_not_know(self) -> None:
+        client = self.marked_for_two()
+        self.assertEqual(client.put(self.names[2], "k", "next").status, 200)
+        self.assertFalse(client.stale)
+
     def test_generations_are_told_although_both_retired_the_same(self) -> None:
         """
         Found by a search: two sides of a cut retire the same actors in other steps.

@@ -3,7 +3,8 @@ Fetches writes that a client has seen and this node lacks, before the answer (R1
 
 The client's payload names these writes.  This node pulls them from the nodes that made
 them, and after ``causal_read_spread_s`` from all other live replicas in parallel.
-Requests share pulls.
+Requests share pulls.  For a marker that this node does not know, it gossips with these
+nodes first, because pulls bring no retired actors (R20).
 
 If no node has a write, this node remembers that for ``lost_dots_s``, so that a lost
 write delays one read and not all (hole H12).
@@ -12,8 +13,9 @@ write delays one read and not all (hole H12).
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
@@ -24,7 +26,10 @@ from twisted_kvs.core.causality import (
     actor_name,
     missing_actors,
 )
+from twisted_kvs.core.errors import DiskFull
+from twisted_kvs.core.retiring import has_marker
 from twisted_kvs.replication.deltas import Pulls
+from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.group import Group
 
 LOST_ACTORS_MAX = 4096
@@ -34,12 +39,19 @@ class CausalFetch:
     """Pulls missing writes for reads, and for PUTs, which answer either 201 or 200."""
 
     def __init__(
-        self, runtime: Runtime, members: Members, group: Group, *, pulls: Pulls
+        self,
+        runtime: Runtime,
+        members: Members,
+        group: Group,
+        *,
+        pulls: Pulls,
+        exchanges: Exchanges,
     ) -> None:
         self.runtime = runtime
         self.members = members
         self.group = group
         self.pulls = pulls
+        self._exchanges = exchanges
         self._lost: dict[Actor, tuple[int, float]] = {}
         """The first counter that no node could send, and until when to believe that."""
         self.fetches = 0
@@ -52,7 +64,7 @@ class CausalFetch:
         limit = min(settings.causal_read_s, left)
 
         def missing() -> VersionVector:
-            return self.group.replica.lacks(key, vector)
+            return self.group.replica.lacks(key, self._expanded(vector))
 
         if limit > 0:
             await self._wait(_Fetch(self, missing, limit, timeout_means_lost=True))
@@ -63,9 +75,8 @@ class CausalFetch:
         left = deadline - settings.answer_reserve_s - self.runtime.now()
 
         def missing() -> VersionVector:
-            return (
-                replica.lacks(key, vector) if replica.applied_lacks(key, vector) else {}
-            )
+            full = self._expanded(vector)
+            return replica.lacks(key, full) if replica.applied_lacks(key, full) else {}
 
         if left > 0:
             limit = min(settings.put_wait_s, left)
@@ -77,6 +88,21 @@ class CausalFetch:
             await fetch.run()
         finally:
             fetch.stop()
+
+    def _expanded(self, vector: VersionVector) -> VersionVector:
+        return self.group.replica.durable.retired.unpack(vector)
+
+    def ask(self, peer: Name, missing: VersionVector) -> Deferred[bool]:
+        """Ask a peer for what is missing; fires as ``Pulls.pull`` does."""
+        if has_marker(missing):
+            return ensureDeferred(self._learn_markers(peer))
+        return self.pulls.pull(peer, connect_s=self.runtime.settings.connect_s)
+
+    async def _learn_markers(self, peer: Name) -> bool:
+        await self._exchanges.start(peer)
+        with suppress(DiskFull):
+            await self.group.committer.durable(self.group.replica.last_commit)
+        return await self.ask(peer, {})
 
     def obtainable(self, missing: VersionVector) -> VersionVector:
         """
@@ -172,9 +198,7 @@ class _Fetch:
         if self._members.skipped(name):
             return
         self._waiting += 1
-        connect_s = self._runtime.settings.connect_s
-        pulling = self._owner.pulls.pull(name, connect_s=connect_s)
-        pulling.addCallback(self._answered, name)
+        self._owner.ask(name, self._missing()).addCallback(self._answered, name)
 
     def _ask_all(self) -> None:
         if self._done.called or self._asked_all:

@@ -271,6 +271,8 @@ class ReadRequests:
             await self._pace.turn()
         if replica.lacks(key, payload.vector):
             await self._fetch.for_read(key, payload.vector, request.deadline)
+            payload = replica.durable.expand(payload)
+            request = msgspec.structs.replace(request, payload=payload)
             missing = replica.lacks(key, payload.vector)
             answer = await self._read_where_it_is(request, missing) if missing else None
             if answer is not None:

@@ -128,11 +128,12 @@ class Watches:
         if following.since not in {"", NOW}:
             self._tokens.read_checkpoint(following.since, prefix=following.prefix)
         payload = self.group.replica.durable.expand(payload)
-        watch = Watch(self, following, payload, ends=ends)
         await self._forwarder.ready()
         if self.serves and self.group.replica.lacks("", payload.vector):
             deadline = self.runtime.now() + self.runtime.settings.request_s
             await self._fetch.for_read("", payload.vector, deadline)
+            payload = self.group.replica.durable.expand(payload)
+        watch = Watch(self, following, payload, ends=ends)
         if not await watch.begin():
             raise NotServing("no replica has what this reader has received; try again")
         self.readers.add(watch)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
@@ -192,6 +193,8 @@ class WriteRequests:
             if self._execution.lacks(request):
                 wait = self._fetch.for_read if request.judges else self._fetch.for_write
                 await wait(request.key, request.payload.vector, request.deadline)
+                payload = self._group.replica.durable.expand(request.payload)
+                request = replace(request, payload=payload)
             if request.conditional and self._execution.names_unknown(request):
                 await self._recency.pull_from(self._group.serving_peers(), request)
         executing = self.gathering.execute(request)
