@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
+from pathlib import Path
 
 from .load import (
     LAST_PAYLOAD,
@@ -18,6 +21,7 @@ from .load import (
     key_name,
     put,
     run,
+    run_at_once,
 )
 from .observing import children, cpu_s, median, pss_bytes
 from .pairs import Pairs, alternate
@@ -38,7 +42,7 @@ class Plan:
 
     groups: tuple[int, ...] = (2, 4)
     turns: int = 5
-    seconds: float = 0.8
+    seconds: float = 1.0
     """Of a run over HTTP.  redis-benchmark gets twice as long: it ends late."""
     rest_s: float = 6.0
     """How long the machines settle, and how long they are then observed."""
@@ -55,6 +59,13 @@ class Machine(Node):
 
     def cpu_s(self) -> float:
         return sum(map(cpu_s, self.pids()))
+
+    def keep_to(self, cores: list[int]) -> None:
+        """Let all threads of all processes run on these cores only."""
+        for pid in self.pids():
+            for thread in Path(f"/proc/{pid}/task").iterdir():
+                with suppress(ProcessLookupError):
+                    os.sched_setaffinity(int(thread.name), cores)
 
     def fill(self, keys: list[str]) -> str:
         """Write keys of any slots; return a payload that covers them."""
@@ -165,13 +176,38 @@ def _compare(
 ) -> Iterator[Row]:
     """:param orders: by groups, way and connections in all."""
     outcomes = alternate(orders, plan.turns)
-    reference = outcomes.pop((1, "direct", CONNECTIONS))
+    one = 1, "direct", CONNECTIONS
+    reference = outcomes.pop(one)
     for (groups, way, connections), measured in outcomes.items():
-        at_most = DIRECT_AT_MOST if way == "direct" else PUBLIC_AT_MOST
-        yield Pairs(measured, reference, "one group").cpu(
-            f"groups.{groups}.{what.lower().replace(' ', '_')}_{way}_{connections}",
-            f"{what}, {groups} groups, "
-            f"{'directly' if way == 'direct' else 'at one port'}, "
-            f"{connections} connections",
-            at_most=at_most if connections == CONNECTIONS * groups else None,
-        )
+        name = f"groups.{groups}.{what.lower().replace(' ', '_')}_{way}_{connections}"
+        how = "directly" if way == "direct" else "at one port"
+        load = f"{what}, {groups} groups, {how}, {connections} connections"
+        if connections == CONNECTIONS * groups:
+            pairs = _side_by_side(orders[groups, way, connections], orders[one], plan)
+            at_most = DIRECT_AT_MOST if way == "direct" else PUBLIC_AT_MOST
+            yield pairs.cpu(name, load, at_most=at_most)
+        pairs = Pairs(measured, reference, "one group")
+        yield pairs.rate(f"{name}_rate", f"rate of {load}")
+
+
+def _side_by_side(order: Order, reference: Order, plan: Plan) -> Pairs:
+    """
+    Load two machines at the same time, on the same cores; the generators have others.
+
+    On a shared core, each reply wakes the generator, which interrupts the server.  One
+    group alone never meets that, because it leaves a core free.
+    """
+    servers = *order.servers, *reference.servers
+    machines = [server for server in servers if isinstance(server, Machine)]
+    cores = sorted(os.sched_getaffinity(0))
+    half = len(cores) // 2
+    try:
+        os.sched_setaffinity(0, cores[:half] or cores)
+        for machine in machines:
+            machine.keep_to(cores[half:])
+        turns = [run_at_once(reference, order) for _ in range(plan.turns)]
+    finally:
+        os.sched_setaffinity(0, cores)
+        for machine in machines:
+            machine.keep_to(cores)
+    return Pairs([turn[1] for turn in turns], [turn[0] for turn in turns], "one group")

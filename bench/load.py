@@ -17,7 +17,8 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
 from pathlib import Path
 from resource import RUSAGE_CHILDREN, getrusage
 
@@ -115,6 +116,23 @@ def run(order: Order) -> Outcome:
     return stop()
 
 
+def run_at_once(*orders: Order) -> list[Outcome]:
+    """Run loads of one kind at the same time; each must have servers of its own."""
+    first, commands = orders[0], 0
+    if isinstance(first.request, str):
+        # The same number of commands takes about the same time.
+        per_s = run(replace(first, seconds=first.warm_s)).per_s
+        commands = math.ceil(per_s * first.seconds / len(orders))
+
+    def one(order: Order) -> Outcome:
+        if isinstance(order.request, str):
+            return _redis_benchmark(order, order.request, commands)
+        return run(order)
+
+    with ThreadPoolExecutor(len(orders)) as pool:
+        return list(pool.map(one, orders))
+
+
 def fill(node: Node, keys: int = 10_000) -> None:
     """Write so many keys to a node, in batches."""
     rng = random.Random(0)
@@ -151,7 +169,8 @@ def start(order: Order, requests: Sequence[bytes] = ()) -> Callable[[], Outcome]
     :returns: a function that stops it, to be called after the time of the order.
     """
     server, shares = order.servers[0], Share.all_of(order.groups)
-    files = [server.sandbox.directory / f"requests-{one.number}" for one in shares]
+    stem = f"requests-{server.address.port}"
+    files = [server.sandbox.directory / f"{stem}-{one.number}" for one in shares]
     for share, file in zip(shares, files, strict=True):
         file.write_bytes(b"\0".join(requests or prepare(order, share)))
     host, port = server.address
