@@ -9,6 +9,7 @@ from twisted_kvs.core.compaction import RANGE_VALUE_BYTES_MAX
 from twisted_kvs.core.messages import HelloAnswer
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.retiring import Retired, has_marker
+from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.storage.api import Cursor
 from twisted_kvs.web.status_api import describe
 
@@ -517,7 +518,7 @@ class GrowthTests(DeleteCase):
         self.cluster.advance(REST_S)
         self.assertEqual(len(self.values("k")), 1)
 
-    def marked_for_two(self):
+    def marked_for_two(self) -> Client:
         """Return a client with a marker that the third node does not know."""
         self.start(3)
         client = self.client()
@@ -540,6 +541,7 @@ class GrowthTests(DeleteCase):
         self.assertFalse(client.stale)
 
     def test_a_write_asks_for_a_marker_that_its_node_does_not_know(self) -> None:
+        """Else it would not come after what its client has read."""
         client = self.marked_for_two()
         self.assertEqual(client.put(self.names[2], "k", "next").status, 200)
         self.assertFalse(client.stale)
