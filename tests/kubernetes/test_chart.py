@@ -67,6 +67,8 @@ class ChartTests(KubernetesCase):
             self.upgrade("env.KVS_STREAMS_MAX=500")
         with self.step("3 -> 4 nodes with groups", nodes=4):
             self.upgrade("nodes=4")
+        refused = self.assertRaises(FailTest, self.upgrade, "nodes=3,replicas=1")
+        self.assertIn("nodes: got 3, expected at least 4", str(refused))
         with self.step("4 -> 3 nodes with groups", nodes=3):
             self.upgrade("nodes=3")
 

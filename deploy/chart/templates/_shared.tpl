@@ -63,13 +63,20 @@ redis-{{ $n }}: {{ add 6379 $n }}
 {{- toYaml $resources }}
 {{- end }}
 
-{{/* Refuses fewer groups than the pods have, with which none would start. */}}
+{{/*
+Refuses fewer groups than the pods have, with which none would start, and to stop so many
+pods that they could be all replicas of a group.
+*/}}
 {{- define "kvs.checkGroups" -}}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- range $container := dig "spec" "template" "spec" "containers" list $installed }}
 {{- range $container.env }}
 {{- if and (eq .name "KVS_GROUPS") (gt (int .value) (int $.Values.groups)) }}
 {{- fail (printf "groups: got %v, expected at least %s: groups cannot be joined. If no pod has split its store yet, use helm rollback" $.Values.groups .value) }}
+{{- end }}
+{{- $least := add1 (sub $installed.spec.replicas $.Values.replicas) }}
+{{- if and (eq .name "KVS_GROUPS") (gt (int .value) 1) (lt (int64 $.Values.nodes) $least) }}
+{{- fail (printf "nodes: got %v, expected at least %d: all replicas of a group could stop at once. First run kvs remove for the surplus pods, then kubectl scale" $.Values.nodes $least) }}
 {{- end }}
 {{- end }}
 {{- end }}
