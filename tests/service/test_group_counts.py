@@ -81,6 +81,14 @@ class DisagreementTests(MachinesCase):
                 asked.ask("GET", "/kvs/status").fields["view"], [asked.name]
             )
 
+    def test_adding_the_port_of_a_group(self) -> None:
+        """The refusal says which port to name."""
+        asked, new = self.machine(2), self.machine(2)
+        path = "/kv-store/update_view?type=add"
+        reply = asked.ask("PUT", path, {"ip_port": f"{new.host}:{PORT + 1}"})
+        self.assertEqual(reply.status, 400)
+        self.assertIn("name the IPPORT of its machine", reply.fields["msg"])
+
     def test_adding_nothing(self) -> None:
         """If no machine answers, the refusal says that."""
         path = "/kv-store/update_view?type=add"

@@ -103,8 +103,13 @@ class GroupCounts:
         """Fail with why a node was not added: its number of groups, if that differs."""
 
         def refuse(count: int | None) -> Never:
-            if count is None or count == self.share.groups:
+            if count is None or count == self.share.groups == 1:
                 refused.raiseException()
+            if count == self.share.groups:
+                raise BadRequest(
+                    f"{refused.value} (if {name} is the port of one group, name the "
+                    "IPPORT of its machine)"
+                )
             raise BadRequest(
                 f"{name} cannot be added: {self.explain(name, count)}; all machines "
                 "need the same number"
