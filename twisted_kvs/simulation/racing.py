@@ -208,7 +208,9 @@ class Racing:
         if not isinstance(call.reply, RefusedCommand):
             return
         # After a write, a command may share the error of a condition or an increment.
-        shared = [*dropwhile(only_reads, pipeline)] if self.is_updated() else []
+        # Its node alone decides that, whichever release the others have (R29).
+        joins = process.node.protocol.speaks >= STEPS_PROTOCOL
+        shared = [*dropwhile(only_reads, pipeline)] if joins else []
         shares = call in shared and not all(
             is_plain(one) or renews(one.commands[0]) for one in shared
         )
