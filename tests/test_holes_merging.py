@@ -393,6 +393,15 @@ class FoundTests(RedisCase):
             self.fail(violation)
         self.assertTrue(storm.events["sealed"])
 
+    def test_a_process_goes_on_after_its_actor_has_retired(self) -> None:
+        """Found by seed 486810012: it was folded, and its increment was ignored."""
+        history: list[Op] = [("banish", 1, 0), ("banish", 0, 1), ("reset", 3, 0)]
+        history += [("advance", 700), ("tally", 0), ("banish", 0, 0), ("reset", 0, 0)]
+        history += [("pause", 0, 1100), ("race", 141, 0, False), ("spoil", 50)]
+        storm = Storm(SETTINGS["small limits"], seed=486810012, nodes=2, k=2, keys=2)
+        storm.run([*history, ("revenant", 0, 0), ("banish", 0, 1)])
+        self.assertTrue(storm.events["given up"])
+
 
 class GrowthTests(MergingCase):
     """What a counter stores."""

@@ -114,6 +114,13 @@ MERGES = (
         ".test_a_removal_at_a_proxy_that_never_had_the_value",
     ),
     Mutation(
+        "R34",
+        "a process that still runs is folded",
+        (("for a in done if not self._may_run(a)}", "for a in done}"),),
+        test="tests.test_holes_merging.FoundTests"
+        ".test_a_process_goes_on_after_its_actor_has_retired",
+    ),
+    Mutation(
         "R16",
         "an earlier removal counts as the confirmation of a later one",
         (("theirs.entries[name].n >= view.entries[name].n", "True"),),

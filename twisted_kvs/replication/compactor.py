@@ -24,6 +24,7 @@ from twisted_kvs.core.causality import (
     Actor,
     Name,
     VersionVector,
+    actor_name,
     both_actors,
     leq,
     meet,
@@ -179,11 +180,21 @@ class Compactor:
         return self._passed_us() - int(self._runtime.settings.removed_dial_s * 1e6)
 
     def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
-        """Return the processes whose actors are retired, and stable here."""
+        """Return the processes that have ended; their actors are retired and stable."""
         applied = self._group.replica.applied
         done = meet(applied.retired.entries(applied.retired.head), stable_vv)
         writing = {writer_of(a) for a, n in applied.vv.items() if done.get(a, 0) < n}
-        return {writer_of(actor) for actor in done} - writing
+        return {writer_of(a) for a in done if not self._may_run(a)} - writing
+
+    def _may_run(self, actor: Actor) -> bool:
+        """Whether the process of a retired actor may go on: its node was removed."""
+        name, members = actor_name(actor), self._members
+        if name == members.me:
+            return actor in both_actors(self._group.replica.actor)
+        if name not in members.peers and name not in members.unaware():
+            return False
+        present = self._group.of(name).actor
+        return present is None or actor in both_actors(present)
 
     def _retire(self, stable_vv: VersionVector) -> None:
         """
