@@ -90,6 +90,10 @@ class ChartTests(KubernetesCase):
     def install(self, *options: str) -> None:
         image = f"--set=image={IMAGE}"
         self.command("helm", "install", "kvs", CHART, image, *options, *WAIT)
+        # DNS may remember for 30 s that there was no such pod.
+        host = f"kvs-0.kvs.{self.namespace}.svc"
+        look_up = f"python3 -c \"import socket; print(socket.gethostbyname('{host}'))\""
+        self.wait_until("the pod has its name", lambda: self.in_pod(look_up))
 
     def upgrade(self, value: str) -> None:
         change = ("--reuse-values", f"--set={value}")
