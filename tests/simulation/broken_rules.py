@@ -361,9 +361,8 @@ RULES = (
         "a read does not wait for the writes that its payload names",
         (
             (
-                "await self._fetch.for_read(key, payload.vector, request.deadline)\n"
-                "            missing",
-                "missing",
+                "await self._fetch.for_read(key, payload.vector, request.deadline)",
+                "assert payload",
             ),
         ),
     ),
