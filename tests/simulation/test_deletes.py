@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import ensureDeferred
+
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Actor, Name, VersionVector
 from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.compaction import RANGE_VALUE_BYTES_MAX
 from twisted_kvs.core.messages import HelloAnswer
 from twisted_kvs.core.names import parse_name
+from twisted_kvs.core.requests import Following
 from twisted_kvs.core.retiring import Retired, has_marker
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.storage.api import Cursor
@@ -545,6 +548,20 @@ class GrowthTests(DeleteCase):
         client = self.marked_for_two()
         self.assertEqual(client.put(self.names[2], "k", "next").status, 200)
         self.assertFalse(client.stale)
+
+    def test_a_delete_with_such_a_marker_finds_nothing(self) -> None:
+        """If its node took the marker for missing writes, it would delete blindly."""
+        client = self.marked_for_two()
+        self.assertEqual(client.delete(self.names[2], "other").status, 404)
+
+    def test_the_feed_asks_for_a_marker_that_its_node_does_not_know(self) -> None:
+        """Else its pages would pass the marker on as an actor."""
+        token, node = self.marked_for_two().token, self.node(2)
+        opening = node.watches.open(Following(), node.tokens.decode(token), ends=True)
+        watch = self.cluster.wait(ensureDeferred(opening))
+        page = self.cluster.wait(ensureDeferred(watch.next()))
+        assert page is not None
+        self.assertFalse(has_marker(page.payload.vector))
 
     def test_generations_are_told_although_both_retired_the_same(self) -> None:
         """
