@@ -10,7 +10,7 @@ from __future__ import annotations
 from binascii import crc_hqx
 from typing import NamedTuple
 
-from .core.databases import database_and_name
+from .core.databases import FIRST_PLAIN, database_and_name
 
 SLOTS = 16384
 COUNTS = (1, 2, 4, 8, 16)
@@ -30,7 +30,8 @@ def slot_of(name: bytes) -> int:
 
 def slot_of_key(key: str) -> int:
     """Return the slot of a stored key: that of its name, in any database (R35)."""
-    return slot_of(database_and_name(key)[1])
+    # Each request pays for this, and most keys are their own name.
+    return slot_of(key.encode() if key >= FIRST_PLAIN else database_and_name(key)[1])
 
 
 class Share(NamedTuple):

@@ -98,7 +98,7 @@ class GroupParts:
         # Most requests have one token as ``glue`` has made it.  If its own part is of
         # this cluster, the others are not verified: each would cost a tenth of a GET.
         found = self._around_own(",".join(tokens))
-        if found is None or found[2] is None:
+        if found is None or (found[2] is None and found.string):
             found = self._around_own(self.glue(self.cut(tokens)))
             assert found is not None
         before, own, after = found.groups()
