@@ -44,11 +44,14 @@ class Plan:
     turns: int = 5
     seconds: float = 1.0
     """Of a run over HTTP.  redis-benchmark gets twice as long: it ends late."""
+    together_s: float = 5.0
+    """Of a run for the CPU time.  Short ones count too little for a machine with many
+    connections: it has begun their requests before."""
     rest_s: float = 6.0
     """How long the machines settle, and how long they are then observed."""
 
 
-QUICK = Plan(groups=(2,), turns=1, seconds=0.5, rest_s=0.5)
+QUICK = Plan(groups=(2,), turns=1, seconds=0.5, together_s=0.5, rest_s=0.5)
 
 
 class Machine(Node):
@@ -197,6 +200,7 @@ def _side_by_side(order: Order, reference: Order, plan: Plan) -> Pairs:
     On a shared core, each reply wakes the generator, which interrupts the server.  One
     group alone never meets that, because it leaves a core free.
     """
+    orders = [replace(one, seconds=plan.together_s) for one in (reference, order)]
     servers = *order.servers, *reference.servers
     machines = [server for server in servers if isinstance(server, Machine)]
     cores = sorted(os.sched_getaffinity(0))
@@ -205,7 +209,7 @@ def _side_by_side(order: Order, reference: Order, plan: Plan) -> Pairs:
         os.sched_setaffinity(0, cores[:half] or cores)
         for machine in machines:
             machine.keep_to(cores[half:])
-        turns = [run_at_once(reference, order) for _ in range(plan.turns)]
+        turns = [run_at_once(*orders) for _ in range(plan.turns)]
     finally:
         os.sched_setaffinity(0, cores)
         for machine in machines:

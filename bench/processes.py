@@ -121,8 +121,9 @@ class Sandbox:
                 stderr=None if piped else output,
                 cwd=self.directory,
                 env=environ,
-                # An interrupt is for the run; it ends the others itself.
-                start_new_session=True,
+                # An interrupt is for the run; it ends the others itself.  No session:
+                # some kernels share a core among sessions first, others among threads.
+                process_group=0,
             )
         self._running.append(process)
         return process
