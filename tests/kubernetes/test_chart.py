@@ -71,6 +71,10 @@ class ChartTests(KubernetesCase):
         self.assertIn("nodes: got 3, expected at least 4", str(refused))
         with self.step("4 -> 3 nodes with groups", nodes=3):
             self.upgrade("nodes=3")
+        # Replicas that the same update adds have no data yet.
+        self.kubectl("scale", "statefulset/kvs", "--replicas=6")
+        refused = self.assertRaises(FailTest, self.upgrade, "nodes=3,replicas=5")
+        self.assertIn("nodes: got 3, expected at least 4", str(refused))
 
     def test_installed_again(self) -> None:
         """Secrets that were given are used, and outlive the release like its data."""

@@ -70,11 +70,15 @@ pods that they could be all replicas of a group.
 {{- define "kvs.checkGroups" -}}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- range $container := dig "spec" "template" "spec" "containers" list $installed }}
+{{- $copies := $.Values.replicas }}
+{{- range $container.env }}
+{{- if eq .name "K" }}{{ $copies = min $copies .value }}{{ end }}
+{{- end }}
 {{- range $container.env }}
 {{- if and (eq .name "KVS_GROUPS") (gt (int .value) (int $.Values.groups)) }}
 {{- fail (printf "groups: got %v, expected at least %s: groups cannot be joined. If no pod has split its store yet, use helm rollback" $.Values.groups .value) }}
 {{- end }}
-{{- $least := add1 (sub $installed.spec.replicas $.Values.replicas) }}
+{{- $least := add1 (sub $installed.spec.replicas $copies) }}
 {{- if and (eq .name "KVS_GROUPS") (gt (int .value) 1) (lt (int64 $.Values.nodes) $least) }}
 {{- fail (printf "nodes: got %v, expected at least %d: all replicas of a group could stop at once. First run kvs remove for the surplus pods, then kubectl scale" $.Values.nodes $least) }}
 {{- end }}
