@@ -114,4 +114,10 @@ STEPS = (
         (("not (new.is_seal or lapsed or is_second)", "not (lapsed or is_second)"),),
         test="tests.resp.test_notifications.EventTests.test_a_deletion_is_told_once",
     ),
+    Mutation(
+        "R22",
+        "the copy of a request that wrote nothing is executed again",
+        (("self._unwritten.get(options.id)", "self._unwritten.get('')"),),
+        test="tests.requests.test_copies.CopyTests.test_commands",
+    ),
 )

@@ -34,6 +34,11 @@ def forwarding_id(boot_id: int, number: int) -> str:
     return f" {boot_id:x}.{number}"
 
 
+def is_forwarding_id(request_id: str) -> bool:
+    """Return whether a node has made an id, which it then uses for one request."""
+    return request_id.startswith(" ")
+
+
 class ExecutedRequests:
     """The requests that one node knows, by id and by their first version."""
 
@@ -82,7 +87,7 @@ class ExecutedRequests:
             self._indexed.setdefault(actor, {})[counter] = known
 
     def _keep_for_a_while(self, request: Executed) -> None:
-        forwarded = request.id.startswith(" ")
+        forwarded = is_forwarding_id(request.id)
         keep_s = FORWARDED_S if forwarded else CLIENTS_S
         self._ends[forwarded].append((self._now + keep_s, request))
 

@@ -33,7 +33,9 @@ from twisted_kvs.core.errors import (
     SlowDisk,
     StorageFull,
 )
+from twisted_kvs.core.executed import is_forwarding_id
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.recent import Recent
 from twisted_kvs.core.requests import (
     WRITES_MAX,
     Executed,
@@ -57,6 +59,11 @@ from .reads import ReadRequests
 from .request import KeyRequest
 
 Arrived: TypeAlias = tuple[KeyRequest, Deferred[Result]]
+_Verdict: TypeAlias = tuple[Executed | KVSError | None, list[bytes]]
+"""Why a request writes nothing, and the replies of its steps."""
+UNWRITTEN_BYTES_MAX = 2**20
+_VERDICT_BYTES, _REPLY_BYTES = 500, 50
+"""About what these take in memory, beside the text of replies."""
 
 
 class Execution:
@@ -84,6 +91,9 @@ class Execution:
         self._minting = minting
         self._open: OpenBatch | None = None
         """What the next request may join; None outside of ``execute``."""
+        self._unwritten: Recent[str, _Verdict] = Recent(UNWRITTEN_BYTES_MAX, size=_size)
+        """Forwarded requests that wrote nothing, by id.  A copy must not write: the
+        client may have got the first answer (R22)."""
 
     def lacks(self, request: KeyRequest) -> bool:
         """Whether writes are missing that the result of a request depends on."""
@@ -124,6 +134,11 @@ class Execution:
             self._close()
         digest = _digest(request) if options.id else b""
         found: Executed | KVSError | None = self.find(request) if options.id else None
+        unique = left is not None and is_forwarding_id(options.id)
+        if unique and found is None and (verdict := self._unwritten.get(options.id)):
+            self._close()
+            self._settle(request, *verdict).chainDeferred(result)
+            return
         if isinstance(found, Executed) and found.digest != digest:
             found = IdempotencyMismatch(
                 "this Idempotency-Key belongs to another request; use a new one"
@@ -139,6 +154,8 @@ class Execution:
             replies = accepted.replies
         else:
             replies = found.replies if isinstance(found, Executed) else None
+        if unique and (isinstance(found, KVSError) or (options.steps and not found)):
+            self._unwritten.put(options.id, (found, replies or []))
         # This may start a commit, and that may find the disk full.
         self._close()
         self._settle(request, found, replies or []).chainDeferred(result)
@@ -341,25 +358,30 @@ class Execution:
 
         durable = self._group.committer.durable(replica.last_commit)
         settled: Deferred[Result] = durable.addCallbacks(
-            lambda _: ensureDeferred(settle()), _rolled_back
+            lambda _: ensureDeferred(settle()), self._rolled_back
         )
         limit_s = self._runtime.settings.request_s
         return settled.addTimeout(limit_s, self._runtime.clock, too_slow)
 
+    def _rolled_back(self, failure: Failure) -> Failure:
+        failure.trap(DiskFull)
+        # They may have been judged by writes that no longer exist.
+        self._unwritten.clear()
+        return Failure(StorageFull(str(failure.value)))
+
+
+def _size(_: str, verdict: _Verdict) -> int:
+    return _VERDICT_BYTES + sum([_REPLY_BYTES + len(reply) for reply in verdict[1]])
+
 
 def _digest(request: KeyRequest) -> bytes:
     """Hash what a request writes; only needed if its client has chosen the id."""
-    if request.options.id.startswith(" "):
+    if is_forwarding_id(request.options.id):
         return b""
     # Not whole steps: their token, and the limits of their node, may differ next time.
     commands = [step.commands for step in request.options.steps]
     packed = msgspec.msgpack.encode((request.operation, request.writes, *commands))
     return hashlib.blake2b(packed, digest_size=16).digest()
-
-
-def _rolled_back(failure: Failure) -> Failure:
-    failure.trap(DiskFull)
-    return Failure(StorageFull(str(failure.value)))
 
 
 def too_slow(_: object, limit_s: float) -> Failure:
