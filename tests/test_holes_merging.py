@@ -9,6 +9,7 @@ from __future__ import annotations
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.redis_case import RedisCase
+from twisted_kvs.core.versions import visible
 from twisted_kvs.simulation.faults import Op
 from twisted_kvs.simulation.histories import ORDINARY, SETTINGS
 from twisted_kvs.simulation.storm import Storm
@@ -401,6 +402,13 @@ class FoundTests(RedisCase):
         storm = Storm(SETTINGS["small limits"], seed=486810012, nodes=2, k=2, keys=2)
         storm.run([*history, ("revenant", 0, 0), ("banish", 0, 1)])
         self.assertTrue(storm.events["given up"])
+
+    def test_siblings_that_were_compacted_before_they_met(self) -> None:
+        """Found by seed 446563464: the guarantees did not say that they stay."""
+        storm = Storm(ORDINARY, seed=446563464, nodes=2, k=2, keys=1)
+        storm.run([("divorce", 0, 0), ("halve", 0), ("divorce", 0, 0)])
+        chain = storm.cluster.disks[storm.names[0]].versions("m.set")
+        self.assertEqual((len(chain), visible(chain)), (2, None))
 
 
 class GrowthTests(MergingCase):

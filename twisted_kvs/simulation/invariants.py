@@ -66,6 +66,18 @@ class Invariants:
         self._seen: dict[tuple[object, ...], frozenset[Dot]] = {}
         """By VV, cuts and foreign keys: the live versions of a replica with these."""
         self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
+        self._forgotten_among: dict[Dot, set[Dot]] = {}
+        """For each version that has lost its past: the siblings at that moment."""
+
+    def forgot_apart(self, chain: Antichain) -> bool:
+        """Return whether each sibling lost its past before all of them had met."""
+        dots = {version.dot for version in chain}
+        return not any(
+            version.past
+            or version.value is None
+            or dots <= self._forgotten_among.get(version.dot, dots)
+            for version in chain
+        )
 
     def check(self, replica: Replica, foreign: frozenset[str] = NO_KEYS) -> bool:
         """
@@ -152,6 +164,9 @@ class Invariants:
             assert not any(after(x, write) for x in chain), f"not concurrent: {chain}"
         dots = {write.dot for write in chain}
         assert len(dots) == len(chain), f"duplicate versions: {chain}"
+        for version, write in zip(versions, chain, strict=True):
+            if write.past and not version.past:
+                self._forgotten_among.setdefault(write.dot, dots)
         for write in writes:
             if write.counter > state.cuts.get(write.actor, write.counter):
                 assert write.dot not in dots, f"{write} is above a cut: {state.cuts}"

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.versions import winner
+from twisted_kvs.core.versions import Antichain, winner
 from twisted_kvs.node import Node
 from twisted_kvs.web.api import Answer
 
@@ -33,7 +33,11 @@ def at_ease(node: Node) -> bool:
     )
 
 
-def still_kept(cluster: SimulatedCluster, keys: Iterable[str]) -> str | None:
+def still_kept(
+    cluster: SimulatedCluster,
+    keys: Iterable[str],
+    is_excused: Callable[[Antichain], bool] = lambda _: False,
+) -> str | None:
     """Return what a replica keeps that compaction should remove; None if nothing."""
     for node in cluster.nodes.values():
         if not node.members.is_replica:
@@ -45,7 +49,7 @@ def still_kept(cluster: SimulatedCluster, keys: Iterable[str]) -> str | None:
             stays = node.replica.cuts.known and any(
                 v.value is None and v.expires > cluster.wall_us(node.me) for v in chain
             )
-            deleted = won is not None and won.is_over(0)
+            deleted = won is not None and won.is_over(0) and not is_excused(chain)
             if (deleted and not stays) or any(v.past for v in chain):
                 return f"{chain} at {node.me}"
     return None

@@ -404,9 +404,10 @@ class Storm:
         if not (merged or self.events["deleted"] or self.events["sealed"]):
             return
         interval_s = self.cluster.settings.compact_interval_s
+        keys = [*self.clients.keys, *merged]
         for _ in range(REST_BEATS):
             self.cluster.advance(2 * interval_s + 0.6)
-            left = still_kept(self.cluster, [*self.clients.keys, *merged])
+            left = still_kept(self.cluster, keys, self.witness.invariants.forgot_apart)
             if left is None:
                 break
         # A replica may just have given up writes (R28), which only gossip spreads.
