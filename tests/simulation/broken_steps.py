@@ -116,7 +116,7 @@ STEPS = (
     ),
     Mutation(
         "R22",
-        "the copy of a request that wrote nothing is executed again",
+        "the copy of a request that wrote nothing gets an answer of its own",
         (("self._unwritten.get(options.id)", "self._unwritten.get('')"),),
         test="tests.requests.test_copies.CopyTests.test_commands",
     ),
