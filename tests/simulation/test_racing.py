@@ -68,6 +68,17 @@ class StartTests(SynchronousTestCase):
         self.assertGreater(storm.events["Redis command"], 10)
 
 
+class SuspendedTests(SynchronousTestCase):
+    """A machine that stands still owes no answer."""
+
+    def test_the_only_one_that_runs(self) -> None:
+        """Found by seed 894209865: no step fell into the pause, so it was missed."""
+        storm = Storm(seed=894209865, nodes=3, k=2, keys=1)
+        for op in (("kill", 2), ("stop", 0), ("race", 0, 0, True), ("freeze", 1, 0)):
+            storm.step(op)
+        self.assertEqual(sum(storm.scene.pauses.values()), 1)
+
+
 def _call(text: str, reply: object, sent: float, answered: float) -> RaceCall:
     commands = tuple(tuple(one.split()) for one in text.split(";"))
     return RaceCall(commands, len(commands) > 1, reply, sent, answered)

@@ -45,6 +45,8 @@ class _Connected:
     line: RedisLine
     since: float
     """When it last sent or received something."""
+    pauses: int
+    """How often its process had been suspended when it connected."""
 
 
 class Racing:
@@ -167,7 +169,8 @@ class Racing:
         if racer.readonly:
             line.send("READONLY")
             assert line.received() == ["OK"]
-        self._connected.append(_Connected(racer, process, line, self._began))
+        pauses = self._scene.pauses.get(process.boot_id, 0)
+        self._connected.append(_Connected(racer, process, line, self._began, pauses))
 
     def _send(self, one: _Connected) -> None:
         for call in one.racer.pipelines[0]:
@@ -189,7 +192,9 @@ class Racing:
             one.since = now
             if call := racer.receive(reply):
                 self._answered(process, call, racer.sent)
-        runs = process in self._cluster.processes and process.paused_at is None
+        # A pause may have passed without a step.
+        has_paused = self._scene.pauses.get(process.boot_id, 0) != one.pauses
+        runs = process in self._cluster.processes and not has_paused
         if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
             call = next(filter(None, racer.awaited))
             raise Violation("answers", f"{process.name} took {waited:.3f} s: {call}")
