@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import combinations
+
 from twisted_kvs.groups.links import CALL_S
 from twisted_kvs.requests import publishing
 from twisted_kvs.resp import channels
@@ -100,6 +102,39 @@ class DescriptionTests(GroupClientsCase):
         silence(machine, 0)
         found = listed(GroupClient(machine, 1), limit_s=0.3)
         self.assertEqual(found, [addresses(0, 0), addresses(1, 0)])
+
+
+class SessionTests(GroupClientsCase):
+    """``KVS.SESSION`` takes and gives the same payloads as HTTP (G5)."""
+
+    def session_of(self, machine: Machine, group: int = 0) -> bytes:
+        """Return the payload of a client that has written a key of a group."""
+        client = GroupClient(machine, group)
+        client.ask("SET", key_in(group, len(machine.services)), 1)
+        token: bytes = client.ask("KVS.SESSION")
+        return token
+
+    def test_between_machines_and_ports(self) -> None:
+        """Each group takes its own part, and HTTP all of them."""
+        first, second = self.cluster(2, 2, k=2)
+        token = self.session_of(first, 1)
+        for group in (0, 1):
+            self.assertEqual(GroupClient(second, group).ask("KVS.SESSION", token), 1)
+        self.assertEqual(second.get(key_in(1, 2), token.decode()).status, 200)
+        payload = first.put(key_in(0, 2)).payload
+        self.assertEqual(GroupClient(second).ask("KVS.SESSION", payload), 1)
+        self.assertIn("not issued", GroupClient(second).ask("KVS.SESSION", "v2.x"))
+
+    def test_other_numbers_of_groups(self) -> None:
+        """A payload from before a split counts; one from after it needs a split."""
+        machines = [self.machine(groups, K="1") for groups in (1, 2, 4)]
+        self.network.advance(1.5)
+        for fewer, more in combinations(machines, 2):
+            # These machines have exchanged nothing, so the write is missing.
+            token = self.session_of(fewer)
+            self.assertEqual(GroupClient(more).ask("KVS.SESSION", token, limit_s=2), 0)
+            refusal = GroupClient(fewer).ask("KVS.SESSION", self.session_of(more))
+            self.assertRegex(refusal, "^-TRYAGAIN .* a machine that has been split")
 
 
 class MessageTests(GroupClientsCase):

@@ -50,13 +50,15 @@ async def move_session(client: RedisClient, args: Args) -> Reply:
     """Return a causal payload, or wait until this node has all that one covers."""
     shared = client.shared
     client.token()
-    session, tokens = shared.session, shared.node.tokens
+    session, node = shared.session, shared.node
     if not args:
         session.answers_alone()
-        return tokens.encode(session.past).encode()
-    payload = tokens.decode(args.take().decode("latin-1"))
+        _, complete = shared.open_tokens([])
+        return complete(node.tokens.encode(session.past)).encode()
+    packed, _ = shared.open_tokens([args.take().decode("latin-1")])
+    payload = node.replica.durable.expand(packed)
     session.learn(payload)
-    await shared.node.reads.wait_for(payload)
+    await node.reads.wait_for(payload)
     return int(session.answers_alone())
 
 
