@@ -152,6 +152,15 @@ class ObstacleTests(_WithKeys):
         self.kvs(first, "remove", dead[1].name)
         self.assertEqual(held_by(first, second), [4, 4])
 
+    def test_a_machine_that_has_just_died(self) -> None:
+        """It is still believed alive, and no move from it is tried."""
+        first, second, dead = self.start(3, k=2)
+        dead.stop()
+        self.assertIn(dead.name, groups_of(first)[0]["alive"])
+        said = self.kvs(first, "remove", dead.name).stderr
+        self.assertNotIn(f"from {dead.name}", said)
+        self.assertEqual(held_by(first, second), [4, 4])
+
     def test_a_member_of_some_groups(self) -> None:
         """``balance`` names it, and ``add`` completes it."""
         [first], new = self.start(1, k=1), self.machine(GROUPS)

@@ -96,14 +96,19 @@ class Balancer:
         return Balanced(len(moves), len(groups), loads(replicas, staying))
 
     def can_hand_over(self, name: str) -> bool:
-        """Return whether a machine is a live member of all groups."""
-        until = self.now() + PATIENCE_S
+        """
+        Return whether a machine is a member of all groups, and still answers.
+
+        One that has just died is believed alive, so it must be heard again.
+        """
+        began = self.now()
         while True:
+            waited_s = self.now() - began
             groups = [one for one in self._look() if isinstance(one, NodeStatus)]
             if not all(name in one.view for one in groups):
                 return False
-            is_alive = all(name in one.alive for one in groups)
-            if is_alive or self.now() >= until:
+            is_alive = all(one.has_heard(name, within_s=waited_s) for one in groups)
+            if is_alive or waited_s >= PATIENCE_S:
                 return is_alive
             self.sleep(POLL_S)
 

@@ -84,6 +84,13 @@ class NodeStatus(msgspec.Struct, frozen=True):
         """Return the standing of a member."""
         return self.peers.get(name, self).standing
 
+    def has_heard(self, name: str, *, within_s: float) -> bool:
+        """Return whether a member is this node, or has sent something that recently."""
+        if name not in self.peers:
+            return name == self.name
+        ago_s = self.peers[name].heard_s_ago
+        return ago_s is not None and ago_s <= within_s
+
 
 class SilentGroup(msgspec.Struct, frozen=True):
     """A group whose process has given no status."""
