@@ -17,8 +17,10 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.deciders import Deciders
+from twisted_kvs.simulation.histories import SMALL
 from twisted_kvs.simulation.ledger import WRITTEN
 from twisted_kvs.simulation.merges import COUNTER, HASH
+from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.storage.memory import MemoryStorage
 
@@ -267,3 +269,12 @@ class LateWriteTests(ClusterCase):
         self.assertEqual(events["given up"], 1)
         self.storm.calm()
         self.assertEqual(self.client().get(self.names[0], "key"), "late")
+
+    def test_it_is_lost_with_its_copy(self) -> None:
+        """Found by seed 243938940: the checker took another write for the copy."""
+        storm = Storm(SMALL, seed=243938940, nodes=4, k=3, keys=3)
+        history = [("recopy", 0, 0), ("lose", 20), ("advance", 200), ("view", 0, 3)]
+        storm.run([*history, ("exile", 2, 0), ("wipe", 2)])
+        self.assertTrue(storm.events["returned"])
+        lost = {storm.oracle.writes[dot].key for dot in storm.oracle.gone}
+        self.assertEqual(lost, {"k1"})

@@ -132,8 +132,12 @@ class GivenUp:
                 if had.get(dot[0], 0) >= dot[1] and not above(dot, knew):
                     self._events["returned"] += dot in self._oracle.gone
                     self._oracle.gone.discard(dot)
-                    new = [one for one in vv.items() if one[0] not in had]
-                    self._copied.setdefault(dot, []).extend(new)
+                    # Writes of other nodes may have arrived in the same step.
+                    self._copied.setdefault(dot, []).extend(
+                        (actor, counter)
+                        for actor, counter in vv.items()
+                        if actor not in had and actor_name(actor) == process.name
+                    )
                 else:
                     covered_now.append((process, dot))
         for process, dot in covered_now:
