@@ -103,6 +103,12 @@ GROUPS = (
         test=f"{_MOVES}.test_a_move_while_equal_hashes_are_on_their_way",
     ),
     Mutation(
+        "R15",
+        "a former replica serves before it has noticed its promotion",
+        (("and self.was_replica is not False", ""),),
+        test=f"{_MOVES}.test_a_former_replica_that_is_cut_off_with_a_proxy",
+    ),
+    Mutation(
         "R28",
         "the seal that ends a return has the key of a client",
         (("writer.mint((NO_KEY,", 'writer.mint(("-",'),),

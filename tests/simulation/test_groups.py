@@ -7,6 +7,7 @@ from click.testing import CliRunner
 from tests.simulation.test_excuses import ExcuseCase
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.errors import NotServing
+from twisted_kvs.core.messages import Standing
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.simulation.cluster import SimulatedCluster
 from twisted_kvs.simulation.faults import Op
@@ -132,6 +133,21 @@ class MoveTests(ExcuseCase):
         self.assertFalse(self.node(1).standing.serves)
         self.storm.calm()
         self.assertEqual((client.get(two, "k0"), client.stale), ("v", False))
+
+    def test_a_former_replica_that_is_cut_off_with_a_proxy(self) -> None:
+        """Found by seed 585239742: promoted between rounds, it served old data."""
+        cluster = SimulatedCluster(0, k=2)
+        names = [parse_name(f"10.0.0.{n}:80") for n in (1, 2, 3, 4)]
+        cluster.start(names)
+        former = cluster.nodes[names[0]]
+        cluster.wait(former.update_view("last", former.me))
+        cluster.advance(1)
+        cluster.network.partition([names[0], names[3]], names[1:3])
+        # Without rounds, nothing settles its role before the exchange ends.
+        self.patch(former, "beat", lambda: None)
+        self.assertTrue(cluster.advance(5, until=lambda: former.members.is_replica))
+        former.standing.completed(names[3], Standing.LAGGING)
+        self.assertIsNot(former.standing.level, Standing.SERVING)
 
     def test_no_node_catches_up_with_an_earlier_delta(self) -> None:
         """Found by seed 1087: a former replica was still pulling when it returned."""

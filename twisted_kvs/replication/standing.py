@@ -95,6 +95,17 @@ class OwnStanding:
             and self._members.is_replica
         )
 
+    @property
+    def _catches_up(self) -> bool:
+        """Whether this is a replica that does not serve yet."""
+        # Time alone makes it a replica.  Until ``settle`` has noticed that, all that it
+        # knows of catching up is from the last time that it was one.
+        return (
+            self.level is not _SERVING
+            and self.was_replica is not False
+            and self._members.is_replica
+        )
+
     def start(self) -> None:
         """Start as lagging, and look for a serving replica."""
         members, group = self._members, self._group
@@ -151,7 +162,7 @@ class OwnStanding:
     def _settle_standing(self) -> None:
         """Choose the level of a replica that does not serve yet (R15)."""
         members = self._members
-        if members.joining or not members.is_replica or self.level is Standing.SERVING:
+        if members.joining or not self._catches_up:
             return
         behind = self._is_behind()
         if members.alone and not behind and self._search_waiters is None:
@@ -214,7 +225,7 @@ class OwnStanding:
         :param standing: the peer's standing when it made the delta.
         """
         members = self._members
-        if self.level is Standing.SERVING or not members.is_replica:
+        if not self._catches_up:
             return
         if peer in members.peers:
             if standing is Standing.SERVING and not self._may_predate_move(peer):
