@@ -403,6 +403,14 @@ class FoundTests(RedisCase):
         storm.run([*history, ("revenant", 0, 0), ("banish", 0, 1)])
         self.assertTrue(storm.events["given up"])
 
+    def test_an_old_disk_catches_up_before_the_seal(self) -> None:
+        """Found by seed 968598353: the checker did not see the copy as outdated."""
+        history: list[Op] = [("tally", 886), ("tally", 393), ("pause", 0, 4000)]
+        history += [("revert", 1, 0), ("twin", 0, True), ("rollback", 0)]
+        storm = Storm(SETTINGS["small limits"], seed=968598353, nodes=2, k=3, keys=1)
+        storm.run(history, brief=True)
+        self.assertTrue(storm.witness.merges.outdated.revivable)
+
     def test_siblings_that_were_compacted_before_they_met(self) -> None:
         """Found by seed 446563464: the guarantees did not say that they stay."""
         storm = Storm(ORDINARY, seed=446563464, nodes=2, k=2, keys=1)

@@ -14,6 +14,7 @@ from functools import partial
 from twisted_kvs.core.causality import (
     Actor,
     Dot,
+    Name,
     VersionVector,
     actor_name,
     both_actors,
@@ -56,6 +57,8 @@ class Merges:
         self._stable: dict[Process, VersionVector] = {}
         self._settled: set[Booking] = set()
         """The entries that have been stable at any node."""
+        self._had: dict[Name, set[Booking]] = {}
+        """The entries that any process of a node has covered, and may have reported."""
         self.outdated = Outdated(cluster)
         self._ahead: set[Actor] = set()
         """Processes whose stamps a value may have raised to another clock (R34)."""
@@ -312,17 +315,20 @@ class Merges:
                     self._entry(write.dot).missed.update(settled)
 
     def _note_copies(self, process: Process) -> None:
-        """Note which stable writes a node lacks that the others may not wait for."""
+        """Note which writes a node lacks that the others may not wait for."""
         state = process.node.replica.applied
+        # The report of an earlier process may still make a write stable.
+        due = self._settled.union(self._had.get(process.name, ()))
         for key in KEYS:
             held = self._known(key, state.vv)
-            lacked = [e for e in self._settled.difference(held) if e.write.key == key]
+            lacked = [e for e in due.difference(held) if e.write.key == key]
             if held and lacked:
                 self.outdated.note(process.name, held, lacked)
 
     def _judge(self, replica: Replica, key: str) -> None:
         state, chain = replica.applied, replica.chains.applied(key)
         known = self._known(key, state.vv)
+        self._had.setdefault(replica.name, set()).update(known)
         seen = (*[v.dot for v in chain], frozenset(state.cuts.items()), *known)
         if not known or seen in self._judged:
             return

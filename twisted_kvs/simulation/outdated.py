@@ -2,7 +2,8 @@
 Which copies of merging values the guarantees allow to be outdated (exceptions 5 and 6).
 
 A node is *astray* while the others may drop history without it.  Its copy of a value
-is outdated if it lacks a write that was made by then, and has become stable.
+is outdated if it lacks a write that was made by then, and that has become stable or
+that the node has had before.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ class Outdated:
         Note the copy of a value at a node.
 
         :param held: the versions that the node covers.
-        :param missed: the stable ones that it does not.
+        :param missed: those that it does not, and that are stable or were here before.
         """
         copy = {effect for entry in held for effect in entry.live}
         # For a removed node the others keep neither of these.
