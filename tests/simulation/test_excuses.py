@@ -166,6 +166,18 @@ class TwoWinnersTests(ExcuseCase):
         self.storm.events["recruited"] += 1
         self.cluster.advance(10)
 
+    def test_a_stop_is_not_excused(self) -> None:
+        """Found by seed 156471277: it refused one request, and decided another."""
+        storm = Storm(seed=156471277, nodes=2, k=2, keys=1)
+        try:
+            for op in ("restart", 0), ("contest", 0, 0), ("stop", 1), ("advance", 1000):
+                storm.step(op)
+        except Violation as violation:
+            self.fail(violation)
+        # The other one has not caught up since its restart, so it refuses, too.
+        self.assertEqual(storm.events["answered NotServing"], 2)
+        self.assertFalse(storm.oracle.writes)
+
     def test_a_node_that_is_still_to_be_added_is_excused(self) -> None:
         """It decides alone, for however long it waits."""
         self.start_beside_a_recruit()

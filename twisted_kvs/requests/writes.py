@@ -16,6 +16,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.keyspace import not_updated
 from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import (
+    NotServing,
     StorageFull,
     Unanswered,
 )
@@ -197,6 +198,9 @@ class WriteRequests:
                 request = replace(request, payload=payload)
             if request.conditional and self._execution.names_unknown(request):
                 await self._recency.pull_from(self._group.serving_peers(), request)
+            if request.conditional and self._running.stopping:
+                # It has refused those of other nodes, so the next replica decides.
+                raise NotServing("this node is stopping; try again at another one")
         executing = self.gathering.execute(request)
         # The request has waited before, or its sender does not wait as long.
         left_s = max(request.deadline - self._runtime.now(), 0)

@@ -418,6 +418,7 @@ class Clients:
     def _may_refuse(self, asking: Asking, error: BaseException) -> bool:
         """Return whether a disk, the view, a split or a stop explains a refusal."""
         full, slow = self.scene.disks_were(asking.since - EXCUSED_S)
+        node = asking.node
         match error:
             case Removed():
                 return self.events["view change asked"] > 0
@@ -426,7 +427,7 @@ class Clients:
                 return full or bool(self.scene.pauses)
             case SlowDisk():
                 return full or slow or bool(self.scene.pauses)
-            case NotServing() if asking.node.members.joining:
+            case NotServing() if node.members.joining or node.running.stopping:
                 return True
             case NotServing() if asking.session.groups > asking.process.share.groups:
                 return True
@@ -436,7 +437,7 @@ class Clients:
                 conditional = any(w.expects is not None for w in asking.writes)
                 return conditional and not (asking.must_be_fresh and self.healthy)
         # The simulated load is never too high, so only a stop explains Overloaded.
-        return asking.node.running.stopping
+        return node.running.stopping
 
     def _runs(self, node: Node) -> bool:
         return self.cluster.process(node) is not None
