@@ -20,18 +20,22 @@ class BytesTests(ProcessCase):
         content = random.Random(1).randbytes(12 * MIB)
         proxy = HTTPConnection(names[-1], timeout=5)
         self.addCleanup(proxy.close)
+        payloads = []
 
         def ask(method: str, body: bytes | None = None) -> tuple[int, bytes]:
             headers = {"Idempotency-Key": str(len(body))} if body else {}
             proxy.request(method, "/v1/raw/photo", body=body, headers=headers)
             answer = proxy.getresponse()
+            payloads.append(answer.getheader("KVS-Causal-Payload", ""))
             return answer.status, answer.read()
 
         # A slow machine may need more than the second that a request has, so ask again.
         wait_until("it is stored", lambda: ask("PUT", content)[0] < 300)
         wait_until("it is read", lambda: ask("GET") == (200, content))
 
-        shown = patiently(get, names[-1], "photo")
+        # The proxy asks the replicas in turn, and the other one may still lack it.
+        shown = patiently(get, names[-1], "photo", payloads[-1])
+        self.assertEqual(shown.status, 200)
         self.assertEqual(shown.headers["kvs-encoding"], "base64")
         self.assertTrue(b64decode(shown.fields["value"]) == content)
         self.assertEqual(ask("PUT", content + b"x")[0], 413)
