@@ -51,6 +51,8 @@ STALLED_S = 0.3
 """A machine that was late by so much may have a slow disk."""
 MAYBE = "may or may not"
 """Said of a write that a slow disk has not taken in time."""
+SUSPENDED, PAUSE_S = "was suspended", 3.0
+"""Said of a write that was sent before the end of such a pause."""
 NOT_ITS_PAYLOAD = "the payload is not that of the write, nor of its batch"
 AWAY = {"kill": "ready", "pause": "resume", "disconnect": "connect", "spoil": "mend"}
 """What makes that a node need not answer in time, and what ends it."""
@@ -169,6 +171,11 @@ class Check:
     def _check_refusal(self, request: Request, end: Answered, late: float) -> None:
         """A write that waits for the disk may be refused if all stands still."""
         self.figures.refused += 1
+        if request.writes and SUSPENDED in (end.message or ""):
+            for kind, began, ended in self._away[request.asked.node]:
+                overlaps = began <= end.at and request.asked.at <= ended
+                if kind == "pause" and ended - began > PAUSE_S and overlaps:
+                    return
         excused = late >= STALLED_S or not self._reachable(request)
         if MAYBE not in (end.message or "") or not excused:
             self._violated("answers", f"refused: {end.status}", request)

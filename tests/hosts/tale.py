@@ -97,6 +97,12 @@ class Tale:
             Unanswered(at=asked.at + 0.01, number=asked.number, error="none")
         )
 
+    def refuse(self, value: str, message: str) -> None:
+        """Record a write that the first node answered with 503."""
+        asked = self._ask(value, 0, NOTHING, phase="storm")
+        at, number = asked.at + 0.01, asked.number
+        self.records.append(Answered(at=at, number=number, status=503, message=message))
+
     def get(
         self,
         shown: Told,

@@ -199,6 +199,17 @@ class AnswerTests(CheckCase):
         self.tale.get(NOTHING, seconds=1.5)
         self.assert_broken("answers", "answers")
 
+    def test_a_long_pause_excuses_the_writes_before_its_end(self) -> None:
+        """A short one does not."""
+        for seconds, broken in (4, ()), (1, ("answers",)):
+            self.tale.done("pause", NODES[0])
+            self.tale.refuse("before", "this node was suspended")
+            self.tale.pass_by(seconds)
+            self.tale.done("resume", NODES[0])
+            self.assert_broken(*broken)
+        self.tale.refuse("after", "this node was suspended")
+        self.assert_broken("answers", "answers")
+
     def test_what_the_machine_is_late_is_taken_off(self) -> None:
         """As much as it was, and no more."""
         self.tale.late(2)
