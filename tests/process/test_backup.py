@@ -9,6 +9,7 @@ import re
 import secrets
 import signal
 import sys
+import time
 from functools import partial
 from subprocess import PIPE, Popen
 from threading import Event, Thread
@@ -83,6 +84,7 @@ class BackupTests(CommandCase):
                         batch.put(f"k/{number}", {"n": number})
             kvs.put("bytes", b"\0\xff")
             kvs.put("short", "over", ttl_s=2)
+            over_at = time.time() + 2
             kvs.put("long", "still there", ttl_s=3600)
             size = self.save_while_clients_write(old[1], "monday")
             for number in range(0, KEYS, 50):
@@ -101,6 +103,7 @@ class BackupTests(CommandCase):
         # Without Tuesday's changes, Wednesday's mean nothing.
         self.kvs("import", "monday", "wednesday", status=2)
         self.assertEqual(self.content(new[0]), {})
+        wait_until("the short one has expired", lambda: time.time() > over_at)
         self.kvs("import", "monday", "tuesday", "wednesday")
         saved.pop("short", None)
         self.assertEqual(self.content(new[0]), saved)

@@ -99,6 +99,9 @@ class JoinTests(ReleasedCase):
     def test_member_of_the_last_release(self) -> None:
         """The node says what to do, and that works."""
         self.start_released(self.member)
+        # Until its first round it uses the protocol of the release before it.
+        used = "uses protocol version 4"
+        wait_until("it uses its own protocol", lambda: used in self.member.log_text)
         node = self.newcomer(KVS_SECRET=SECRET)
         self.assert_waits(node, "it runs release 0.2.0")
         added = patiently(update_view, self.member.name, "add", node.name)
