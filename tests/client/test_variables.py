@@ -26,12 +26,12 @@ class VariableTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         given = {"KVS_NODE": "a:1", "KVS_CA": '"~/ca.crt"\r', "KVS_TOKEN": "'t.1' "}
-        self.patch(os, "environ", {"HOME": "/home/ann", **given})
+        self.patch(os, "environ", {"HOME": "/ann", **given})
 
     def test_defaults(self) -> None:
         """Each client uses them, also for nodes that the program names."""
         for kind in KINDS:
-            self.assertEqual(uses(kind()), ("https://a:1", "/home/ann/ca.crt", "t.1"))
+            self.assertEqual(uses(kind()), ("https://a:1", "/ann/ca.crt", "t.1"))
             self.assertEqual(uses(kind("b:2"))[::2], ("https://b:2", "t.1"))
 
     def test_arguments(self) -> None:
