@@ -7,6 +7,7 @@ import json
 import os
 import re
 import secrets
+import shutil
 import signal
 import sys
 import time
@@ -107,6 +108,29 @@ class BackupTests(CommandCase):
         self.kvs("import", "monday", "tuesday", "wednesday")
         saved.pop("short", None)
         self.assertEqual(self.content(new[0]), saved)
+
+    def test_output(self) -> None:
+        """Neither a failed export nor one of a node that lacks keys replaces a file."""
+        first, _ = names = free_names(2)
+        self.cluster(names, 2)
+        self.environ = {"KVS_NODE": first}
+        self.kvs("put", "a", "1")
+        self.assertEqual(self.kvs("export", "--output", "monday"), b"")
+        self.kvs("put", "b", "2")
+        self.kvs("export", "--since", "monday", "-o", "./monday", status=2)
+        self.kvs("export", "--since", "monday", "-o", "tuesday")
+        saved = (self.directory / "monday").read_bytes()
+        for node in self.nodes:
+            node.kill()
+        self.kvs("export", "--output", "monday", status=3)
+        shutil.rmtree(self.nodes[0].data)
+        self.nodes[0].start()
+        wait_until("it answers alone", partial(is_ready, first), START_S)
+        self.kvs("export", "--output", "monday", status=3)
+        self.assertIn("has not caught up", self.said)
+        self.assertEqual((self.directory / "monday").read_bytes(), saved)
+        self.kvs("import", "monday", "tuesday")
+        self.assertEqual(self.content(first), {"a": "1", "b": "2"})
 
     def test_continuous_copy(self) -> None:
         """Another cluster gets every change, and the numbers as they were written."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import select
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -18,7 +19,7 @@ from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest
 
-from .asking import Incomplete, asks
+from .asking import Failed, Incomplete, asks
 from .backup_files import (
     PIECE_BYTES,
     Backup,
@@ -30,6 +31,7 @@ from .backup_files import (
     place_of,
     read_backup,
 )
+from .backup_output import replace_file
 from .foreign_exports import read_export
 from .foreign_files import HEAD_BYTES, describe, is_export
 from .moving import Move, Outcome
@@ -44,6 +46,14 @@ _Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
 
 @click.command()
 @click.argument("prefix", default="")
+@click.option(
+    "--output",
+    "-o",
+    metavar="FILE",
+    default="-",
+    help="Save it in FILE, with mode 600.  An existing FILE is replaced only by a "
+    "complete backup.",
+)
 @click.option(
     "--since",
     metavar="FILE",
@@ -67,21 +77,28 @@ def export(
     client: Client,
     prefix: str,
     *,
+    output: str,
     since: str | None,
     winners: bool,
     form: str,
     as_json: bool,
 ) -> None:
     """
-    Print a backup of the keys that begin with PREFIX.
+    Print or save a backup of the keys that begin with PREFIX.
 
-    To save it: kvs export > monday.  Without PREFIX, it has all keys, in all
+    To save it: kvs export --output monday.  Without PREFIX, it has all keys, in all
     databases.  Clients can go on meanwhile.
     """
     if form == "resp" and since is not None:
         raise click.UsageError("--since and --format resp exclude each other")
-    checkpoint = None
+    if not os.path.basename(output):
+        raise click.UsageError(f"--output: got {output!r}, expected the name of a file")
+    checkpoint, head = None, []
     if since is not None:
+        if os.path.realpath(since) == os.path.realpath(output):
+            raise click.UsageError(
+                f"the changes would replace {since}, which they need"
+            )
         before = read_backup(since)
         if before.prefix != prefix:
             # A narrower one would do for the node, but not for the next increment.
@@ -92,10 +109,11 @@ def export(
         checkpoint = before.checkpoint
         # Not live: if no node answers, this line alone must be no complete backup.
         line = {"type": "checkpoint", "checkpoint": checkpoint, "live": False}
-        click.echo(json.dumps(line).encode())
+        head = [json.dumps(line).encode() + b"\n"]
     everything = form == "lines" and not winners
     # On a terminal the backup itself shows the progress.
-    is_shown = is_terminal(sys.stderr) and not is_terminal(sys.stdout)
+    is_printed = output == "-"
+    is_shown = is_terminal(sys.stderr) and not (is_printed and is_terminal(sys.stdout))
     with closing(Progress("exporting", is_shown=is_shown)) as progress:
         pieces = progress.counted(
             backup.export(
@@ -106,8 +124,22 @@ def export(
                 warn=progress.warn,
             )
         )
-        for piece in as_commands(pieces) if form == "resp" else pieces:
-            echo(piece, nl=False)
+        pieces = chain(head, as_commands(pieces) if form == "resp" else pieces)
+        if is_printed:
+            for piece in pieces:
+                echo(piece, nl=False)
+        else:
+            replace_file(output, _unless_stale(client, pieces))
+
+
+def _unless_stale(client: Client, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield a backup; raise at its end if the node may have lacked keys."""
+    yield from pieces
+    if client.stale:
+        raise Failed(
+            "nothing is saved, because the node has not caught up and may lack keys; "
+            "ask another node, or export without --output"
+        )
 
 
 @click.command("import")

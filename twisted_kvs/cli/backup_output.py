@@ -1,0 +1,88 @@
+"""
+Writes the file of ``kvs export --output``.
+
+Invariant: the path names either the old file or the complete and synced new one.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import signal
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from types import FrameType
+
+from twisted_kvs.core.errors import BadRequest
+
+_MODE = 0o600
+"""A backup has all values, and is not encrypted."""
+_ENDING = signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT
+_OPEN_FILES = "/proc/self/fd"
+
+
+def replace_file(path: str, pieces: Iterable[bytes]) -> None:
+    """
+    Write a file, which replaces an existing one only after the last piece.
+
+    :raises BadRequest: before the first piece is taken, if no file can be made there.
+    :raises OSError: if writing fails.
+    """
+    # A rename would replace a symbolic link, or a device such as /dev/null.
+    if os.path.exists(path) and not os.path.isfile(path):
+        raise BadRequest(f"{path} is no regular file; without --output, kvs prints")
+    target = Path(os.path.realpath(path))
+    try:
+        directory = os.open(target.parent, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise BadRequest(f"cannot write {path}: {error.strerror}") from None
+    partial = f".kvs-export-{secrets.token_hex(8)}"
+    with _exiting_on_signals():
+        try:
+            try:
+                descriptor = _create(partial, directory)
+            except OSError as error:
+                raise BadRequest(f"cannot write {path}: {error.strerror}") from None
+            with open(descriptor, "wb") as file:
+                file.writelines(pieces)
+                file.flush()
+                os.fsync(descriptor)
+                if not os.fstat(descriptor).st_nlink:
+                    unnamed = f"{_OPEN_FILES}/{descriptor}"
+                    os.link(unnamed, partial, dst_dir_fd=directory)
+            os.replace(partial, target.name, src_dir_fd=directory, dst_dir_fd=directory)
+            os.fsync(directory)
+        except OSError as error:
+            raise OSError(f"cannot write {path}: {error.strerror}") from None
+        finally:
+            with suppress(OSError):
+                os.unlink(partial, dir_fd=directory)
+            os.close(directory)
+
+
+def _create(name: str, directory: int) -> int:
+    """Open a new file; where that is possible, it has no name yet."""
+    if hasattr(os, "O_TMPFILE") and os.path.isdir(_OPEN_FILES):
+        # Even SIGKILL leaves nothing of such a file.  NFS, for one, has none.
+        with suppress(OSError):
+            return os.open(".", os.O_WRONLY | os.O_TMPFILE, _MODE, dir_fd=directory)
+    return os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _MODE, dir_fd=directory)
+
+
+@contextmanager
+def _exiting_on_signals() -> Iterator[None]:
+    """Turn signals into ``SystemExit``, so that the caller can clean up."""
+
+    def leave(number: int, _frame: FrameType | None) -> None:
+        raise SystemExit(128 + number)
+
+    # Not those that nohup or a shell has set to be ignored.
+    caught = [one for one in _ENDING if signal.getsignal(one) == signal.SIG_DFL]
+    for one in caught:
+        signal.signal(one, leave)
+    try:
+        yield
+    finally:
+        for one in caught:
+            signal.signal(one, signal.SIG_DFL)
