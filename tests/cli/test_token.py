@@ -36,6 +36,18 @@ class TokenTests(SynchronousTestCase):
         self.assertEqual(token[:3], ("shop", {"read", "write"}, "cart/"))
         self.assertIn("read and write, keys that begin with 'cart/'", result.stderr)
 
+    def test_comments(self) -> None:
+        """A comment signs nothing, and the lines behind it keep their numbers."""
+        self.path.write_text(f"#{FIRST}\n{SECOND}\n{FIRST}\n")
+        for arguments, secret in (((), SECOND), (("--line=3",), FIRST)):
+            text = self.issue(*arguments).stdout.strip()
+            self.assertEqual(
+                decode_token(text.encode(), [secret.encode()]).name, "shop"
+            )
+        self.assertIn("2 secrets, in line 2, 3", self.issue("--line=1").stderr)
+        self.path.write_text("#" * 40)
+        self.assertIn("only comments", self.issue().stderr)
+
     def test_days(self) -> None:
         """A token for a day more expires a day later; the command says when."""
         expires = []

@@ -167,13 +167,22 @@ class AuthFileTests(SynchronousTestCase):
     def test_lines(self) -> None:
         """Each line is a secret; blank lines and blanks around it are ignored."""
         text = f"\ufeff{SECRET.decode()} \r\n\n {OTHER.decode()}"
-        self.assertEqual(parse_auth_file(text), (SECRET, OTHER))
-        self.assertEqual(parse_auth_file(" \n"), ())
+        self.assertEqual(parse_auth_file(text).secrets, (SECRET, OTHER))
+        self.assertEqual(parse_auth_file(" \n").secrets, ())
+
+    def test_comments(self) -> None:
+        """They sign nothing, keep the numbers of lines, and may follow a secret."""
+        old, slashes = SECRET.decode(), "//" + "A" * 41 + "="
+        comments = ["#" * 40, "-=" * 20, f"#{old}", f";{old}", f"//{old}", "# für uns"]
+        lines = ["", *comments, f"{old}  # shop", f"\\#{old}", slashes]
+        found = parse_auth_file("\n".join(lines))
+        wanted = {7: SECRET, 8: b"#" + SECRET, 9: slashes.encode()}
+        self.assertEqual(found, (wanted, (2, 3, 4, 5, 6)))
 
     def test_bad_lines(self) -> None:
-        """A short secret, a comment or too many lines are an error that shows none."""
+        """A short secret, a sentence or too many lines are an error that shows none."""
         good = SECRET.decode()
-        for line in ("s" * 31, "# the secret of the team for carts", "ä" * 32):
+        for line in ("s" * 31, "the secret of the team for all carts", "ä" * 32):
             error = self.assertRaises(
                 BadConfiguration, parse_auth_file, f"{good}\n{line}\n"
             )

@@ -107,6 +107,13 @@ class ParseSecretFileTests(SynchronousTestCase):
         self.assertEqual(parse_secret_file("new\ndefault\n"), (b"new", DEFAULT_SECRET))
         self.assertEqual(parse_secret_file("defaults"), (b"defaults",))
 
+    def test_comments_are_no_secrets(self) -> None:
+        """Neither a heading, nor a rule, nor a secret that was commented out."""
+        text = "# ours\r-----\rnew#1\r  #old\r;default\r// older\r\\#real\r\\n"
+        self.assertEqual(parse_secret_file(text), (b"new#1", b"#real", b"\\n"))
+        with self.assertRaisesRegex(BadConfiguration, "only comments.*backslash"):
+            parse_secret_file("# put it here")
+
     def test_only_a_newline_ends_a_line(self) -> None:
         """A secret may hold any other character."""
         secret = "a\x0bb\u2028c"

@@ -106,7 +106,7 @@ class AuthFileTests(SynchronousTestCase):
         """A file that becomes bad changes nothing; the log says so once."""
         for spoil in (
             lambda: self.path.write_text("short"),
-            lambda: self.path.write_bytes(b"\xff" * 32),
+            lambda: self.path.write_bytes(b"\n" + b"\xff" * 32),
             self.path.unlink,
         ):
             spoil()
@@ -115,6 +115,22 @@ class AuthFileTests(SynchronousTestCase):
         self.path.write_text(NEW)
         self.assertEqual(self.later(), [])
         self.assert_valid(NEW)
+
+    def test_commented_out(self) -> None:
+        """That revokes a line; the log says that it once was a secret."""
+        self.path.write_text(f"#{OLD}\r\n{NEW}\r\n", "utf-16")
+        self.assertEqual(self.later(), [str(self.path)])
+        self.assert_valid(NEW)
+        self.assertRaises(Unauthorized, self.file.decode, header_of(f"#{OLD}"))
+        self.path.write_text(f"# Büro\n# {NEW}\n{OLD}", "cp1252")
+        self.assertEqual(self.later(), [])
+        self.assert_valid(OLD)
+
+    def test_only_a_comment(self) -> None:
+        """No token is valid, and the node is not open."""
+        self.path.write_text("#" * 40)
+        self.assertEqual(self.later(), [str(self.path)] * 2)
+        self.assertRaises(Unauthorized, self.file.decode, header_of("#" * 40))
 
     def test_empty(self) -> None:
         """With an empty file no token is valid; the log says so."""

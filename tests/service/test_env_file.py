@@ -17,9 +17,9 @@ class EnvFileTests(SynchronousTestCase):
         self.directory.mkdir()
         self.path = self.directory / "node.env"
 
-    def read(self, text: str, *argv: str, **environ: str) -> Configuration:
+    def read(self, text: str | bytes, *argv: str, **environ: str) -> Configuration:
         """Return the configuration of a node with this file."""
-        self.path.write_bytes(text.encode())
+        self.path.write_bytes(text.encode() if isinstance(text, str) else text)
         options = Options(environ)
         options.parseOptions(["--env-file", str(self.path), *argv])
         return options.configuration
@@ -28,6 +28,26 @@ class EnvFileTests(SynchronousTestCase):
         """A byte order mark, CRLF, quotes, comments and ``export`` change nothing."""
         node = self.read('\ufeffK=2\r\n\r\n # K=3\r\nexport IPPORT = "a:1" \r\n')
         self.assertEqual((node.replica_count, node.me), (2, "a:1"))
+
+    def test_encodings(self) -> None:
+        """Notepad and PowerShell write UTF-16, or a comment in Windows-1252."""
+        text = "# Büro\r\nK=2\r\nIPPORT=a:1\r\n"
+        for encoding in ("utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"):
+            node = self.read(text.encode(encoding))
+            self.assertEqual((node.replica_count, node.me), (2, "a:1"), encoding)
+            self.assertEqual(node.warnings, ())
+
+    def test_unknown_names(self) -> None:
+        """Each gets one warning, which shows no secret that looks like a name."""
+        node = self.read("VEIW=a:1\nAUTH_FILE=auth\nKVS_TSL_CERT=x\nhunter2=\nKVS_CA=x")
+        wanted = (
+            "VEIW in line 1 .* mean VIEW",
+            "AUTH_FILE in line 2 .* mean KVS_AUTH_FILE",
+            "KVS_TSL_CERT in line 3 .* mean KVS_TLS_CERT",
+            "ignoring line 4 .* this name$",
+        )
+        for warning, pattern in zip(node.warnings, wanted, strict=True):
+            self.assertRegex(warning, pattern)
 
     def test_precedence(self) -> None:
         """An option comes before the file, and the file before the environment."""
@@ -50,6 +70,9 @@ class EnvFileTests(SynchronousTestCase):
             ("K=1\nhunter2", "--env-file: cannot read line 2 of "),
             ("KVS_DATA_DIR=\0", "cannot read line 1"),
             ("KVS_DATA_DIR=data # here", "without comment"),
+            ("K=1\nview=a:1", "has view, expected VIEW"),
+            ("KVS_SECRET=hunter2ü".encode("cp1252"), "is not UTF-8"),
+            ("K=1\n".encode("utf-16") + b"K=22\n", "only in part UTF-16"),
         ):
             said = str(self.assertRaises(SystemExit, self.read, text))
             self.assertIn(words, said)

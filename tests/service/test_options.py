@@ -130,8 +130,25 @@ class EveryOption(SynchronousTestCase):
         slips = parsed(KVS_DRAINS_S="x", KVS_DATADIR="/nope", KVS_PORT="81", PATH="/x")
         self.assertEqual(
             [re.findall("KVS_[A-Z_]+", warning) for warning in slips.warnings],
-            [["KVS_DATADIR"], ["KVS_DRAINS_S"], ["KVS_PORT"]],
+            [
+                ["KVS_DATADIR", "KVS_DATA_DIR"],
+                ["KVS_DRAINS_S", "KVS_DRAIN_S"],
+                ["KVS_PORT"],
+            ],
         )
+
+    def test_slips_without_the_prefix(self) -> None:
+        """Systemd and Docker hand on any name; those of other programs are no slips."""
+        for name, meant in (
+            ("view", "VIEW"),
+            ("VEIW", "VIEW"),
+            ("IP_PORT", "IPPORT"),
+            ("kvs_auth_file", "KVS_AUTH_FILE"),
+            ("KSV_AUTH_FILE", "KVS_AUTH_FILE"),
+        ):
+            [warning] = parsed(**{name: "x"}).warnings
+            self.assertRegex(warning, f"variable {name}: .* mean {meant}")
+        self.assertEqual(parsed(DATA_DIR="x", SECRET="x", _="x").warnings, ())
 
     def test_variables_of_others(self) -> None:
         """What the kvs command, compose.yaml and Kubernetes set is no slip."""
@@ -200,7 +217,7 @@ class EveryOption(SynchronousTestCase):
     def test_secret_with_quotes(self) -> None:
         """Earlier releases signed with them, so they count; a warning says so."""
         path = self.mktemp()
-        for text in ('"sword"', "sword  # ours", "# ours"):
+        for text in ('"sword"', "sword  # ours"):
             Path(path).write_text(f"fish\n{text}\n")
             by_variable = parsed(KVS_SECRET=text)
             wanted = Secrets([text.encode()]).fingerprints

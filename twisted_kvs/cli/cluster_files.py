@@ -39,6 +39,7 @@ from twisted_kvs.service.addresses import REDIS_PORT
 from twisted_kvs.service.env_file import read_env_file
 from twisted_kvs.service.env_values import unquoted
 from twisted_kvs.service.options import directory_name
+from twisted_kvs.service.text_files import decode
 from twisted_kvs.slots import COUNTS, Share
 
 from .authority import NODE_LIFE, Authority, Key, load_key, make_ca, make_key
@@ -202,7 +203,7 @@ class ClusterFiles:
         path = self._directory / AUTH
         content = self._read(path)
         with _blaming(path):
-            signing = parse_auth_file(content.decode())
+            signing = parse_auth_file(decode(content)).secrets
         if not signing:
             raise BadConfiguration(
                 f"{path} is empty, expected a secret to sign a token"

@@ -7,7 +7,12 @@ from datetime import UTC, datetime
 
 import click
 
-from twisted_kvs.core.access_tokens import RIGHTS, AccessToken, encode_token
+from twisted_kvs.core.access_tokens import (
+    RIGHTS,
+    AccessToken,
+    encode_token,
+    parse_auth_file,
+)
 from twisted_kvs.core.errors import BadConfiguration
 
 from .asking import GivenPath, one_line_errors
@@ -64,10 +69,8 @@ def _parse_rights(
 @click.option(
     "--line",
     type=click.IntRange(1),
-    default=1,
-    show_default=True,
-    help="Sign with this secret of the file, not counting blank lines.  To revoke the "
-    "token, remove the line.",
+    help="Sign with the secret in this line; comments count, blank lines do not.  To "
+    "revoke the token, remove the line.  [default: the first secret]",
 )
 def token(
     auth_file: str,
@@ -75,7 +78,7 @@ def token(
     rights: frozenset[str],
     prefix: str,
     days: int,
-    line: int,
+    line: int | None,
 ) -> None:
     """
     Print an access token for a client.
@@ -83,19 +86,25 @@ def token(
     The client sends it with each request, in the header "Authorization: Bearer TOKEN".
     Nodes do not store tokens: every node with the same auth file accepts it.
     """
-    from twisted_kvs.service.auth_file import read_auth_file
+    from twisted_kvs.service.text_files import read_text
 
     expires_s = int(time.time()) + days * DAY_S
     with one_line_errors():
-        secrets = read_auth_file(auth_file)
-        if line > len(secrets):
+        secrets = parse_auth_file(read_text(auth_file)).by_line
+        if not secrets:
             raise BadConfiguration(
-                f"--line: got {line}, but {auth_file} has {len(secrets)} secrets"
+                f"{auth_file} is empty, or has only comments; expected a secret"
+            )
+        line = line or min(secrets)
+        if line not in secrets:
+            raise BadConfiguration(
+                f"--line: got {line}, but {auth_file} has {len(secrets)} secrets, in "
+                f"line {', '.join(map(str, secrets))}"
             )
         issued = AccessToken(name, rights, prefix, expires_s)
-        text = encode_token(issued, secrets[line - 1])
+        text = encode_token(issued, secrets[line])
     allowed = " and ".join(right for right in RIGHTS if right in rights)
     until = datetime.fromtimestamp(expires_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
     keys = f"keys that begin with {prefix!r}" if prefix else "all keys"
-    echo(f"{name}: {allowed}, {keys}, until {until}", err=True)
+    echo(f"{name}: {allowed}, {keys}, until {until}; signed by line {line}", err=True)
     echo(text)

@@ -21,6 +21,7 @@ import msgspec
 
 from .databases import is_marked, marked_key
 from .errors import BadConfiguration, Forbidden, Unauthorized
+from .secret_lines import secret_lines
 
 RIGHTS = ("read", "write", "admin")
 TOKEN_BYTES_MAX = 4096
@@ -29,7 +30,8 @@ SECRET_CHARACTERS_MIN = 32
 SECRETS_MAX = 100
 """Limit for the lines of an auth file: each costs time for every invalid token."""
 
-_SECRET = re.compile(rf"[!-~]{{{SECRET_CHARACTERS_MIN},}}")
+_SECRET = re.compile(rf"([!-~]{{{SECRET_CHARACTERS_MIN},}})(?:\s+#.*)?")
+"""A secret has no blanks, so a comment may follow it."""
 _NAME = r"[A-Za-z0-9._@-]{1,64}"
 _RIGHT = f"(?:{'|'.join(RIGHTS)})"
 _HEADER = b'{"alg":"HS256","typ":"JWT"}'
@@ -72,6 +74,20 @@ class AccessToken(NamedTuple):
     def check_right(self, right: str) -> None:
         if right not in self.rights:
             raise Forbidden(f"the token of {self.name} does not have the right {right}")
+
+
+class AuthSecrets(NamedTuple):
+    """What an auth file contains."""
+
+    by_line: dict[int, bytes]
+    """The secrets in the order of the file.  Blank lines are not counted; comments are,
+    so that the numbers stay when a secret is commented out."""
+    former: tuple[int, ...]
+    """The line numbers of comments that were secrets up to release 0.3.0."""
+
+    @property
+    def secrets(self) -> tuple[bytes, ...]:
+        return tuple(self.by_line.values())
 
 
 class _Header(msgspec.Struct, forbid_unknown_fields=True):
@@ -155,28 +171,32 @@ def decode_header(header: bytes, secrets: Sequence[bytes]) -> AccessToken:
     return decode_token(text.strip(b" "), secrets)
 
 
-def parse_auth_file(text: str) -> tuple[bytes, ...]:
+def parse_auth_file(text: str) -> AuthSecrets:
     """
-    Return the secrets in an auth file, one per line; blank lines are ignored.
+    Return the secrets in an auth file, one per line; without any, no token is valid.
 
-    :returns: in the order of the file; without any, no token is valid.
-    :raises BadConfiguration: if a line is no secret, or there are too many.  The
-        message shows nothing of the file.
+    :raises BadConfiguration: if a line is neither secret nor comment, or there are too
+        many.  The message shows nothing of the file.
     """
-    lines = [line.strip() for line in text.removeprefix("\ufeff").split("\n")]
-    for number, line in enumerate(lines, 1):
-        if line and not _SECRET.fullmatch(line):
+    secrets, former = {}, []
+    for counted, (number, line, is_comment) in enumerate(secret_lines(text), 1):
+        found = _SECRET.fullmatch(line)
+        if is_comment:
+            if found and found[1] == line:
+                former.append(number)
+        elif found:
+            secrets[counted] = found[1].encode()
+        else:
             raise BadConfiguration(
                 f"got a bad secret in line {number}, expected at least "
                 f"{SECRET_CHARACTERS_MIN} visible ASCII characters without spaces, as "
                 "from: openssl rand -hex 32"
             )
-    secrets = tuple(line.encode() for line in lines if line)
     if len(secrets) > SECRETS_MAX:
         raise BadConfiguration(
             f"got {len(secrets)} secrets, expected at most {SECRETS_MAX}"
         )
-    return secrets
+    return AuthSecrets(secrets, tuple(former))
 
 
 def _signature(signed: bytes, secret: bytes) -> bytes:

@@ -17,14 +17,20 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
-from twisted_kvs.core.access_tokens import AccessToken, decode_header, parse_auth_file
+from twisted_kvs.core.access_tokens import (
+    AccessToken,
+    AuthSecrets,
+    decode_header,
+    parse_auth_file,
+)
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.settings import MIB
+from twisted_kvs.core.secret_lines import ESCAPE_ADVICE
+
+from .text_files import read_text
 
 LOOK_S = 1.0
 """How often the node reads the file.  What decides whether it can, such as the owner of
 its directory, is not seen in the file itself."""
-FILE_BYTES_MAX = MIB
 TOKENS_MAX = 1024
 """Limit for the valid tokens that are remembered.  Verifying one takes longer than the
 rest of the check."""
@@ -39,7 +45,13 @@ _OPEN = (
     "token --help'), then run: {command}"
 )
 
-_Content = tuple[bytes, ...] | str
+_FORMER = (
+    "the auth file {path} has a comment that was a secret up to release 0.3.0, in line "
+    "{lines}: tokens that it has signed are refused; delete the line, or put a blank "
+    "behind its first character, to end this warning; " + ESCAPE_ADVICE
+)
+
+_Content = AuthSecrets | str
 """The secrets of the file, or why it cannot be used."""
 
 
@@ -69,10 +81,10 @@ class AuthFile(Service):
         self._path = path
         self._is_quiet = is_quiet
         self._remember = remember
-        content = self._read() if is_open else read_auth_file(path)
+        content = self._read() if is_open else parse_auth_file(read_text(path))
         self._seen = self._taken = content
         self._is_open = isinstance(content, str)
-        self._use(() if isinstance(content, str) else content)
+        self._use(AuthSecrets({}, ()) if isinstance(content, str) else content)
         self._loop = LoopingCall(self._look)
         self._loop.clock = clock
 
@@ -85,7 +97,7 @@ class AuthFile(Service):
         if self._is_open:
             self._log.warn(_OPEN, path=self._path, command=ADD_FILE)
         else:
-            self._warn_if_empty()
+            self._warn_of_content()
 
     def stopService(self) -> None:
         super().stopService()
@@ -101,11 +113,11 @@ class AuthFile(Service):
         """
         return None if self._is_open else self._decode(header)
 
-    def _use(self, secrets: tuple[bytes, ...]) -> None:
-        self._secrets = secrets
+    def _use(self, content: AuthSecrets) -> None:
+        self._used = content
         # Does not remember errors, so invalid tokens cannot displace valid ones.
         self._decode: Callable[[bytes], AccessToken] = lru_cache(TOKENS_MAX)(
-            partial(decode_header, secrets=secrets)
+            partial(decode_header, secrets=content.secrets)
         )
 
     def read_again(self) -> None:
@@ -115,7 +127,7 @@ class AuthFile(Service):
 
     def _read(self) -> _Content:
         try:
-            return read_auth_file(self._path)
+            return parse_auth_file(read_text(self._path))
         except BadConfiguration as error:
             return str(error)
 
@@ -134,19 +146,23 @@ class AuthFile(Service):
                 path=self._path,
                 error=content,
             )
-        elif self._is_open or content != self._secrets:
+        elif self._is_open or content != self._used:
             self._use(content)
             self._is_open = False
             self._remember(False)
             self._log.info(
-                "the auth file has changed; secrets: {count}", count=len(content)
+                "the auth file has changed; secrets: {count}",
+                count=len(content.secrets),
             )
-            self._warn_if_empty()
+            self._warn_of_content()
 
-    def _warn_if_empty(self) -> None:
-        if not self._secrets:
+    def _warn_of_content(self) -> None:
+        if former := self._used.former:
+            self._log.warn(_FORMER, path=self._path, lines=", ".join(map(str, former)))
+        if not self._used.secrets:
             self._log.warn(
-                "the auth file {path} is empty: no token is valid; add a secret",
+                "the auth file {path} is empty, or has only comments: no token is "
+                "valid; add a secret",
                 path=self._path,
             )
 
@@ -157,26 +173,4 @@ def read_auth_file(path: str) -> tuple[bytes, ...]:
 
     :raises BadConfiguration: if it cannot be read, or is invalid.
     """
-    return parse_auth_file(read_text(path))
-
-
-def read_text(path: str) -> str:
-    """
-    Return the content of a file with secrets.
-
-    :raises BadConfiguration: if it cannot be read, is too large, or is not UTF-8.
-    """
-    shown = repr(path if len(path) <= 100 else path[:100] + "...")
-    try:
-        with open(path, "rb") as file:
-            content = file.read(FILE_BYTES_MAX + 1)
-        if len(content) > FILE_BYTES_MAX:
-            raise BadConfiguration(
-                f"got {shown}, expected a file of at most {FILE_BYTES_MAX} bytes"
-            )
-        return content.decode("utf-8")
-    except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "not UTF-8"
-        raise BadConfiguration(
-            f"got {shown} ({reason}), expected a readable file"
-        ) from None
+    return parse_auth_file(read_text(path)).secrets

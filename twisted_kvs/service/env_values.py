@@ -12,14 +12,15 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
+from difflib import get_close_matches
 
 from twisted_kvs.core.errors import BadConfiguration
 
 _QUOTES = "[\"'\u2018-\u201f]"
 _NOT_REPLACED = re.compile(rf"^~|^{_QUOTES}|{_QUOTES}$|(?:^|\s)#|\$[A-Za-z_{{(]")
 _NOT_REMOVED = re.compile(rb"""(["']).*\1|(?:.*\s)?#\s.*""")
-_OF_OTHERS = (
+OF_OTHERS = (
     *("KVS_CA", "KVS_NODE", "KVS_PAYLOAD_FILE", "KVS_TOKEN"),
     *("KVS_FILES", "KVS_NET", "KVS_PUBLISH"),
 )
@@ -76,15 +77,33 @@ def is_unclear_secret(secret: bytes) -> bool:
     return _NOT_REMOVED.fullmatch(secret) is not None
 
 
-def find_slips(environ: Mapping[str, str], known: Iterable[str]) -> list[str]:
+def find_slips(environ: Mapping[str, str], known: Sequence[str]) -> list[str]:
     """
     Return the names of variables that look like ours, but do not exist.
 
     :param known: the names of a node's variables.
     """
-    ours = {name for name in environ if name.startswith("KVS_")}
+    # Names such as DATA_DIR are common, so those of other programs must match closely.
+    letters = set(map(_letters, known))
+    ours = {
+        name
+        for name in environ
+        if name.upper().startswith("KVS_") or _letters(name) in letters
+    }
     return sorted(
         name
-        for name in ours - {*known, *_OF_OTHERS}
+        for name in ours - {*known, *OF_OTHERS}
         if not (_SERVICE.fullmatch(name) or environ[name].startswith("tcp://"))
     )
+
+
+def _letters(name: str) -> str:
+    """Return what stays of a name in another case, order or division into words."""
+    return "".join(sorted(name.upper())).strip("_")
+
+
+def suggestion(name: str, known: Sequence[str]) -> str:
+    """Return the end of a message that says which name was probably meant, or none."""
+    bare = {one.removeprefix("KVS_"): one for one in known}
+    close = get_close_matches(name.upper().removeprefix("KVS_"), bare, 1, cutoff=0.75)
+    return f"; did you mean {bare[close[0]]}?" if close else ""

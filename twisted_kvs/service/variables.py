@@ -119,7 +119,7 @@ SECRET_FILE = Variable(
     "secret-file",
     "KVS_SECRET_FILE",
     "file with the cluster's secrets, one per line: the node signs with the first and "
-    "accepts all",
+    "accepts all; # begins a comment",
 )
 TLS_CERT = Variable(
     "tls-cert",
@@ -227,3 +227,5 @@ LIMITS = (
         60.0,
     ),
 )
+NAMES = (SECRET, *(variable.name for variable in (*VARIABLES, *FLAGS, *LIMITS)))
+"""Of all environment variables that a node reads."""

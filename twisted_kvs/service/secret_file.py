@@ -1,0 +1,101 @@
+"""
+Reads the file with the cluster's secrets.
+
+Up to release 0.3.0 every line was a secret, also a comment.  A node that signed with
+such a line at its last start accepts it once more: its data directory, the payloads of
+its clients and the members that are not updated yet depend on it.
+
+Invariant: a comment is accepted only while the data directory is bound to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import chain
+from pathlib import Path
+
+import msgspec
+
+from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.secret_lines import ESCAPE_ADVICE
+from twisted_kvs.core.secrets import (
+    DEFAULT_LINE,
+    DEFAULT_SECRET,
+    Secrets,
+    parse_secret_file,
+)
+from twisted_kvs.slots import COUNTS, Share
+from twisted_kvs.storage.directory import IDENTITY_FILE, Identity
+
+from .text_files import decode, read_bytes
+
+LINES_MAX = 100
+"""Limit for the lines that are compared with the data directory."""
+_ACCEPTS = (
+    "this node has signed with line {number}, a comment, which anyone may guess; it "
+    "now signs with the first secret, and accepts that line until its next start; "
+    "restart it once more when all nodes are updated"
+)
+_SIGNS = (
+    "this node has signed with line {number}, which is no secret in this release, and "
+    f"goes on with it; new nodes cannot use this file: {ESCAPE_ADVICE}; else see "
+    "'Change the secret' in the documentation"
+)
+
+
+def read_secret_file(
+    path: str, *, directory: str | None, warn: Callable[[str], None]
+) -> tuple[bytes, ...]:
+    """
+    Return the secrets of a node, the one that it signs with first.
+
+    :param directory: its data directory; None: it has none.
+    :param warn: gets a line for the log if the node depends on a comment.
+    :raises BadConfiguration: if the file cannot be read, or has no secret.
+    """
+    content = read_bytes(path)
+    earlier = _as_read_earlier(content)
+    bound = _find_bound(earlier, Path(directory)) if directory else None
+    try:
+        secrets = parse_secret_file(decode(content))
+    except BadConfiguration:
+        if bound is None:
+            raise
+        secrets = ()
+    if bound is None or bound in secrets:
+        return secrets
+    # Members that are not updated yet must know the secret that this node signs with.
+    if secrets and secrets[0] in earlier:
+        warn(_ACCEPTS.format(number=earlier[bound]))
+        return (*secrets, bound)
+    warn(_SIGNS.format(number=earlier[bound]))
+    return (bound, *secrets)
+
+
+def _as_read_earlier(content: bytes) -> dict[bytes, int]:
+    """Return the secrets that release 0.3.0 found in a file, and their line numbers."""
+    try:
+        lines = content.decode("utf-8-sig").split("\n")[:LINES_MAX]
+    except UnicodeDecodeError:
+        return {}
+    return {
+        DEFAULT_SECRET if line == DEFAULT_LINE else line.encode(): number
+        for number, line in enumerate(map(str.strip, lines), 1)
+        if line
+    }
+
+
+def _find_bound(secrets: dict[bytes, int], directory: Path) -> bytes | None:
+    """Return the first of some secrets that a store in a directory was signed with."""
+    stored = set()
+    # A start with groups may end after only some of the stores have a new secret.
+    for path in chain(*map(directory.glob, (IDENTITY_FILE, f"*/*/{IDENTITY_FILE}"))):
+        # The node reports a damaged or unreadable store when it opens it.
+        with suppress(OSError, msgspec.MsgspecError):
+            stored.add(msgspec.json.decode(path.read_bytes(), type=Identity).secret)
+    labels = [Share(n, count).label for count in COUNTS for n in range(count)]
+    for secret in secrets if stored else ():
+        if any(Secrets([secret], label).fingerprints[0] in stored for label in labels):
+            return secret
+    return None
