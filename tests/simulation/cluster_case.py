@@ -61,7 +61,8 @@ class ClusterCase(SynchronousTestCase):
     def change_view(self, at: int, kind: str, name: Name) -> Regrouped:
         """Add or remove a member."""
         self.storm.events["view change asked"] += 1
-        return self.cluster.wait(self.node(at).update_view(kind, name))
+        timeline = self.storm.scene.timeline
+        return self.cluster.wait(timeline.change_view(self.node(at), kind, name))
 
     def replicas(self, at: Name) -> list[Name]:
         """Ask a node for the replicas."""

@@ -50,8 +50,9 @@ from twisted_kvs.node import Node
 from twisted_kvs.web.api import Answer
 
 from .admissions import Admissions
-from .cluster import SimulatedCluster
+from .cluster import Process, SimulatedCluster
 from .disk import SimulatedDisk
+from .excuses import Timeline, Verdicts
 from .given_up import GivenUp
 from .hidden import check_hidden, is_hidden
 from .invariants import Invariants, minted
@@ -128,6 +129,7 @@ class Witness:
         """
         self.cluster = cluster
         self.events = events
+        self.timeline, self.verdicts = Timeline(cluster), Verdicts()
         self.oracle = Oracle()
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
@@ -167,7 +169,12 @@ class Witness:
         self.separation = Separation()
         self._looked_at = 0.0
         self._steps = 0
-        cluster.committing, cluster.started = self._committing, self.merges.watch
+        cluster.committing, cluster.started = self._committing, self._started
+        cluster.ends = self.timeline.ends
+
+    def _started(self, process: Process) -> None:
+        self.timeline.started(process)
+        self.merges.watch(process)
 
     @property
     def lost(self) -> set[Dot]:
@@ -298,6 +305,7 @@ class Witness:
 
     def look(self) -> None:
         """Check everything that must hold after every step."""
+        self.timeline.stepped()
         self.note()
         self.admissions.look()
         check, processes = self.invariants.check, self.cluster.processes

@@ -163,6 +163,8 @@ class SimulatedCluster:
         """Called with every commit of a node when it begins."""
         self.started: Callable[[Process], None] = lambda process: None
         """Called with every new process."""
+        self.ends: Callable[[Process, bool], None] = lambda process, keep_disk: None
+        """Called with every process just before it ends."""
 
     def start(
         self, names: Iterable[Name], *, view: Iterable[Name] | None = None
@@ -310,6 +312,7 @@ class SimulatedCluster:
         self._end(self.twins.pop(name), keep_disk=False)
 
     def _end(self, process: Process, *, keep_disk: bool) -> None:
+        self.ends(process, keep_disk)
         if keep_disk:
             self.network.silence(process.name, process.boot_id)
         else:

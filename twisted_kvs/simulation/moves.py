@@ -48,7 +48,8 @@ class Moves:
 
         self._asked += 1
         events["move asked"] += 1
-        moving = node.update_view("last", view.order[place % len(view.order)])
+        moved = view.order[place % len(view.order)]
+        moving = self._scene.timeline.change_view(node, "last", moved)
         moving.addBoth(answered).addErrback(self._scene.failed)
 
     @operation

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
+from operator import itemgetter
 
 from .checkers import CHECKERS
+from .excuses import Event
 from .faults import FAULTS, GROUP_FAULTS
-from .runner import Broken, Order, Result
+from .runner import Broken, Order, Result, Totals
 
 TRACE_SHOWN = 40
 """Last lines of a trace that are printed."""
@@ -19,7 +22,7 @@ def fault_lines() -> list[str]:
 
 
 def summary(result: Result) -> list[str]:
-    """Return the summary: what was run, and how often each fault has happened."""
+    """Return the summary: what was run, the faults, and what was judged."""
     totals = result.totals
     rate = totals.histories / result.seconds if result.seconds else 0.0
     events = totals.events
@@ -46,6 +49,31 @@ def summary(result: Result) -> list[str]:
         lines.append(
             f"{fault.name:<16}{totals.planned[fault.name]:>14,}{happened:>14,}"
         )
+    return [*lines, "", *verdict_lines(totals)]
+
+
+def shares(totals: Totals) -> dict[str, float]:
+    """Return the percentage of its cases that each checker has judged."""
+    cases = _cases(totals)
+    return {name: 100 * totals.verdicts[name, None] / n for name, n in cases.items()}
+
+
+def _cases(totals: Totals) -> Counter[str]:
+    cases: Counter[str] = Counter()
+    for checker, event in sorted(totals.verdicts, key=itemgetter(0)):
+        cases[checker] += totals.verdicts[checker, event]
+    return cases
+
+
+def verdict_lines(totals: Totals) -> list[str]:
+    """Return a table of the cases that each checker has judged, and has excused."""
+    lines = [f"{'checker':<28}{'cases':>14}{'judged':>9}  excused by"]
+    cases = _cases(totals)
+    for checker, share in shares(totals).items():
+        counts = [(event, totals.verdicts[checker, event]) for event in Event]
+        excused = ", ".join(f"{event} {n:,}" for event, n in counts if n)
+        line = f"{checker:<28}{cases[checker]:>14,}{int(share):>7} %  {excused}"
+        lines.append(line.rstrip())
     return lines
 
 

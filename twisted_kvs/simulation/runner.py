@@ -26,6 +26,7 @@ from typing import TypeAlias
 
 from twisted.logger import globalLogBeginner
 
+from .excuses import Event
 from .faults import FAULTS, GROUP_FAULTS, Op
 from .group_histories import draw_groups
 from .histories import Plan, checker_of, draw, draw_merging, run, shrink
@@ -58,6 +59,8 @@ class Totals:
     planned: Counter[str] = field(default_factory=Counter)
     """Runs in which each fault has happened; if a run plans faults, only these."""
     events: Counter[str] = field(default_factory=Counter)
+    verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
+    """As ``Verdicts.counts``."""
     trace: int = 0
     """Hash of all messages of all runs."""
 
@@ -73,6 +76,7 @@ class Totals:
         self.planned.update(plan.faults or happened)
         self.planned.update(f.name for f in GROUP_FAULTS if storm.events[f.event])
         self.events.update(storm.events)
+        self.verdicts.update(storm.witness.verdicts.counts)
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
     def join(self, other: Totals) -> None:
@@ -85,6 +89,7 @@ class Totals:
         self.converged = max(self.converged, other.converged)
         self.planned.update(other.planned)
         self.events.update(other.events)
+        self.verdicts.update(other.verdicts)
         self.trace ^= other.trace
 
 

@@ -63,6 +63,7 @@ class Scene:
         self.events: Counter[str] = Counter()
         """Counts faults that have really had an effect."""
         self.witness = Witness(self.cluster, self.events)
+        self.timeline, self.verdicts = self.witness.timeline, self.witness.verdicts
         self.names = [parse_name(f"10.0.0.{i + 9}:8080") for i in range(nodes)]
         self.recruits: list[Name] = []
         """Nodes that were added later."""

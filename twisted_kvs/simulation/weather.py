@@ -246,6 +246,7 @@ class Weather:
         process = self.scene.main(self.at(node))
         if process is None or process.paused_at is not None:
             return
+        self.scene.timeline.stops(process)
         self.cluster.wait(process.node.stop(), limit_s=2.0)
         assert not self.clients.is_asked(process), (
             "a node that stops answers what it took"
@@ -280,6 +281,7 @@ class Weather:
             return
         if process in self.cluster.processes:
             paused_s = self.cluster.clock.seconds() - began
+            self.scene.timeline.look()
             self.clients.resumed(process, paused_s)
             self.events["stood still"] += self.cluster.resume(process)
 
@@ -408,7 +410,7 @@ class Weather:
         self.events["view change asked"] += 1
         kind = "add" if add else "remove"
         asked = self.cluster.clock.seconds()
-        changing = node.update_view(kind, self.at(target))
+        changing = self.scene.timeline.change_view(node, kind, self.at(target))
         changing.addCallbacks(self._changed, self.refused)
         changing.addCallback(lambda _: self.look_at_time(node, asked))
         changing.addErrback(self.scene.failed)
@@ -446,6 +448,7 @@ class Weather:
             return
         before = self.cluster.nodes[name].members.k
         self.cluster.k_given[name] = k
+        self.scene.timeline.view_changes(name)
         self.restart(node)
         self.events["K changed"] += self.cluster.nodes[name].members.k != before
 
@@ -519,7 +522,7 @@ class Weather:
             for name in [n for n in self.names if n not in members][:1]:
                 assert member is not None
                 added = True
-                adding = member.update_view("add", name)
+                adding = self.scene.timeline.change_view(member, "add", name)
                 adding.addErrback(self.refused).addErrback(self.scene.failed)
             self.cluster.advance(0.5)
         return added
