@@ -127,10 +127,10 @@ class BackupTests(CommandCase):
         self.nodes[0].start()
         wait_until("it answers alone", partial(is_ready, first), START_S)
         self.kvs("export", "--output", "monday", status=3)
-        self.assertIn("has not caught up", self.said)
+        self.assertIn("reaches no replica that serves", self.said)
         self.assertEqual((self.directory / "monday").read_bytes(), saved)
         self.kvs("import", "monday", "tuesday")
-        self.assertEqual(self.content(first), {"a": "1", "b": "2"})
+        self.assertEqual(self.kvs("get", "a") + self.kvs("get", "b"), b"1\n2\n")
 
     def test_continuous_copy(self) -> None:
         """Another cluster gets every change, and the numbers as they were written."""

@@ -19,7 +19,7 @@ from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest
 
-from .asking import Failed, Incomplete, asks
+from .asking import Incomplete, asks
 from .backup_files import (
     PIECE_BYTES,
     Backup,
@@ -129,17 +129,7 @@ def export(
             for piece in pieces:
                 echo(piece, nl=False)
         else:
-            replace_file(output, _unless_stale(client, pieces))
-
-
-def _unless_stale(client: Client, pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield a backup; raise at its end if the node may have lacked keys."""
-    yield from pieces
-    if client.stale:
-        raise Failed(
-            "nothing is saved, because the node has not caught up and may lack keys; "
-            "ask another node, or export without --output"
-        )
+            replace_file(output, pieces)
 
 
 @click.command("import")
