@@ -351,23 +351,6 @@ class FoundTests(RedisCase):
             self.fail(violation)
         self.assertEqual(storm.events["disk lost"], 1)
 
-    def test_a_delete_reads_and_then_waits_for_a_slow_disk(self) -> None:
-        """Found by seed 453: during an update, it was answered after 1.4 s."""
-        history: list[Op] = [("slow", 4, 900), ("lose", 5), ("crowd", 4, 0)]
-        storm = Storm(SETTINGS["ordinary"], seed=453, nodes=3, k=3, keys=1, older=True)
-        self.assertTrue(
-            storm.run([*history, ("banish", 0, 0)]).events["merging command"]
-        )
-
-    def test_a_new_node_hears_of_an_older_member(self) -> None:
-        """Found by seed 52302035: it refuses the command that it has just got."""
-        history: list[Op] = [("tally", 745), ("browse", 2, 680), ("wipe", 1)]
-        history += [("wipe", 0), ("view", 2, 1), ("reinstall", 4), ("tally", 76)]
-        storm = Storm(
-            SETTINGS["brisk"], seed=52302035, nodes=3, k=2, keys=1, older=True
-        )
-        self.assertTrue(storm.run(history, brief=True).events["updated"])
-
     def test_a_seal_over_an_expired_value_that_others_gave_up(self) -> None:
         """Found by seed 300409: the checker did not see that it had expired."""
         history: list[Op] = [("tally", 0), ("quiet",), ("move", 3, 0)]

@@ -157,6 +157,6 @@ class ProxyTests(SynchronousTestCase):
 
 
 class UpdatingProxyTests(ProxyTests):
-    """The same while a node of the last release runs, and answers are HTTP text."""
+    """The same while a node of the last release runs."""
 
     speaks = PROTOCOL_MIN

@@ -430,23 +430,3 @@ class OvertakenHeaderTests(SynchronousTestCase):
         history += [("reset", 4, 1), ("delete", 0, 3, 1)]
         storm = Storm(SETTINGS["small limits"], seed=610879, nodes=4, k=1, keys=3)
         self.assertTrue(storm.run(history, ["full-disk"]).events["returned"])
-
-
-class OlderTwinTests(SynchronousTestCase):
-    """A second process under the name of a replica runs the last release."""
-
-    def test_a_pipeline_shares_its_error(self) -> None:
-        """Found by seed 128080619: the checker took its release for that of all."""
-        history: list[Op] = [("race", 15, 0, False), ("tie", 0, 0, 0), ("erase", 0, 0)]
-        history += [("renew", 0), ("tally", 0), ("contest", 0, 0), ("batch", 0, 0, 0)]
-        history += [("burst", 0, 0, 0), ("hop", 0, 0), ("renew", 0)]
-        history += [("race", 312, 0, True), ("crowd", 0, 0), ("update", 3)]
-        history += [("tally", 877), ("reset", 0, 0), ("put", 0, 0, 0)]
-        history += [("overhaul", 1, 0), ("carry", 0, 0, 258), ("reload", 1, 3, 0)]
-        history += [("lend", 0, 0, 0, 1), ("repeat", 0, 0), ("swap", 0, 0, 0)]
-        history += [("roam", 1, 0, 0), ("reinstall", 0), ("lend", 0, 0, 0, 1)]
-        history += [("race", 674, 0, False)]
-        storm = Storm(
-            SETTINGS["ordinary"], seed=128080619, nodes=2, k=2, keys=1, older=True
-        )
-        self.assertTrue(storm.run(history).events["twin"])

@@ -32,12 +32,6 @@ await incr();
 values.clear();
 return (await withValues(keys))[0].shown;
 """
-OLDER_MEMBER = """
-const real = fetch, refusal = JSON.stringify({code: "bad_request", msg: "one only"});
-fetch = async (url, options) => url.includes("delimiters")
-    ? new Response(refusal, {status: 400}) : real(url, options);
-"""
-"""Answers as a node does while a member runs release 0.2.0."""
 
 
 class ClusterPageTests(BrowserCase):
@@ -192,9 +186,6 @@ class NodePageTests(BrowserCase):
         self.browser.click("7:")
         self.shows("#keys", "cart/", "name")
         self.check_page()
-        self.browser.run(OLDER_MEMBER)
-        self.browser.click("all keys")
-        self.shows("#keys", "cache:000000")
 
     def test_edits_a_key(self) -> None:
         """A key is written, changed and deleted; neither text nor writes are lost."""

@@ -9,12 +9,9 @@ from tests import strategies as kvs
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.forwards import (
     Forward,
-    ForwardAnswer,
     Forwarded,
     ForwardGets,
     Get,
-    GetAnswers,
-    Got,
 )
 from twisted_kvs.core.gossip import DIGEST_BYTES
 from twisted_kvs.core.messages import (
@@ -220,32 +217,6 @@ def answers() -> SearchStrategy[PeerAnswer]:
         st.builds(PartAnswer, versions=VERSIONS, more=st.booleans(), live=LIVE),
         st.builds(PushAnswer, VECTORS),
         st.builds(Forwarded, NATURALS, st.lists(st.none() | _results(), max_size=3)),
-        st.builds(
-            ForwardAnswer,
-            status=st.integers(200, 599),
-            body=st.binary(max_size=50),
-            headers=st.lists(st.tuples(st.text(max_size=9), st.text(max_size=9))),
-            vector=VECTORS,
-            lamport=NATURALS,
-            executed=st.none()
-            | _executed().map(lambda some: some[0] if some else None),
-        ),
-        st.builds(
-            GetAnswers,
-            NATURALS,
-            st.lists(
-                st.none()
-                | st.builds(
-                    Got,
-                    st.integers(200, 599),
-                    st.binary(max_size=50),
-                    st.lists(st.tuples(st.text(max_size=9), st.text(max_size=9))).map(
-                        tuple
-                    ),
-                ),
-                max_size=3,
-            ),
-        ),
         st.builds(TellAnswer, headers()),
         st.builds(JoinAnswer, headers()),
         st.builds(PublishAnswer, st.lists(NATURALS, max_size=3)),

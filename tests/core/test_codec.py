@@ -18,7 +18,7 @@ from tests.laws import CodecLaws
 from twisted_kvs.core.causality import COUNTER_MAX, DOT_COUNTER_MAX, Actor
 from twisted_kvs.core.codec import COMPRESS_ABOVE_BYTES, SAMPLE_BYTES, Codec
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.forwards import GetAnswers, Got
+from twisted_kvs.core.forwards import Forwarded
 from twisted_kvs.core.messages import (
     Hello,
     NextPart,
@@ -29,6 +29,8 @@ from twisted_kvs.core.messages import (
     PushAnswer,
     Refused,
 )
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.results import Replied
 from twisted_kvs.core.versions import Version
 
 ACTOR = kvs.ACTORS[0]
@@ -149,7 +151,7 @@ class CodecTests(SynchronousTestCase):
             (b64encode(noise), PLAIN),
             (noise.hex().encode(), PACKED),
         ):
-            answers = GetAnswers(1, [Got(200, body, ())])
+            answers = Forwarded(1, [Replied(replies=[body], payload=EMPTY_PAYLOAD)])
             self.assertEqual(encoded(answers)[:1], form, body[:10])
             self.assertEqual(Codec().decode_answer(encoded(answers)), answers)
 

@@ -142,20 +142,3 @@ class ManyKeysTests(OneNodeCase):
         self.assert_refused(self.ask("MSET", *pairs, "k", bytes(2**21)), "limit is")
         self.assert_refused(self.ask("SADD", *pairs), "the limit is 50000")
         self.assertEqual(self.ask("DBSIZE"), 0)
-
-
-class OlderClusterTests(RedisCase):
-    """A cluster in the middle of an update."""
-
-    older = True
-
-    def test_refused(self) -> None:
-        """A library that ignores errors still never clears database 0 by mistake."""
-        self.start(2, k=2)
-        self.cluster.advance(1)
-        line = self.connect()
-        self.assertEqual((line.ask("SET", "k", 0), line.ask("SELECT", 1)), ("OK", "OK"))
-        for command in "SET k 1", "SET k 1 EX 5", "DEL k":
-            self.assert_refused(line.ask(*command.split()), "run 0.3.0 or later")
-        self.assertEqual(line.ask("FLUSHDB"), "OK")
-        self.assertEqual(self.connect().ask("GET", "k"), b"0")

@@ -134,15 +134,3 @@ class SharingTests(OneNodeCase):
         first, refused, second = self.line.received()
         self.assert_refused(refused, "the limit is 1048576")
         self.assertEqual((first, second, self.ask("HLEN", "k")), (1, 2, 2))
-
-
-class OlderClusterTests(RedisCase):
-    """A cluster in the middle of an update."""
-
-    older = True
-
-    def test_refused(self) -> None:
-        """Nodes of the last release could not show these values."""
-        self.start(2, k=2)
-        self.cluster.advance(1)
-        self.assert_refused(self.connect().ask("INCR", "k"), "run 0.3.0 or later")

@@ -186,14 +186,3 @@ class LoneNodeTests(OneNodeCase):
         self.ask("SET", "k", "2", "PX", 100)
         self.cluster.advance(1)
         self.assertEqual(told(line), ["new k", "expired k"])
-
-
-class UpdateTests(EventCase):
-    """A cluster that still uses the protocol of the last release."""
-
-    older = True
-
-    def test_changes(self) -> None:
-        """Subscribers hear of them as before, also at a proxy."""
-        self.ask("SET", "k", "v")
-        self.assert_told(1, "k set")

@@ -225,13 +225,3 @@ class FaultTests(PublishCase):
             self.storm.weather.restart(1)
             self.cluster.advance(2)
         self.assertEqual(texts(line), [b"a", b"b"])
-
-
-class UpdateTests(PublishCase):
-    """A cluster that still uses the protocol of the last release."""
-
-    older = True
-
-    def test_refused(self) -> None:
-        """PUBLISH says why it fails, rather than reach only some subscribers."""
-        self.assert_refused(self.connect().ask("PUBLISH", "c", "x"), "all members are")

@@ -191,18 +191,6 @@ class SettingTests(RedisCase):
             self.assert_refused(line.ask(*command), "KVS_REDIS_SCRIPTS")
 
 
-class UpdatingScriptTests(OrderCase):
-    """While a node of the last release runs."""
-
-    older = True
-
-    def test_refused(self) -> None:
-        """The error says when scripts can run."""
-        for command in "EVAL", "EVAL_RO":
-            for reply in self.everywhere(command, GET, "1", "k"):
-                self.assert_refused(reply, "once all members")
-
-
 class ScriptAccessTests(OneNodeCase):
     """A script may do what the token of its client allows."""
 

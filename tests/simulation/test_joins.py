@@ -140,12 +140,10 @@ class OlderTests(JoinCase):
 
     older = True
 
-    def test_an_operator_adds_the_node(self) -> None:
-        """The node names the command."""
+    def test_an_older_seed(self) -> None:
+        """The node asks in the version that the seed speaks."""
         self.start(3)
         self.join(NEW, self.names[0])
-        self.assert_waits(NEW, f'update it, or run "kvs add {NEW}"')
-        self.change_view(0, "add", NEW)
         self.assert_joined(NEW)
 
     def test_one_updated_seed_is_enough(self) -> None:

@@ -34,18 +34,6 @@ class HealthyTests(SynchronousTestCase):
         self.assertEqual(storm.events["order found"], RACES)
 
 
-class UpdatingTests(SynchronousTestCase):
-    """A cluster of which a node runs the last release."""
-
-    def test_slow_messages(self) -> None:
-        """Found by seed 171: the read and the write of a command share one second."""
-        storm = Storm(older=True)
-        storm.step(("delay", 300))
-        for draw in range(3):
-            storm.step(("race", draw, 0, False))
-        self.assertGreater(storm.events["Redis command"], 50)
-
-
 class StartTests(SynchronousTestCase):
     """A node that has just started holds commands while it looks for replicas."""
 

@@ -19,7 +19,6 @@ from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.state import Commit
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.storage import file_space, heap
-from twisted_kvs.storage.api import STORE_FORMAT
 from twisted_kvs.storage.heap import trim_heap
 from twisted_kvs.storage.schema import FORMAT_KEPT
 from twisted_kvs.storage.sqlite import EXPIRING, REST_S, SqliteStorage
@@ -294,14 +293,13 @@ class UpgradeTests(_Room):
         self.assertApproximates(measured / size, 1, 0.01)
 
     def test_format_follows_the_protocol(self) -> None:
-        """The last release can open a store until its cluster uses a newer version."""
+        """A store is closed to 0.2.0 by protocol version 5, and stays open to 0.3.0."""
         state = self.storage.open()
         assert state is not None
-        for protocol in (PROTOCOL_MIN, PROTOCOL_VERSION):
+        for protocol, wanted in (4, 4), (PROTOCOL_MIN, 5), (PROTOCOL_VERSION, 5):
             membership = structs.replace(state.membership, protocol=protocol)
             changed = structs.replace(state, membership=membership)
             self.finish(Commit(number=protocol, state=changed))
-            wanted = FORMAT_KEPT if protocol == PROTOCOL_MIN else STORE_FORMAT
             self.assertEqual(self.query("PRAGMA user_version"), [(wanted,)])
         self.restart()
         self.assertEqual(self.stored, changed)

@@ -18,7 +18,7 @@ from tests.resp.redis_case import RedisCase
 from tests.web.fakes import RawClient, Received, match_of
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.databases import database_and_name
-from twisted_kvs.core.errors import BadRequest, TooLarge
+from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.hidden import hidden_versions
 from twisted_kvs.core.keys import RESERVED, stored_key
 from twisted_kvs.core.merging.contents import ValueKind, content_of, kind_of, plain_of
@@ -26,7 +26,6 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import HIDDEN_MAX, TTL_S_MAX
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, merges, to_stored
 from twisted_kvs.core.versions import Version, rank, visible, winner
-from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.bodies import stamp
 from twisted_kvs.web.listings import parse_following
@@ -99,12 +98,9 @@ NODES = st.sampled_from([REPLICA, PROXY])
 class BackupCase(RedisCase):
     """Three replicas and a proxy, which do not compact."""
 
-    def begin(self, *, older: bool = False) -> None:
+    def begin(self) -> None:
         """Start an empty cluster."""
         self.start(4, k=3, compact_interval_s=3600.0)
-        if older:
-            self.storm = Storm(self.cluster.settings, older=True)
-            self.cluster = self.storm.cluster
 
     def http(
         self, at: int, method: str, path: str, body: bytes = b"", **headers: str
@@ -399,15 +395,6 @@ class HiddenTests(BackupCase):
             self.assertIn(words, self.load(REPLICA, bad)["msg"])
         self.assertEqual(self.exported(REPLICA), {})
 
-    def test_while_the_last_release_runs(self) -> None:
-        """No node is sent what it would refuse, and the client is told."""
-        self.begin(older=True)
-        answer = self.load(PROXY, BACKUP)
-        self.assertEqual((answer["written"], answer["omitted"]), (1, 3))
-        self.assertEqual(list(self.exported(REPLICA)), ["both"])
-        with self.assertRaisesRegex(BadRequest, "until all members are updated"):
-            self.export(PROXY)
-
 
 class NameTests(BackupCase):
     """Other databases, and names that are no keys of HTTP."""
@@ -456,11 +443,6 @@ class NameTests(BackupCase):
         ):
             text = json.dumps({**name, "value": 1}).encode()
             self.assertIn(words, self.load(REPLICA, text)["msg"])
-
-    def test_while_the_last_release_runs(self) -> None:
-        """A load is refused at once."""
-        self.begin(older=True)
-        self.assertIn("once all members", self.load(PROXY, self.LINES)["msg"])
 
 
 class SizeTests(BackupCase):

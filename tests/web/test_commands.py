@@ -138,8 +138,3 @@ class CommandTests(test_kinds.KindCase):
             self.assertIn(answer.status, (400, 413))
             self.assertIn(words, answer.json["msg"])
         self.assertEqual(self.exported(REPLICA), {})
-
-    def test_while_the_last_release_runs(self) -> None:
-        """The client is told to finish the update."""
-        self.begin(older=True)
-        self.assertIn("once all members", self.post([INCR]).json["msg"])

@@ -158,9 +158,3 @@ class WriteTests(KindCase):
         self.load(REPLICA, line("k", lost, kind="set", value=["won"]))
         shown = {key: one["value"] for key, one in self.exported(REPLICA, "").items()}
         self.assertEqual(shown, {"k": ["won"]})
-
-    def test_while_the_last_release_runs(self) -> None:
-        """A load is refused at once."""
-        self.begin(older=True)
-        answer = self.load(PROXY, line("k", kind="counter", value=1))
-        self.assertIn("once all members", answer["msg"])

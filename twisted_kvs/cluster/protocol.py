@@ -1,8 +1,9 @@
 """
 The protocol version that a node uses: the agreed one, or an assumed one (R29).
 
-Invariants: the agreed version only grows, and is on this node's disk before a header
-names it.  An assumed version raises no other node, and refuses no message.
+Invariants: the agreed version only grows; above ``PROTOCOL_MIN`` it is on this node's
+disk before a header names it.  An assumed version raises no other node, and refuses no
+message.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from twisted.logger import Logger
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.messages import Header
+from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.replica import Replica
 
 from .members import Members
@@ -38,7 +40,8 @@ class CommonProtocol:
     @property
     def agreed(self) -> int:
         """The version that all members are known to speak."""
-        return self._replica.membership.durable.protocol
+        # The store may name an older one, which this program no longer speaks.
+        return max(PROTOCOL_MIN, self._replica.membership.durable.protocol)
 
     @property
     def version(self) -> int:

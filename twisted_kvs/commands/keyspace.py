@@ -94,12 +94,11 @@ class Stock:
     chain: Callable[[str], Antichain]
     wall_us: int
     rng: random.Random
+    lua: Lua
     may_renew: Callable[[Version], bool] = lambda version: True
     """Whether the node would know if a value had been deleted and forgotten (R31)."""
     editor: Editor | None = None
-    """None: merging values cannot be changed."""
-    lua: Lua | None = None
-    """None: scripts cannot run."""
+    """None: the steps are queries, which change no merging value."""
     listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
     """For scripts: lists the keys from one on, without their values."""
     holds: Callable[[str], bool] | None = None
@@ -110,15 +109,7 @@ class Stock:
     @property
     def scripts_s(self) -> float:
         """A clock that runs while scripts do."""
-        return 0.0 if self.lua is None else self.lua.spent_s
-
-
-def not_updated() -> NotServing:
-    """Return the error for what the last release lacks (R29)."""
-    return NotServing(
-        "counters, hashes, sets, sorted sets, databases besides 0 and keys of any "
-        "bytes can be used once all members of the cluster run 0.3.0 or later"
-    )
+        return self.lua.spent_s
 
 
 class Keyspace:
@@ -271,10 +262,6 @@ class Keyspace:
         self, script: Sequence[object], call: Callable[[list[bytes], int], object]
     ) -> object:
         """Do what ``Lua.run`` does; the scripts of a step share their time."""
-        if self._stock.lua is None:
-            raise NotServing(
-                "scripts can run once all members of the cluster run 0.3.0 or later"
-            )
         if self._scripts_s is None:
             self._scripts_s = self._stock.scripts_s
         return self._stock.lua.run(script, call, since_s=self._scripts_s)
@@ -372,7 +359,7 @@ class Keyspace:
         self._write(key)
         editor, edit = self._stock.editor, self._edit(key)
         if editor is None:
-            raise not_updated()
+            raise NotServing("a query cannot change a value")
         # A step that fails leaves nothing behind: the next one decodes the value again.
         value, state = self._stock.unpacked.pop(key, (b"", None))
         if edit is not None and edit.merged and edit.held is not None:

@@ -14,7 +14,7 @@ import msgspec
 import zstandard
 
 from .errors import BadPeerMessage
-from .forwards import Forward, ForwardAnswer, Forwarded, ForwardGets, GetAnswers
+from .forwards import Forward, Forwarded, ForwardGets
 from .messages import MESSAGE_BYTES_MAX, Delta, Header, PeerAnswer, PeerRequest, Vectors
 from .names import is_actor
 from .requests import Executed
@@ -28,7 +28,7 @@ SAMPLE_SHARE_MAX = 2 / 3
 """A client waits for a forwarded message.  It is compressed only if it is longer than a
 sample, and the sample shrinks to this share.  Else compression takes more time than it
 saves on a fast link: 70 ms to save a quarter of 16 MiB of base64."""
-_FORWARDED = Forward, Forwarded, ForwardAnswer, ForwardGets, GetAnswers
+_FORWARDED = Forward, Forwarded, ForwardGets
 _PLAIN, _ZSTD = b"\0", b"\1"
 # ValueError: a text is not valid UTF-8.
 _NOT_UNDERSTOOD = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)

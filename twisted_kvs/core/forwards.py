@@ -7,13 +7,10 @@ from typing import Annotated
 import msgspec
 
 from .databases import STORED_KEY_MAX
-from .requests import NO_OPTIONS, Executed, Operation, RequestOptions, Write
+from .requests import NO_OPTIONS, Operation, RequestOptions, Write
 from .results import Result
-from .values import JSON, MEDIA_TYPE_MAX
 from .wire import Natural, PeerMessage, WireVector
 
-TYPED_PROTOCOL = 5
-"""The first protocol version in which requests are answered by ``Forwarded``."""
 GETS_MAX = 100
 """GETs in one message."""
 GETS_BYTES_MAX = 256 * 1024
@@ -72,37 +69,3 @@ class Forwarded(PeerMessage, frozen=True):
     lamport: Natural
     results: list[Result | None]
     """None: forward this GET alone."""
-
-
-# Answers of protocol version 4, in HTTP; see ``web/protocol4.py``.
-
-
-class ForwardAnswer(PeerMessage, frozen=True, kw_only=True):
-    """The answer for the client, which the forwarder passes on unchanged."""
-
-    status: Annotated[int, msgspec.Meta(ge=200, le=599)]
-    body: bytes
-    headers: list[tuple[str, str]]
-    vector: WireVector
-    """Vector of the answer's payload."""
-    lamport: Natural
-    executed: Executed | None = None
-    """If the client has given the request an id."""
-    content_type: Annotated[str, msgspec.Meta(max_length=MEDIA_TYPE_MAX)] = JSON
-
-
-class Got(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The answer for a client, which the forwarder passes on unchanged."""
-
-    status: Annotated[int, msgspec.Meta(ge=200, le=599)]
-    body: bytes
-    headers: tuple[tuple[str, str], ...]
-    content_type: Annotated[str, msgspec.Meta(max_length=MEDIA_TYPE_MAX)] = JSON
-
-
-class GetAnswers(PeerMessage, frozen=True):
-    """Answers ForwardGets."""
-
-    lamport: Natural
-    answers: list[Got | None]
-    """In the order of the GETs.  None: forward this one alone."""

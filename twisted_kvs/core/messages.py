@@ -25,7 +25,7 @@ import msgspec
 
 from .causality import Actor, Name
 from .fence import LiveDots
-from .forwards import Forward, ForwardAnswer, Forwarded, ForwardGets, GetAnswers
+from .forwards import Forward, Forwarded, ForwardGets
 from .protocol import PROTOCOL_MIN, Protocol
 from .requests import Executed
 from .values import VALUE_BYTES_MAX
@@ -100,8 +100,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """The protocol version that the sender uses, agreed or assumed (R29)."""
     redis: RedisAddress | None = None
     """None if the sender has no port for Redis clients, or is about to close it."""
-    release: Annotated[str, msgspec.Meta(max_length=32)] = "0.2.0"
-    """Of the sender's program.  Of all that can be members, only 0.2.0 sends none."""
+    release: Annotated[str, msgspec.Meta(max_length=32)] = ""
+    """Of the sender's program."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -119,7 +119,7 @@ class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tr
     """Own writes that the sender has dropped (R15).  Its vectors are a report only for
     a node that has these, too (R12)."""
     cuts: Cuts = {}
-    """Where the sender has given up writes (R28).  From protocol version 4 on."""
+    """Where the sender has given up writes (R28)."""
 
 
 class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -194,7 +194,7 @@ class Pull(PeerMessage, frozen=True, kw_only=True):
     one_part: bool = False
     staged: WireVector = {}
     """Not needed, although ``base`` does not cover it: the asker has received it from
-    an earlier snapshot.  From protocol version 4 on."""
+    an earlier snapshot."""
 
 
 class PullAnswer(PeerMessage, frozen=True):
@@ -261,7 +261,7 @@ class TellAnswer(PeerMessage, frozen=True):
 
 
 class Join(PeerMessage, frozen=True):
-    """Asks a member to add the sender (R37).  From protocol version 5 on."""
+    """Asks a member to add the sender (R37)."""
 
     header: Header
 
@@ -273,7 +273,7 @@ class JoinAnswer(PeerMessage, frozen=True):
 
 
 class Publish(PeerMessage, frozen=True, kw_only=True):
-    """Messages that clients have published (R36).  From protocol version 5 on."""
+    """Messages that clients have published (R36)."""
 
     number: Natural
     """Grows with each batch that the sender's process sends."""
@@ -292,7 +292,7 @@ class PublishAnswer(PeerMessage, frozen=True):
 
 
 class CountSubscribers(PeerMessage, frozen=True, kw_only=True):
-    """Asks which channels have subscribers (R36).  From protocol version 5 on."""
+    """Asks which channels have subscribers (R36)."""
 
     names: list[bytes] = []
     """Only these; empty: all."""
@@ -346,8 +346,6 @@ PeerAnswer: TypeAlias = (
     | PartAnswer
     | PushAnswer
     | Forwarded
-    | ForwardAnswer
-    | GetAnswers
     | TellAnswer
     | JoinAnswer
     | PublishAnswer

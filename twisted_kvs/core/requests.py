@@ -133,7 +133,7 @@ class Selection(
     marked keys are left out (R35)."""
     delimiter: Annotated[str, msgspec.Meta(max_length=DELIMITERS_MAX)] = ""
     """Keys that contain one of its characters after the prefix are grouped into
-    folders.  Before ``DELIMITERS_PROTOCOL`` it has at most one."""
+    folders."""
     limit: Annotated[int, msgspec.Meta(ge=1, le=LISTED_MAX)] = 100
     """For keys and folders together."""
     values: bool = True
@@ -190,7 +190,7 @@ class Following(
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     """How long to wait for a change if there is none."""
     events: ExpiryPlace | None = None
-    """If set, pages have events in place of entries.  From protocol version 5 on."""
+    """If set, pages have events in place of entries."""
 
 
 EVERYTHING = Following()
@@ -262,7 +262,6 @@ class RequestOptions(
     """Of a BATCH, by key: siblings that lose against its write, the greatest first."""
     bare: bool = False
     """Only ``web/`` reads it: the client wants a value in its own media type."""
-    # From protocol version 5 on.
     steps: tuple[Step, ...] = ()
     """Of QUERY and STEPS, whose writes only name the keys."""
     decided: bool = False

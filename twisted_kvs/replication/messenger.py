@@ -21,6 +21,7 @@ from twisted_kvs.core.messages import (
     Exchange,
     Header,
     Hello,
+    Join,
     NextPart,
     PeerAnswer,
     PeerRequest,
@@ -43,7 +44,7 @@ from .standing import OwnStanding
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = Push, PushAnswer
 """Their vectors are complete: the pasts of new versions, and a few actors (R20)."""
-AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, Tell
+AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, Tell, Join
 """Requests that never have an assumed protocol version: they must reach older members,
 or this node would not learn of them (R29)."""
 

@@ -16,8 +16,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadPeerMessage, PeerError
-from twisted_kvs.core.messages import Hello, HelloAnswer, Join, PeerAnswer, Refused
-from twisted_kvs.core.protocol import JOIN_PROTOCOL
+from twisted_kvs.core.messages import Join, PeerAnswer, Refused
 
 from .messenger import Messenger
 
@@ -84,15 +83,7 @@ class Newcomer:
         """Ask a seed to add this node; return the reason if no view has arrived."""
         me, header = self._members.me, self._messenger.header
         try:
-            # An older release refuses a Join as it refuses a wrong secret.
-            answer = await self._ask(seed, Hello(header()))
-            if isinstance(answer, HelloAnswer):
-                if answer.header.speaks < JOIN_PROTOCOL:
-                    return (
-                        "it runs release 0.2.0, which cannot be asked to add a node; "
-                        f'update it, or run "kvs add {me}" there'
-                    )
-                answer = await self._ask(seed, Join(header()))
+            answer = await self._ask(seed, Join(header()))
         except BadPeerMessage as error:
             return f"{error} {self._advice_on_secret()}"
         except PeerError as error:
@@ -110,7 +101,7 @@ class Newcomer:
             "with a new data directory"
         )
 
-    async def _ask(self, seed: Name, request: Hello | Join) -> PeerAnswer:
+    async def _ask(self, seed: Name, request: Join) -> PeerAnswer:
         settings = self._runtime.settings
         connect_s = settings.gossip_connect_s
         return await self._messenger.ask(

@@ -261,9 +261,9 @@ class Execution:
             chain,
             batch.wall_us,
             rng,
+            self._lua,
             self._may_renew,
             editor,
-            self._lua,
             self._listed,
             self._runtime.holds,
         )

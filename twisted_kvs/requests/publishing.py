@@ -21,7 +21,6 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import (
     BadPeerMessage,
-    BadRequest,
     Overloaded,
     PeerError,
     TooLarge,
@@ -33,7 +32,6 @@ from twisted_kvs.core.messages import (
     SubscriberCounts,
 )
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import CHANNELS_PROTOCOL
 from twisted_kvs.core.recent import Recent
 from twisted_kvs.replication.messenger import Messenger
 
@@ -128,11 +126,6 @@ class Publishing:
     def check(self) -> None:
         """Raise an error if messages of this node cannot reach the members."""
         self._members.check_member()
-        if self._messenger.version < CHANNELS_PROTOCOL:
-            raise BadRequest(
-                "clients can publish only when all members are updated to a release "
-                f"with protocol version {CHANNELS_PROTOCOL}"
-            )
 
     def publish(self, channel: bytes, text: bytes, past: Payload) -> Awaitable[int]:
         """

@@ -16,14 +16,12 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import (
-    BadRequest,
     Overloaded,
     PeerError,
     TooLarge,
     ValueDamaged,
 )
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import DELIMITERS_PROTOCOL
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
     Operation,
@@ -229,9 +227,6 @@ class ReadRequests:
     async def _answer(self, request: KeyRequest) -> Result:
         """Answer a read through a serving replica, or here if none can be reached."""
         await self._forwarder.ready()
-        is_old = self._forwarder.version < DELIMITERS_PROTOCOL
-        if is_old and len(request.options.selection.delimiter) > 1:
-            raise BadRequest("until all members are updated, a list has one delimiter")
         stays = request.options.ordered or bool(request.options.steps)
         if request.options.ordered:
             answer = await self._deciding.ask(request)

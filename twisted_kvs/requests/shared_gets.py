@@ -22,7 +22,6 @@ from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.forwards import (
     GET_ACTORS_MAX,
     GETS_MAX,
-    TYPED_PROTOCOL,
     Forwarded,
     ForwardGets,
     Get,
@@ -64,7 +63,6 @@ class SharedGets:
         return (
             request.options.max_staleness_s is None
             and len(request.payload.vector) <= GET_ACTORS_MAX
-            and self.forwarder.version >= TYPED_PROTOCOL
         )
 
     def get(self, request: KeyRequest) -> Deferred[Result]:

@@ -10,15 +10,12 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import STEPS_PROTOCOL
 from twisted_kvs.core.requests import Needs, Operation, RequestOptions, Write
 from twisted_kvs.core.results import Changed, Rejected, Replied, Result
 from twisted_kvs.replication.deciders import Deciders
 
 from .forwarding import Forwarder
-from .optimistic import OptimisticSteps
 from .reads import ReadRequests
 from .writes import WriteRequests
 
@@ -50,19 +47,16 @@ class StepRequests:
         self._deciders = deciders
         self._reads = reads
         self._writes = writes
-        self._optimistic = OptimisticSteps(runtime, reads=reads, writes=writes)
 
     def travel(self, way: Way) -> bool:
         """Return whether steps will probably be sent to another node."""
-        if self._forwarder.version < STEPS_PROTOCOL:
-            return False
         if way.ordered or way.needs is Needs.DECISION:
             return not (self._deciders.leads and self._reads.answers_alone)
         return not self._reads.answers_alone
 
     def may_mix(self) -> bool:
         """Return whether steps that need a decision will probably not be refused."""
-        return self._forwarder.version >= STEPS_PROTOCOL and self._deciders.answers
+        return self._deciders.answers
 
     async def run(
         self, plans: Sequence[StepPlan], way: Way, payload: Payload
@@ -74,11 +68,9 @@ class StepRequests:
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
         until = self._runtime.now() + self._runtime.settings.request_s
-        # A node with a new store learns the version of its cluster meanwhile (R29).
+        # A node that has just started learns meanwhile which replica is the primary.
         await self._forwarder.ready()
         staleness_s = 0.0 if way.recent else None
-        if self._forwarder.version < STEPS_PROTOCOL:
-            return await self._optimistic.run(plans, payload, staleness_s, until=until)
         options = RequestOptions(
             steps=tuple([one.step for one in plans]), max_staleness_s=staleness_s
         )
@@ -105,11 +97,6 @@ class StepRequests:
         """
         until = self._runtime.now() + self._runtime.settings.request_s
         await self._forwarder.ready()
-        if self._forwarder.version < STEPS_PROTOCOL:
-            raise NotServing(
-                "commands can be sent over HTTP once all members of the cluster run "
-                "0.3.0 or later"
-            )
         checked = {write.key for write in conditions}
         others = [Write(key) for key in dict.fromkeys(plan.keys) if key not in checked]
         way = Way(plan.needs, ordered=plan.needs is not Needs.READS)

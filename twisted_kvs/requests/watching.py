@@ -20,11 +20,9 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, join, leq
-from twisted_kvs.core.databases import is_marked
-from twisted_kvs.core.errors import BadRequest, NotServing, Overloaded, ValueDamaged
+from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
 from twisted_kvs.core.feed import Feed, FeedPage, Place, from_reader
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
-from twisted_kvs.core.protocol import ALL_PROTOCOL, CHANNELS_PROTOCOL
 from twisted_kvs.core.recent import Recent
 from twisted_kvs.core.requests import (
     NOW,
@@ -270,18 +268,9 @@ class Watches:
         Return a page that another node has read; None if it lacks writes for that.
 
         :raises NotServing: if this node reaches no replica that serves.
-        :raises BadRequest: if other nodes cannot be asked for all versions yet (R29).
         """
-        is_new = following.all or is_marked(following.prefix)
-        if is_new and self._forwarder.version < ALL_PROTOCOL:
-            raise BadRequest(
-                "until all members are updated, only an updated replica that serves "
-                "answers all=true or db"
-            )
         targets = self._forwarder.targets()
-        if self._forwarder.version < CHANNELS_PROTOCOL:
-            following = msgspec.structs.replace(following, events=None)
-        elif following.events is not None:
+        if following.events is not None:
             # Only a replica that has readers remembers its changes.
             targets.sort()
         request = KeyRequest(
@@ -315,10 +304,7 @@ class Watches:
         try:
             while len(self.live) and not self.serves:
                 following = Following(
-                    since=since,
-                    values=False,
-                    all=self._forwarder.version >= ALL_PROTOCOL,
-                    wait_s=RELAY_WAIT_S,
+                    since=since, values=False, all=True, wait_s=RELAY_WAIT_S
                 )
                 try:
                     found = await self.ask(following, EMPTY_PAYLOAD)

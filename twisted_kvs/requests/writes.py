@@ -13,15 +13,12 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.keyspace import not_updated
-from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import (
     NotServing,
     StorageFull,
     Unanswered,
 )
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import STEPS_PROTOCOL
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
     Operation,
@@ -31,7 +28,6 @@ from twisted_kvs.core.requests import (
 from twisted_kvs.core.results import (
     Result,
 )
-from twisted_kvs.core.values import merges
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.group import Group
 
@@ -100,11 +96,6 @@ class WriteRequests:
         :param client_left: returns whether the client may have given up.
         """
         self._running.check()
-        for write in writes:
-            is_new = merges(write.value) or is_marked(write.key)
-            if is_new and self._forwarder.version < STEPS_PROTOCOL:
-                # Nodes of the last release could not show it (R29).
-                raise not_updated()
         request = KeyRequest(
             operation=operation,
             writes=writes,

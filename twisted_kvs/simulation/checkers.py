@@ -153,9 +153,7 @@ class Witness:
         self._known_retired: dict[int, Retired] = {}
         """By boot id, as of the end of the last step."""
         self.renewals = Renewals(self.oracle, events)
-        self.repeats = Repeats(
-            cluster, events, self.renewals.rewritten, self.oracle.renewals
-        )
+        self.repeats = Repeats(cluster, events, self.oracle.renewals)
         self.unseen = UnseenChecks(self.oracle, events)
         self.reads = ReadChecks(
             cluster, self.oracle, events, on_disk=self.on_disk, given_up=self.given_up
@@ -239,7 +237,6 @@ class Witness:
             old = version.is_seal or again or version.key in self.oracle.merging
             if not (old or is_hidden(self.oracle, version)):
                 self._check_stamp(version)
-        again = again or version.dot in self.renewals.rewritten
         if version.value in self.conditions and not again:
             with checking("conditions"):
                 self._check_condition(version)

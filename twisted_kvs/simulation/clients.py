@@ -23,7 +23,6 @@ from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
-from twisted_kvs.core.protocol import ALL_PROTOCOL
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
     Hidden,
@@ -154,8 +153,6 @@ class Clients:
     @operation
     def reload(self, client: int, node: int, key: int) -> None:
         """A client imports all keys, and one of them with siblings (R21)."""
-        if any(n.forwarder.version < ALL_PROTOCOL for n in self.cluster.nodes.values()):
-            return
         name, writes = self.key(key), []
         for one in self.keys:
             self.serial += 1

@@ -30,7 +30,6 @@ from twisted_kvs.slots import Share
 from twisted_kvs.storage.api import START
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
-from twisted_kvs.web.protocol4 import TextReadingTransport, answer_peer
 
 from .disk import SimulatedDisk
 from .network import Network
@@ -249,14 +248,14 @@ class SimulatedCluster:
             runtime,
             storage=disk,
             stored=disk.open(),
-            transport=TextReadingTransport(transport, payloads),
+            transport=transport,
             payloads=payloads,
             first_view=first_view(view, share, k),
             replica_count=k,
             fatal=fatal,
             seeds=Seeds(self.seeds.get(name, ())),
         )
-        answer = functools.partial(answer_peer, node)
+        answer = node.answer_peer
         self.network.listen(name, boot_id, answer, speaks=runtime.speaks, beside=beside)
         node.start()
         beat = self.clock.seconds() + self.rng.random() * 0.5

@@ -21,7 +21,6 @@ import msgspec
 from twisted.internet.defer import maybeDeferred
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.protocol import STEPS_PROTOCOL
 from twisted_kvs.core.requests import Operation, Write
 from twisted_kvs.core.versions import visible
 from twisted_kvs.web.answers import Answers
@@ -187,9 +186,6 @@ class Counting:
         process = self._running(node)
         if process is None:
             return None
-        if not self._racing.is_updated():
-            # A renewal would write the value again (R30).
-            commands = [w if w[0] != "PEXPIRE" else ("DEL", w[1]) for w in commands]
         idle = [one for one in self._idle.get(process, ()) if not one.line.closed]
         self._idle[process] = idle
         one = idle.pop() if idle else _Connection(process, self._racing.line(process))
@@ -200,7 +196,7 @@ class Counting:
             one.awaited += [(words, [words]) for words in commands]
         one.since, one.reply = self._cluster.clock.seconds(), None
         one.began = one.since
-        one.refusable = not self._racing.is_updated() or any(map(renews, commands))
+        one.refusable = any(map(renews, commands))
         # The session may be that of a machine with more groups.
         lags = process.share.groups < max(self._cluster.groups.values(), default=1)
         one.refusable |= lags and commands[0][0] == "KVS.SESSION"
@@ -248,15 +244,13 @@ class Counting:
 
     def _may_fail(self, one: _Connection) -> bool:
         """Return whether the guarantees allow the error that a client has got."""
-        if self._clients.healthy and self._racing.is_updated():
+        if self._clients.healthy:
             return False
         # A node may learn of its removal and of its return within one step.
         removed_at = self._witness.merges.outdated.last_removed.get(one.process.name)
         was_removed = removed_at is not None and removed_at >= one.began - ANSWER_S
         return (
             one.refusable
-            # A new node may hear of an older member while it has the command (R29).
-            or one.process.node.protocol.version < STEPS_PROTOCOL
             or (was_removed and "was removed" in str(one.reply))
             or str(one.reply).startswith("UNKNOWN")
             or self._racing.may_refuse(one.process, one.began)

@@ -14,7 +14,6 @@ from itertools import count, dropwhile
 from random import Random
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.protocol import STEPS_PROTOCOL
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 
@@ -177,7 +176,7 @@ class Racing:
             for words in call.commands:
                 self._witness.repeats.sent_command(words)
                 if renews(words):
-                    self._witness.renewals.sent(words, updated=self.is_updated())
+                    self._witness.renewals.sent(words)
         one.since = self._cluster.clock.seconds()
         one.line.write(one.racer.send())
         self._witness.note()
@@ -213,21 +212,15 @@ class Racing:
         if not isinstance(call.reply, RefusedCommand):
             return
         # After a write, a command may share the error of a condition or an increment.
-        # Its node alone decides that, whichever release the others have (R29).
-        joins = process.node.protocol.speaks >= STEPS_PROTOCOL
-        shared = [*dropwhile(only_reads, pipeline)] if joins else []
+        shared = [*dropwhile(only_reads, pipeline)]
         shares = call in shared and not all(
             is_plain(one) or renews(one.commands[0]) for one in shared
         )
         needs_others = (shares or not is_plain(call)) and not self._clients.healthy
         if self.may_refuse(process, self._began):
             self._calls = []
-        elif self._calls or not (needs_others or self._is_contended(call)):
+        elif self._calls or not needs_others:
             raise Violation("answers", f"{process.name} refused: {call}")
-
-    def _is_contended(self, call: RaceCall) -> bool:
-        """Return whether a node reads and then writes, and may lose each time (R30)."""
-        return not is_plain(call) and not self.is_updated()
 
     def may_refuse(self, process: Process, since: float) -> bool:
         """Return whether a disk, a pause, the view or a stop explains a refusal."""
@@ -239,15 +232,10 @@ class Racing:
             or process.node.running.stopping
         )
 
-    def is_updated(self) -> bool:
-        """Return whether all nodes run steps (R30)."""
-        nodes = [process.node for process in self._cluster.processes]
-        return all(node.protocol.version >= STEPS_PROTOCOL for node in nodes)
-
     def _is_promised(self) -> bool:
         """Return whether the order was promised ever since this race began."""
         cluster = self._cluster
-        if cluster.settings.redis_local or not self.is_updated():
+        if cluster.settings.redis_local:
             return False
         views = [node.members for node in cluster.nodes.values()]
         processes = [self._scene.main(name) for name in self._scene.names]

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from twisted_kvs.core.causality import Dot, VersionVector
+from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.node import Node
 
@@ -31,15 +31,12 @@ class Renewals:
         """
         self._oracle = oracle
         self._events = events
-        self._asked: dict[tuple[str, int], bool] = {}
-        """Keys and times to live, and whether the cluster was half updated then."""
-        self.rewritten: set[Dot] = set()
-        """Renewals of a half updated cluster, which writes the value again."""
+        self._asked: set[tuple[str, int]] = set()
+        """The keys and times to live of the renewals that clients have sent."""
 
-    def sent(self, words: Words, *, updated: bool) -> None:
+    def sent(self, words: Words) -> None:
         """Note that a client sends a renewal."""
-        asked = words[1], FOREVER if "PERSIST" in words else int(words[-1])
-        self._asked[asked] = self._asked.get(asked, False) or not updated
+        self._asked.add((words[1], FOREVER if "PERSIST" in words else int(words[-1])))
 
     def minted(
         self, write: Write, vv: VersionVector, cuts: Sequence[VersionVector]
@@ -81,11 +78,8 @@ class Renewals:
         lives = {_life(one) for one in earlier if one.value == write.value}
         if write.value is None or not lives or (write.key, life) not in self._asked:
             return
-        if self._asked[write.key, life]:
-            self.rewritten.add(write.dot)
-        else:
-            # A request that writes and renews a value may be executed twice.
-            assert life in lives, f"{write} is a renewal with a new timestamp"
+        # A request that writes and renews a value may be executed twice.
+        assert life in lives, f"{write} is a renewal with a new timestamp"
 
     def demand_no_return(self, replicas: Iterable[Node]) -> None:
         """Check that no replica shows a renewal instead of a later write or delete."""

@@ -33,7 +33,7 @@ class Repeats:
     """Watches which requests the nodes of one cluster execute."""
 
     def __init__(
-        self, cluster: SimulatedCluster, events: Counter[str], *renewals: Container[Dot]
+        self, cluster: SimulatedCluster, events: Counter[str], renewals: Container[Dot]
     ) -> None:
         """:param renewals: these write a value again, but execute no request again."""
         self._renewals = renewals
@@ -99,7 +99,7 @@ class Repeats:
             first = self._first.setdefault(value, execution)
             stamps = self._stamps.setdefault(value, set())
             # With the same timestamp it is a copy (R28) or a renewal (R31).
-            renews = any(version.dot in some for some in self._renewals)
+            renews = version.dot in self._renewals
             is_new = version.ts not in stamps and not renews
             if stamps and is_new:
                 self._events["executed twice"] += 1

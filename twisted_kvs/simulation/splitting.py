@@ -67,7 +67,6 @@ class Splitting:
         if cluster.groups.get(name, 1) >= groups:
             return
         cluster.groups[name] = groups
-        cluster.speaks.pop(name, None)
         self._clients.narrow(cluster.placement.foreign(groups))
         self._scene.events["split"] += 1
         if process := self._scene.main(name):

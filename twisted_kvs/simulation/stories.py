@@ -319,8 +319,6 @@ class Stories:
         name = self.at(node)
         if name not in self.cluster.nodes or name in self.scene.recruits:
             return
-        if name in self.cluster.groups:
-            return  # The last release has no groups.
         membership = self.cluster.nodes[name].replica.membership
         if membership.record.protocol == PROTOCOL_MIN:
             self.weather.end(node)

@@ -28,7 +28,6 @@ import msgspec
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.fence import Fence
-from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.core.view import NO_MEMBERSHIP, Member, ReplicaCount, ViewRecord
@@ -89,8 +88,10 @@ _ADDED_IN_FORMAT_3 = (
 FORMAT_MIN = 2
 """The oldest format that can be upgraded."""
 FORMAT_KEPT = 4
-"""The format of the last release.  A store keeps it as long as the cluster uses
-``PROTOCOL_MIN``, so that a node can be put back to that release with its data (R29)."""
+"""The format in which stores are created, and to which older ones are converted."""
+FORMAT_5_PROTOCOL = 5
+"""A store gets format 5 when its cluster agrees on this protocol version (R29).  Until
+then the node can be rolled back to a release that reads only ``FORMAT_KEPT``."""
 
 _ALONE = "mode=rw&vfs=unix-excl"
 
@@ -216,12 +217,12 @@ def _convert_to_format_3(connection: sqlite3.Connection) -> None:
 
 def follow_protocol(connection: sqlite3.Connection, version: int) -> None:
     """
-    Upgrade a database of the last release's format in the current transaction.
+    Give a database the format of a protocol version, in the current transaction.
 
     :param version: the protocol version that the cluster uses.
     """
     (format_,) = connection.execute("PRAGMA user_version").fetchone()
-    if version > PROTOCOL_MIN and format_ < STORE_FORMAT:
+    if version >= FORMAT_5_PROTOCOL and format_ < STORE_FORMAT:
         connection.execute(f"PRAGMA user_version = {STORE_FORMAT}")
 
 
@@ -238,9 +239,7 @@ class _RecordOfFormat2(msgspec.Struct):
 def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
     stored = read_meta(connection, "membership")
     if stored:
-        record = msgspec.msgpack.decode(stored, type=ViewRecord)
-        spoken = max(record.protocol, PROTOCOL_MIN)
-        return msgspec.structs.replace(record, protocol=spoken)
+        return msgspec.msgpack.decode(stored, type=ViewRecord)
     stored = read_meta(connection, "record")
     old = msgspec.msgpack.decode(stored, type=_RecordOfFormat2).state
     return ViewRecord(

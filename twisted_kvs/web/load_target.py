@@ -5,12 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple, Protocol
 
-from twisted_kvs.commands.keyspace import not_updated
 from twisted_kvs.core.causality import actor_name
-from twisted_kvs.core.databases import is_marked
-from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.payload import Payload, join_payloads
-from twisted_kvs.core.protocol import ALL_PROTOCOL, STEPS_PROTOCOL
 from twisted_kvs.core.requests import (
     NOTHING_TO_DELETE,
     Hidden,
@@ -19,7 +15,6 @@ from twisted_kvs.core.requests import (
     Write,
 )
 from twisted_kvs.core.results import Changed, Listed, Rejected
-from twisted_kvs.core.values import merges
 from twisted_kvs.node import Node
 
 
@@ -27,8 +22,6 @@ class BatchResult(NamedTuple):
     """What a batch has done."""
 
     versions: int
-    omitted: int
-    """Hidden versions that were left out."""
     origin: tuple[int, int] | None
     """Node and time of its versions, as a list shows them."""
 
@@ -87,16 +80,7 @@ class NodeTarget:
         hidden: Mapping[str, tuple[Hidden, ...]],
         name: str,
     ) -> BatchResult:
-        node, omitted = self._node, 0
-        new = any(merges(write.value) or is_marked(write.key) for write in writes)
-        if hidden or new:
-            # A new node knows the version of its cluster only then (R29).
-            await node.forwarder.ready()
-            if new and node.forwarder.version < STEPS_PROTOCOL:
-                # Not 503: the load would try again for a long time.
-                raise BadRequest(str(not_updated()))
-            if node.forwarder.version < ALL_PROTOCOL:
-                hidden, omitted = {}, sum(map(len, hidden.values()))
+        node = self._node
         result = await node.writes.change(
             Operation.BATCH,
             writes,
@@ -111,7 +95,7 @@ class NodeTarget:
         self._payload = join_payloads([self._payload, result.payload])
         done = result.executed
         if done is None:
-            return BatchResult(0, omitted, None)
+            return BatchResult(0, None)
         number = node.members.view.numbers.get(actor_name(done.first[0]), 0)
         versions = len(writes) - done.statuses.count(NOTHING_TO_DELETE)
-        return BatchResult(versions, omitted, (number, done.ts))
+        return BatchResult(versions, (number, done.ts))

@@ -121,7 +121,7 @@ class Load:
         self._long_line, self._has_long_line = long_line, False
         self._name = secrets.token_hex(8)
         self._batches = 0
-        self._number = self._written = self._skipped = self._omitted = 0
+        self._number = self._written = self._skipped = 0
         self._batch = _Batch(1)
         self._in_flight: deque[_Batch] = deque()
         self._failed: KVSError | None = None
@@ -151,13 +151,11 @@ class Load:
                 lines=self._number,
                 written=self._written,
                 skipped=self._skipped,
-                omitted=self._omitted or msgspec.UNSET,
                 causal_payload=token,
             )
             answer = Answer(200, to_json(loaded))
         else:
             counts = {"written": self._written, "causal_payload": token}
-            counts |= {"omitted": self._omitted} if self._omitted else {}
             answer = error_answer(error, detailed=True, more=counts)
         return answer._replace(headers=(*self._flags(token), *answer.headers))
 
@@ -323,7 +321,6 @@ class Load:
         if self._only_new and done.origin is not None:
             self._own.add(done.origin)
         self._written += done.versions
-        self._omitted += done.omitted
         self._skipped += len(writes) - done.versions
 
     async def _choose(self, writes: tuple[Write, ...]) -> tuple[Write, ...]:

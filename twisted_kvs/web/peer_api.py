@@ -29,7 +29,6 @@ from .answers import error_answer
 from .api import Answer
 from .port.answering import signed_answer
 from .port.request import HttpRequest
-from .protocol4 import answer_peer
 
 
 class PeerApi:
@@ -64,8 +63,7 @@ class PeerApi:
         except KVSError as error:
             gate.complain(envelope.sender, error)
             raise
-        answered = answer_peer(
-            self._node,
+        answered = self._node.answer_peer(
             envelope.sender,
             envelope.boot_id,
             message,

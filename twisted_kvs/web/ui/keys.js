@@ -9,11 +9,8 @@ const STALE_S = 3; // From then on the page mentions it.
 async function loadKeys() {
   const wanted = { limit: KEYS_SHOWN, values: false, prefix: place.prefix, after: place.after };
   // The answer says how stale it may be if it is asked; any staleness will do.
-  const list = (folders) => ask(`/v1/keys?${queryOf({ ...wanted, ...folders })}`,
+  const answer = await ask(`/v1/keys?${queryOf({ ...wanted, delimiters: DELIMITERS })}`,
     { headers: { ...inSession(), "KVS-Max-Staleness": "999999999" } });
-  // While a member runs release 0.2.0, a list has only one delimiter.
-  const answer = await list({ delimiters: DELIMITERS }).catch((error) =>
-    (error.code === "bad_request" ? list({ delimiter: "/" }) : Promise.reject(error)));
   const page = await answer.json();
   const late = Number((answer.headers.get("KVS-Staleness") ?? "0").replace("inf", "Infinity"));
   page.keys = await withValues(page.keys);
