@@ -165,6 +165,27 @@ class RemovedNodeTests(MergingCase):
         self.assertIn("may have been ignored", "\n".join(map(formatEvent, events)))
 
 
+class OldDiskTests(MergingCase):
+    """A node changes a value in an old copy of its disk."""
+
+    def test_a_forgotten_removal_still_holds(self) -> None:
+        """The old copy knows an earlier removal of the score, the others none."""
+        for command in ("ZADD k 1 y", "ZINCRBY k 1 x", "ZREM k x", "ZINCRBY k 64 x"):
+            self.ask(0, command)
+        self.cluster.advance(1)
+        self.weather.backup(2)
+        self.ask(0, "ZREM k x")
+        self.cluster.advance(10)
+        self.cut_off()
+        self.weather.restore(2)
+        self.cluster.advance(1)
+        self.assertEqual(self.ask(2, "ZINCRBY k 128 x"), b"192")
+        self.assertEqual(self.ask(1, "ZINCRBY k 256 x"), b"256")
+        self.weather.heal()
+        self.cluster.advance(10)
+        self.assert_everywhere("ZSCORE k x", b"384")
+
+
 class PlainWriteTests(MergingCase):
     """A node that has no counter writes its key while others count."""
 

@@ -115,6 +115,13 @@ MERGES = (
     ),
     Mutation(
         "R34",
+        "a share returns if the sibling that has removed it has other shares",
+        (("if _has_removed_folded(rest):", "if not rest.shares:"),),
+        test="tests.test_holes_merging.OldDiskTests"
+        ".test_a_forgotten_removal_still_holds",
+    ),
+    Mutation(
+        "R34",
         "a process that still runs is folded",
         (("for a in done if not self._may_run(a)}", "for a in done}"),),
         test="tests.test_holes_merging.FoundTests"

@@ -178,11 +178,13 @@ def _join_cells(
             cell.cleared = 0
         elif rest.cleared > cell.cleared:
             cell.cleared = rest.cleared
-        if not rest.shares or (
-            rest_history.horizon > history.horizon and _has_removed_folded(rest)
-        ):
+        if _has_removed_folded(rest):
+            # What the other sibling has counted and lacks was removed there, and it
+            # may have forgotten that removal.  But it may keep folded writers apart.
+            is_apart = rest.shares and rest_history.horizon <= history.horizon
             for writer in [*filterfalse(rest.shares.__contains__, shares)]:
-                if _has_counted(rest_history, writer, shares[writer]):
+                is_folded = is_apart and writer == FOLDED
+                if not is_folded and _has_counted(rest_history, writer, shares[writer]):
                     del shares[writer]
         for writer, share in rest.shares.items():
             known = shares.get(writer)
