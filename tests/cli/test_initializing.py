@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shutil
+import socket
 import ssl
 import subprocess
 from datetime import UTC, datetime, timedelta
@@ -10,12 +12,14 @@ from pathlib import Path
 
 import trustme
 from click.testing import CliRunner
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.authority import CA_LIFE, load_key, make_ca
+from twisted_kvs.cli.authority import CA_LIFE, load_key, make_ca, make_key
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.access_tokens import RIGHTS, decode_header
-from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.errors import BadConfiguration, Unauthorized
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.service.auth_file import read_auth_file
 from twisted_kvs.service.env_file import read_env_file
@@ -182,8 +186,97 @@ class InitTests(SynchronousTestCase):
         (self.top / "ca.crt").write_bytes(both)
         self.init("a")
         self.assertEqual(self.files()["a_8080/secret"], b"mine\n")
-        self.assertNotIn(".gitignore", self.files())
         self.connect("a_8080", "a")
+
+    def test_directory_for_a_restore(self) -> None:
+        """It is protected like a new one, unless it has files for other purposes."""
+        self.top.mkdir(0o755, parents=True)
+        (self.top / "auth").write_text("a" * 32)
+        self.init("a")
+        self.assertEqual(self.files()[".gitignore"], b"*\n")
+        modes = [path.stat().st_mode & 0o777 for path in (self.top, self.top / "auth")]
+        self.assertEqual(modes, [0o700, 0o600])
+        self.top = self.top.parent
+        self.top.chmod(0o755)
+        self.init("a")
+        self.assertNotIn(".gitignore", self.files())
+        self.assertEqual(self.top.stat().st_mode & 0o777, 0o755)
+
+    def test_key_identifier_of_the_ca(self) -> None:
+        """A CA may have derived it in another way than by SHA-1."""
+        self.top.mkdir(parents=True)
+        (self.top / "ca.key").write_bytes(pem := make_key())
+        key = load_key(pem)
+        usual = x509.load_pem_x509_certificate(make_ca(key, datetime.now(UTC)))
+        own = x509.CertificateBuilder(
+            *(usual.issuer, usual.subject, key.public_key(), 1),
+            *(usual.not_valid_before_utc, usual.not_valid_after_utc),
+        ).add_extension(x509.SubjectKeyIdentifier(b"k" * 20), critical=False)
+        for one in usual.extensions:
+            if one.critical:
+                own = own.add_extension(one.value, critical=True)
+        signed = own.sign(key, hashes.SHA256())
+        (self.top / "ca.crt").write_bytes(
+            signed.public_bytes(serialization.Encoding.PEM)
+        )
+        self.init("a")
+        self.connect("a_8080", "a")
+
+    def operator(self) -> bytes:
+        """Return the header with the token of ``client.env``."""
+        settings = read_env_file(str(self.top / "client.env"))
+        return f"Bearer {settings['KVS_TOKEN']}".encode()
+
+    def test_operator_has_a_line(self) -> None:
+        """Revoking the applications does not lock out the operator, nor the reverse."""
+        self.init("a")
+        auth = self.top / "auth"
+        applications, operator = read_auth_file(str(auth))
+        self.assertRaises(Unauthorized, decode_header, self.operator(), [applications])
+        self.assertEqual(decode_header(self.operator(), [operator]).name, "operator")
+        auth.write_bytes(auth.read_bytes().replace(operator, b"n" * 32) + b"p" * 32)
+        self.assertIn("client.env is revoked", self.init("--update-copies"))
+        (self.top / "client.env").unlink()
+        self.assertNotIn("revoked", self.init("--update-copies"))
+        self.assertEqual(decode_header(self.operator(), [b"n" * 32]).name, "operator")
+
+    def test_outdated_copies(self) -> None:
+        """Those of all nodes are named, and replaced only on request."""
+        self.init("a", "b")
+        auth = self.top / "auth"
+        auth.write_bytes(auth.read_bytes().replace(b"\n", b"\n# ", 1))
+        before = self.files()
+        said = self.init("a")
+        self.assertEqual(self.files(), before)
+        self.assertRegex(said, "(?s)a_8080/auth differs.*b_8080/auth differs.*-copies")
+        self.assertNotIn("has all files", said)
+        self.assertIn("Copy the new files", self.init("--update-copies"))
+        renewed = dict.fromkeys(["a_8080/auth", "b_8080/auth"], before["auth"])
+        self.assertEqual(self.files(), before | renewed)
+        self.assertEqual((self.top / "b_8080/auth").stat().st_mode & 0o777, 0o600)
+        self.assertNotIn("differs", self.init("a"))
+        auth.write_text("short")
+        self.assert_refused("auth: got a bad secret in line 1", "--update-copies")
+
+    def test_nothing_to_update(self) -> None:
+        """Without a cluster in the directory, a node must be named."""
+        self.assert_refused("cluster.json is missing", "--update-copies")
+        self.assertIn("Missing argument", self.init(status=2))
+
+    def test_redis_port_of_a_replacement(self) -> None:
+        """It is not that of a first node whose directory is deleted."""
+        self.init("a:1", "a:2")
+        shutil.rmtree(self.top / "a_2")
+        self.init("a:3")
+        self.assertEqual(self.node("a_3").redis_listen, "6381")
+
+    def test_redis_port_in_use(self) -> None:
+        """A node that is added on this machine gets no port that a program has."""
+        with socket.create_server(("127.0.0.1", 0)) as running:
+            port = running.getsockname()[1]
+            self.init("127.0.0.1:1", f"--redis-port={port - 1}")
+            self.init("127.0.0.1:2")
+        self.assertGreater(int(self.node("127.0.0.1_2").redis_listen or 0), port)
 
     def test_bad_arguments(self) -> None:
         """The message names the mistake, and not even the directory is made."""

@@ -21,6 +21,10 @@ WAITING = {
     r"^.*kvs status$": (
         r'until [ $(\g<0> | grep -c "replica  serving") = 3 ]; do sleep 1; done; \g<0>'
     ),
+    r"^sleep 5$": (
+        f"while KVS_TOKEN=$old {Path(sys.executable).parent}/kvs get cart/7 "
+        "&> /dev/null; do sleep 1; done"
+    ),
     r"(?<=from https://)\S+": "...",
 }
 AFTERWARDS = """

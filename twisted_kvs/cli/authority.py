@@ -85,9 +85,6 @@ class Authority:
     def certify(self, key: Key, hosts: Iterable[str]) -> bytes:
         """Return a node's certificate for these host names and IP addresses."""
         names = [_general_name(host) for host in dict.fromkeys(hosts)]
-        signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(
-            self._key.public_key()
-        )
         usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
         return (
             _begin(_name("kvs node"), key, self._now)
@@ -96,11 +93,22 @@ class Authority:
             .add_extension(x509.BasicConstraints(False, None), critical=True)
             .add_extension(_key_usage(is_ca=False), critical=True)
             .add_extension(usage, critical=False)
-            .add_extension(signer, critical=False)
+            .add_extension(self._identifier(), critical=False)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .sign(self._key, hashes.SHA256())
             .public_bytes(_PEM)
         )
+
+    def _identifier(self) -> x509.AuthorityKeyIdentifier:
+        """Return the CA's own key identifier: there are many ways to derive one."""
+        try:
+            own = self._own.extensions.get_extension_for_class(
+                x509.SubjectKeyIdentifier
+            )
+        except x509.ExtensionNotFound:
+            public = self._key.public_key()
+            return x509.AuthorityKeyIdentifier.from_issuer_public_key(public)
+        return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)
 
 
 def _begin(subject: x509.Name, key: Key, now: datetime) -> x509.CertificateBuilder:

@@ -24,7 +24,7 @@ PORT_DEFAULT = 8080
 
 
 @click.command()
-@click.argument("nodes", metavar="NODE...", nargs=-1, required=True)
+@click.argument("nodes", metavar="NODE...", nargs=-1)
 @click.option(
     "--dir",
     "directory",
@@ -59,11 +59,18 @@ PORT_DEFAULT = 8080
     help="Another name for all certificates, such as that of a load balancer.  Can be "
     "repeated.",
 )
+@click.option(
+    "--update-copies",
+    is_flag=True,
+    help="Give the directories of all nodes the present auth, secret and ca.crt.  "
+    "Needs no NODE.",
+)
 def init(
     nodes: Sequence[str],
     directory: str,
     groups: str | None,
     names: Sequence[str],
+    update_copies: bool,
     **numbers: int | None,
 ) -> None:
     """
@@ -74,15 +81,18 @@ def init(
 
     The nodes of the first call found the cluster.  A node of a later call joins it when
     it starts.  No file is overwritten: to renew one, delete it and name its node again.
+    After you have changed auth, secret or ca.crt, use --update-copies.
     """
+    if not (nodes or update_copies):
+        raise click.UsageError("Missing argument 'NODE...'.")
     # They import Twisted and cryptography.
-    from .cluster_files import PLAN, ClusterFiles, ClusterPlan, parse_host
+    from .cluster_files import CLIENT_ENV, PLAN, ClusterFiles, ClusterPlan, parse_host
 
     with one_line_errors():
         # Most often a variable that is not set.
         if not directory:
             raise BadConfiguration("--dir is empty; leave it out or name a directory")
-        named = _parse_nodes(nodes)
+        named = _parse_nodes(nodes) if nodes else ()
         options: dict[str, Any] = {
             **numbers,
             "groups": groups and int(groups),
@@ -91,6 +101,10 @@ def init(
         given = {name: value for name, value in options.items() if value is not None}
         files = ClusterFiles(Path(directory), datetime.now(UTC))
         earlier = files.read_plan()
+        if not (earlier or named):
+            raise BadConfiguration(
+                f"{Path(directory, PLAN)} is missing; name the directory with --dir"
+            )
         plan = earlier or ClusterPlan(named, **given)
         for name, value in given.items():
             if getattr(plan, name) != value:
@@ -99,12 +113,16 @@ def init(
                     "the option out, or change it there"
                 )
         files.add(plan, named)
+        if update_copies:
+            files.update_copies()
         written = files.write()
+        outdated, is_revoked = files.outdated_copies(), files.has_revoked_token()
     for folder in dict.fromkeys(path.parent for path in written):
         inside = sorted(path.name for path in written if path.parent == folder)
         echo(f"wrote {folder}/: {' '.join(inside)}")
     if not written:
-        echo(f"nothing written: {directory} has all files for these nodes")
+        complete = "" if outdated else f": {directory} has all files for these nodes"
+        echo(f"nothing written{complete}")
     new = [node for node in named if files.path_of(node) in written]
     if new and earlier is not None:
         founders = ", ".join(plan.view)
@@ -117,6 +135,24 @@ def init(
         echo("\n".join(_next_steps(directory, list(map(files.path_of, new)))))
     elif any(path.parent != Path(directory) for path in written):
         echo("\nCopy the new files to the machines of their nodes.")
+    if outdated:
+        echo("\n".join(_about_outdated(directory, outdated)), err=True)
+    if is_revoked:
+        echo(
+            f"kvs: the token in {Path(directory, CLIENT_ENV)} is revoked; for a new "
+            "one, delete that file and run this command again",
+            err=True,
+        )
+
+
+def _about_outdated(directory: str, copies: Sequence[Path]) -> Iterator[str]:
+    for copy in copies:
+        yield f"kvs: {copy} differs from {Path(directory, copy.name)}"
+    yield (
+        "kvs: a node that starts with an old copy accepts what was revoked; if the "
+        f"originals are right, run: {own_command()} init --dir "
+        f"{shlex.quote(directory)} --update-copies"
+    )
 
 
 def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:
