@@ -7,6 +7,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+import textwrap
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.authority import CA_LIFE, load_key, make_ca, make_key
 from twisted_kvs.cli.main import main
+from twisted_kvs.client import tls, twisted_tls
 from twisted_kvs.core.access_tokens import RIGHTS, decode_header
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
 from twisted_kvs.peers.certificates import Certificates
@@ -221,6 +223,27 @@ class InitTests(SynchronousTestCase):
         )
         self.init("a")
         self.connect("a_8080", "a")
+
+    def test_files_as_people_save_them(self) -> None:
+        """The command, nodes and clients read PEM from PowerShell, and from YAML."""
+        self.init("a")
+        clean = {name: content.decode() for name, content in self.files().items()}
+        for number, save in enumerate(
+            (
+                lambda text: text.replace("\n", "\r\n").encode("utf-16"),
+                lambda text: textwrap.indent(text, "    ").encode(),
+                lambda text: text.replace("\n", "\r").encode("utf-8-sig"),
+            )
+        ):
+            for name, text in clean.items():
+                (self.top / name).write_bytes(save(text))
+            self.assertNotIn("kvs: ", self.init(f"a:{number + 1}", "--update-copies"))
+            for directory in ("a_8080", f"a_{number + 1}"):
+                files = self.node(directory).tls
+                assert files is not None
+                self.assertGreater(Certificates(files).expires(), 0)
+            self.assertEqual(len(tls.trust(files.authorities).get_ca_certs()), 1)
+            twisted_tls.trust(files.authorities, "a")
 
     def operator(self) -> bytes:
         """Return the header with the token of ``client.env``."""

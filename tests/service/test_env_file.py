@@ -49,6 +49,10 @@ class EnvFileTests(SynchronousTestCase):
         for warning, pattern in zip(node.warnings, wanted, strict=True):
             self.assertRegex(warning, pattern)
 
+    def test_empty(self) -> None:
+        """A failed copy would otherwise start an open node without a word."""
+        self.assertEqual(self.read("").warnings, (f"{self.path} has no settings",))
+
     def test_precedence(self) -> None:
         """An option comes before the file, and the file before the environment."""
         node = self.read("K=2\nIPPORT=a:1", "--replicas=1", IPPORT="b:1", VIEW="a:1")

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.text import repaired_pem
 
 CA_LIFE = timedelta(days=3650)
 NODE_LIFE = timedelta(days=730)
@@ -40,7 +41,7 @@ def make_key() -> bytes:
 def load_key(pem: bytes) -> Key:
     """:raises BadConfiguration: if this is no key that can sign here."""
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
-        key = serialization.load_pem_private_key(pem, None)
+        key = serialization.load_pem_private_key(repaired_pem(pem) or pem, None)
         if isinstance(key, Key):
             return key
     raise BadConfiguration("expected an EC or RSA key as PEM, without a password")
@@ -70,7 +71,9 @@ class Authority:
         :raises BadConfiguration: if none is, or it has expired.
         """
         try:
-            found = x509.load_pem_x509_certificates(certificates)
+            found = x509.load_pem_x509_certificates(
+                repaired_pem(certificates) or certificates
+            )
         except ValueError:
             found = []
         own = [one for one in found if one.public_key() == key.public_key()]

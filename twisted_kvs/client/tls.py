@@ -6,6 +6,9 @@ import os
 import socket
 import ssl
 from functools import lru_cache
+from pathlib import Path
+
+from twisted_kvs.core.text import repaired_pem
 
 from .pool import NO_CA
 
@@ -25,7 +28,11 @@ def trust(ca: str | None) -> ssl.SSLContext:
 
 @lru_cache(maxsize=16)
 def _trust(ca: str | None, _modified_ns: int) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=ca)
+    # A pipe can be read only once.
+    if ca and os.path.isfile(ca) and (pem := repaired_pem(Path(ca).read_bytes())):
+        context = ssl.create_default_context(cadata=pem.decode())
+    else:
+        context = ssl.create_default_context(cafile=ca)
     # Python 3.13 turned it on.  CAs that work with older versions may lack "keyUsage".
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

@@ -21,6 +21,8 @@ from twisted.internet.ssl import (
 )
 from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 
+from twisted_kvs.core.text import repaired_pem
+
 from . import tls
 from .pool import NO_TLS, OTHER_NAME, UNTRUSTED, VERIFY_FAILED
 
@@ -47,7 +49,8 @@ def _trust(
 ) -> IOpenSSLClientConnectionCreator:
     if ca is None:
         return optionsForClientTLS(host)
-    texts = _CERTIFICATE.findall(Path(ca).read_bytes())
+    content = Path(ca).read_bytes()
+    texts = _CERTIFICATE.findall(repaired_pem(content) or content)
     root = trustRootFromCertificates([Certificate.loadPEM(text) for text in texts])
     return optionsForClientTLS(host, trustRoot=root)
 

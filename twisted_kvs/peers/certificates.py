@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import NamedTuple
 
 from twisted.logger import Logger
 
 from twisted_kvs.clock import seconds
 from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.text import repaired_pem
 
 RETRY_S = 1.0
 """How often the node tries files that it cannot use, if they do not change."""
@@ -135,10 +138,12 @@ def _read(files: TlsFiles) -> _Contexts:
     client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     _check("KVS_TLS_CERT (--tls-cert)", files.certificate, "a certificate")
     _check("KVS_TLS_CA (--tls-ca)", files.authorities, "certificates")
-    client.load_verify_locations(files.authorities)
+    with _for_openssl(files.authorities) as authorities:
+        client.load_verify_locations(authorities)
     try:
-        # Without a password, OpenSSL would ask for one on the terminal.
-        server.load_cert_chain(files.certificate, files.key, password="")
+        with _for_openssl(files.certificate) as chain, _for_openssl(files.key) as key:
+            # Without a password, OpenSSL would ask for one on the terminal.
+            server.load_cert_chain(chain, key, password="")
     except (OSError, ValueError) as error:
         raise BadConfiguration(
             f"KVS_TLS_KEY (--tls-key): got {files.key!r} ({_reason(error)}), expected "
@@ -156,6 +161,19 @@ def _read(files: TlsFiles) -> _Contexts:
         # The node starts: a new certificate needs no restart.
         expires = 0.0
     return _Contexts(server, client, expires)
+
+
+@contextmanager
+def _for_openssl(path: str) -> Iterator[str]:
+    """Give the path of a PEM file, or of a repaired copy that is only in memory."""
+    can_repair = hasattr(os, "memfd_create") and os.path.isfile(path)
+    if not (can_repair and (pem := repaired_pem(Path(path).read_bytes()))):
+        yield path
+        return
+    with open(os.memfd_create("pem"), "wb") as file:
+        file.write(pem)
+        file.flush()
+        yield f"/proc/self/fd/{file.fileno()}"
 
 
 def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLObject:
@@ -185,7 +203,8 @@ def _expires(client: ssl.SSLObject) -> float:
 
 def _check(setting: str, path: str, wanted: str) -> None:
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(path)
+        with _for_openssl(path) as readable:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(readable)
     except OSError as error:
         raise BadConfiguration(
             f"{setting}: got {path!r} ({_reason(error)}), expected a PEM file with "

@@ -59,6 +59,8 @@ def read_env_file(
             what = f"{name} in line" if is_ours or meant else "line"
             warn(f"ignoring {what} {number} of {path}: no setting has this name{meant}")
         found[name] = setting[2]
+    if not found:
+        warn(f"{path} has no settings")
     directory = os.path.dirname(os.path.abspath(path))
     for name in found.keys() & {variable.name for variable in PATHS}:
         # An empty value has a meaning of its own, or is an error.

@@ -25,10 +25,11 @@ from twisted_kvs.core.secrets import (
     Secrets,
     parse_secret_file,
 )
+from twisted_kvs.core.text import decode
 from twisted_kvs.slots import COUNTS, Share
 from twisted_kvs.storage.directory import IDENTITY_FILE, Identity
 
-from .text_files import decode, read_bytes
+from .text_files import read_bytes
 
 LINES_MAX = 100
 """Limit for the lines that are compared with the data directory."""

@@ -1,0 +1,67 @@
+"""The text of the files that an operator edits, as editors and shells save them."""
+
+from __future__ import annotations
+
+import codecs
+import re
+
+from .errors import BadConfiguration
+
+_MARKS = {
+    # Its mark begins with that of UTF-16.
+    "utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
+    "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
+}
+_PEM = re.compile(
+    r"-----BEGIN [A-Z0-9 ]+-----[ -~\s]*?-----END [A-Z0-9 ]+-----", re.ASCII
+)
+
+
+def decode(content: bytes) -> str:
+    """
+    Return the text of a file in UTF-8, UTF-16 or UTF-32, without a byte order mark.
+
+    Bytes that are not UTF-8 become surrogates, as in ``os.environ``.  So a comment may
+    be in any encoding; the caller refuses them in other lines.
+
+    :raises BadConfiguration: if a file in UTF-16 or UTF-32 is damaged.
+    """
+    encoding = _encoding(content)
+    if encoding is None:
+        return content.decode("utf-8-sig", "surrogateescape")
+    try:
+        return content.decode(encoding)
+    except UnicodeDecodeError:
+        # This is what a shell leaves that appends a line to such a file.
+        raise BadConfiguration(
+            f"got a file that is only in part {encoding.upper()}; save it as UTF-8"
+        ) from None
+
+
+def _encoding(content: bytes) -> str | None:
+    for encoding, marks in _MARKS.items():
+        if content.startswith(marks):
+            return encoding
+    # These files are mostly ASCII, so every other byte of UTF-16 is zero.
+    for encoding, high in (("utf-16-le", content[1::2]), ("utf-16-be", content[::2])):
+        if 2 * high.count(0) > len(high) > 1:
+            return encoding
+    return None
+
+
+def repaired_pem(content: bytes) -> bytes | None:
+    """
+    Return the blocks of a PEM file that OpenSSL would not find.
+
+    Such a file is in UTF-16, is indented, or has other ends of lines.
+
+    :returns: None if it needs no repair, or cannot be repaired.
+    """
+    try:
+        blocks = _PEM.findall(decode(content))
+    except BadConfiguration:
+        return None
+    if len(re.findall(rb"(?m)^-----BEGIN [^\r\n]*\r?$", content)) >= len(blocks):
+        return None
+    lines = (line.strip() for block in blocks for line in block.splitlines())
+    return "".join(f"{line}\n" for line in lines if line).encode()
