@@ -16,5 +16,8 @@ PROTOCOL_VERSION = 6
 """The newest one.  Raise it, once for each release, when the last release would refuse
 a message or lose a part of it."""
 
+TOKEN_IDS_PROTOCOL = 6
+"""The first one in which the id of a request names the client's token (R22)."""
+
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]
 """Also older ones: stores name them, and so does a new node of the last release."""

@@ -240,8 +240,8 @@ class RequestOptions(
     """
 
     id: Annotated[str, msgspec.Meta(max_length=REQUEST_ID_MAX)] = ""
-    """The client's ``Idempotency-Key``; or one that the forwarding node has made, which
-    begins with a space (R22)."""
+    """The client's ``Idempotency-Key``, with a hash of its token if it has one; or one
+    that the forwarding node has made, which begins with a space (R22)."""
     copies: Annotated[int, msgspec.Meta(ge=1)] = 1
     """How many replicas should have the write on disk before it is answered."""
     unless: tuple[str, ...] = ()
