@@ -274,6 +274,21 @@ class ConflictTests(_WithNodes):
         self.kvs("delete", "k")
         self.assertRegex(self.kvs("why", "k").stdout, "^deleted .* UTC")
 
+    def test_merged_values_are_no_conflicts(self) -> None:
+        """``ls --conflicts`` lists a counter only if a version of it has lost."""
+        first, *others = [Name(name) for name in self.names]
+        db = "--db", "3"
+        self.world.cluster.network.partition([first], others)
+        self.world.wait(lambda: False, 5.0)
+        self.kvs("members", *db, r"mixed\xff", "--add", "a")
+        for node in (0, 1):
+            self.kvs("incr", *db, "hits", node=node)
+        self.kvs("incr", *db, r"mixed\xff", node=1)
+        self.world.cluster.network.heal()
+        self.settle()
+        self.assertIn("merged from 2", self.kvs("why", *db, "hits").stdout)
+        self.assertEqual(self.kvs("ls", *db, "--conflicts").stdout, "mixed\\xff\n")
+
     def test_other_versions(self) -> None:
         """Deletes, bytes, long values and equal timestamps are explained, too."""
         about = {"timestamp": "17.000001", "node_id": 2}

@@ -61,7 +61,13 @@ class ReportTests(OneNodeCase):
         self.assertNotIn(b"# Clients", text)
         saved = self.ask("CONFIG", "GET", "append*")
         self.assertEqual(saved, [b"appendfsync", b"always", b"appendonly", b"yes"])
-        self.assert_refused(self.ask("CONFIG", "SET", "maxmemory", "1"), "only CONFIG")
+        self.assert_refused(self.ask("CONFIG", "SET", "maxmemory", "1"), "SET notify")
+        for name, advice in (
+            ("MONITOR", "--log-requests"),
+            ("BGSAVE", "kvs export"),
+            ("ACL", "kvs token"),
+        ):
+            self.assert_refused(self.ask(name), advice)
         seconds = self.cluster.wall_us(self.names[0]) // 1_000_000
         time = self.ask("TIME")
         assert isinstance(time, list)

@@ -438,17 +438,18 @@ class Words(SynchronousTestCase):
                 f"node 10.0.0.1:80 listens on 0.0.0.0:80; release: {RELEASE}; "
                 f"data directory: /data; K: 3; VIEW: {view}",
                 "to see the cluster and its keys, open http://10.0.0.1:80/ui in a "
-                "browser",
+                "browser; for Redis clients, start the node with --redis-listen 6379",
             ),
         )
         options = Options({})
-        options.parseOptions(["--data-dir="])
-        line, _ = start_lines(
+        options.parseOptions(["--data-dir=", "--redis-listen=1"])
+        line, page = start_lines(
             options.configuration,
             listen="unix:/run/kvs",
             redis_listen=r"tcp6:1:interface=\:\:1:backlog=9",
         )
         self.assertIn("on unix:/run/kvs, and for Redis clients on [::1]:1;", line)
+        self.assertNotIn("Redis", page)
         self.assertIn("memory only", line)
         self.assertIn("K: not set", line)
         self.assertIn("VIEW: not set", line)

@@ -81,6 +81,14 @@ def resolve(
     echo(json.dumps(written._asdict()) if as_json else said)
 
 
+def has_conflict(client: Client, key: str) -> bool:
+    """Whether a key has concurrent versions that have not all merged into its value."""
+    answer = client.ask("GET", versions_path(sent(client, key), None, client.db))
+    if "merged" in answer:
+        return any(map(_has_lost, answer["versions"]))
+    return len(answer["versions"]) > 1
+
+
 def explain(answer: dict[str, Value]) -> str:
     """Write the versions of a key for people; one line for each that is not shown."""
     return "\n".join(_lines(answer))

@@ -13,6 +13,7 @@ from twisted_kvs.client.session import quote
 from twisted_kvs.core.errors import BadRequest
 
 from .asking import BadInput, NoValue, asks, db_option
+from .conflicts import has_conflict
 from .exact_json import to_json
 from .names import name_fields, sent, shown
 from .terminal import echo
@@ -174,7 +175,7 @@ def _delete_all(client: Client, prefix: str) -> int:
 @click.option(
     "--conflicts",
     is_flag=True,
-    help="List only keys with several concurrent versions, in folders, too.",
+    help="List only keys of which a concurrent version has lost, in folders, too.",
 )
 @click.option(
     "--kinds",
@@ -209,7 +210,11 @@ def ls(
         page = client.ask("GET", f"{query}&after={quote(after)}")
         after = page["next"]
         if conflicts:
-            page["keys"] = [state for state in page["keys"] if "siblings" in state]
+            page["keys"] = [
+                state
+                for state in page["keys"]
+                if "siblings" in state and has_conflict(client, decode_key(state))
+            ]
         if as_json:
             echo(to_json(page))
             continue

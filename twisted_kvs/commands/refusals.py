@@ -23,7 +23,15 @@ _DUMPS = "values are not stored in the format of Redis; use COPY, or kvs export"
 _SCRIPTS = "there are no functions or modules; use a script with EVAL"
 _CHANNELS = "channels have no shards; use PUBLISH and SUBSCRIBE"
 _ART = "nodes draw no pictures; INFO has the version"
-_OPERATORS = "use the options of the node, and the command kvs"
+_SAVING = "a node syncs each write to its disk; for a backup, use kvs export --output"
+_STOPPING = "stop the node with SIGTERM"
+_REPLICATION = "nodes choose their roles; use kvs status, kvs add and kvs remove"
+_USERS = "there are no users; set KVS_AUTH_FILE, and issue passwords with kvs token"
+_MONITOR = "start the node with --log-requests, or follow changes with kvs watch"
+_DEBUG = "use kvs status, kvs why, or start the node with --log-level debug"
+_MOVING = (
+    "use MOVE or COPY between databases, kvs export and kvs import between clusters"
+)
 _GROUPS = {
     _QUEUES: (
         b"LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP LLEN LRANGE BLPOP BRPOP LREM LTRIM "
@@ -49,10 +57,13 @@ _GROUPS = {
     _SCRIPTS: b"FUNCTION FCALL FCALL_RO MODULE",
     _CHANNELS: b"SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
     _ART: b"LOLWUT",
-    _OPERATORS: (
-        b"SAVE BGSAVE BGREWRITEAOF LASTSAVE SHUTDOWN REPLICAOF SLAVEOF FAILOVER "
-        b"PSYNC SYNC REPLCONF ACL DEBUG SWAPDB MIGRATE MONITOR"
-    ),
+    _SAVING: b"SAVE BGSAVE BGREWRITEAOF LASTSAVE",
+    _STOPPING: b"SHUTDOWN",
+    _REPLICATION: b"REPLICAOF SLAVEOF FAILOVER PSYNC SYNC REPLCONF",
+    _USERS: b"ACL",
+    _MONITOR: b"MONITOR",
+    _DEBUG: b"DEBUG",
+    _MOVING: b"SWAPDB MIGRATE",
 }
 REASONS = {name: why for why, names in _GROUPS.items() for name in names.split()}
 

@@ -431,13 +431,14 @@ def start_lines(
     listen = show_endpoint(listen)
     if redis_listen:
         listen += f", and for Redis clients on {show_endpoint(redis_listen)}"
+    no_redis = "; for Redis clients, start the node with --redis-listen 6379"
     scheme = "https" if configuration.tls else "http"
     return (
         f"node {configuration.me} listens on {listen}; release: {RELEASE}; "
         f"data directory: {configuration.directory or 'none, memory only'}; "
         f"K: {configuration.replica_count or 'not set'}; VIEW: {view}",
         f"to see the cluster and its keys, open {scheme}://{configuration.me}/ui in a "
-        "browser",
+        f"browser{'' if configuration.redis_listen else no_redis}",
     )
 
 

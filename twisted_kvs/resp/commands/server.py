@@ -54,7 +54,8 @@ def config(client: RedisClient, args: Args) -> Reply:
         case b"RESETSTAT", []:
             return OK
     raise RedisError(
-        "ERR only CONFIG GET is supported; the node has options of its own"
+        "ERR only CONFIG GET, RESETSTAT and SET notify-keyspace-events are supported; "
+        "other settings are options of the node, see kvs serve --help"
     )
 
 
