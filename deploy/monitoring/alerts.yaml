@@ -81,6 +81,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} and {{ $labels.peer }} have different clocks"
           see: docs/operations.md#clocks-are-wrong
+      - alert: KvsAuthFilesDiffer
+        expr: max without (group) (kvs_auth_file_mismatches) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} accepts other tokens than another node"
+          see: docs/operations.md#nodes-have-different-auth-files
       - alert: KvsOverloaded
         expr: sum without (group) (rate(kvs_requests_total{status="503",kind!="health"}[5m])) > 1
         for: 5m

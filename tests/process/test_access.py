@@ -8,7 +8,9 @@ import subprocess
 import sys
 import time
 from collections.abc import Mapping
+from typing import Any
 
+from twisted_kvs.cli.status_table import status_table
 from twisted_kvs.client import Client, Forbidden, Unauthorized
 from twisted_kvs.core.access_tokens import AccessToken, encode_token
 
@@ -124,6 +126,32 @@ class AccessTests(ProcessCase):
         new.replace(self.auth_file)
         wait_until("it is refused", lambda: self.statuses(revoked) == [401] * 3, 5)
         self.assertEqual(self.statuses(kept), [404] * 3)
+
+    def test_node_with_another_file(self) -> None:
+        """The status and the metrics name a node that was forgotten."""
+        admin, own = self.issue("--rights", "admin"), self.auth_file.with_name("own")
+        own.write_text("\n".join([*self.lines, secrets.token_hex()]))
+        joining = {"KVS_SECRET": "s", "KVS_JOIN": self.names[0]}
+        forgotten, is_open = free_names(2)
+        self.node(forgotten, KVS_AUTH_FILE=str(own), **joining).start()
+        self.node(is_open, **joining).start()
+
+        def status() -> dict[str, Any]:
+            return self.ask(self.names[0], "GET", "/kvs/status", admin).fields
+
+        def compared() -> dict[str, str]:
+            return {name: one["auth_file"] for name, one in status()["peers"].items()}
+
+        wanted = dict.fromkeys(self.names[1:], "same")
+        wanted |= {forgotten: "different", is_open: "missing"}
+        wait_until("both are named", lambda: compared() == wanted, START_S)
+        table = status_table(status())
+        self.assertIn(f"{forgotten} HAS OTHER SECRETS IN ITS AUTH FILE", table)
+        self.assertIn(f"{is_open} HAS NO AUTH FILE", table)
+        metrics = ask(self.names[0], "GET", "/metrics").body
+        self.assertIn(b"\nkvs_auth_file_mismatches 2.0\n", metrics)
+        own.write_text("\n".join(["# ours", *reversed(self.lines)]))
+        wait_until("it is noticed", lambda: compared()[forgotten] == "same")
 
     def test_file_becomes_bad(self) -> None:
         """A file that cannot be used changes nothing; the log of each node says so."""

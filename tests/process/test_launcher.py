@@ -285,6 +285,40 @@ class SecuredTests(LauncherCase):
         self.wait_for_line(machine, "SIGHUP: reading", told + 2)
         self.assertEqual(statuses(bearer), {401})
 
+    def test_tokens_at_two_machines(self) -> None:
+        """The status compares their auth files; a retry belongs to its token."""
+        names = free_names(2)
+        for name, lines in zip(names, ("a", "ab"), strict=True):
+            auth = self.directory / lines
+            auth.write_text("\n".join(32 * letter for letter in lines))
+            settings = {"KVS_GROUPS": "2", "KVS_AUTH_FILE": str(auth)}
+            self.node(name, K="2", VIEW=",".join(names), **settings).start()  # type: ignore[arg-type] # only settings
+        for name in names:
+            wait_ready(self.named(name))
+
+        def bearer(name: str) -> dict[str, str]:
+            token = AccessToken(name, frozenset({"write", "admin"}), "", 2**32)
+            return {"Authorization": f"Bearer {encode_token(token, b'a' * 32)}"}
+
+        def compared() -> object:
+            fields = ask(names[0], "GET", "/kvs/status", headers=bearer("a")).fields
+            return fields["peers"][names[1]]["auth_file"]
+
+        wait_until("they differ", lambda: compared() == "different")
+        auth.write_text("a" * 32)
+        wait_until("they are the same", lambda: compared() == "same")
+        statuses = [
+            ask(
+                own_port(names[0], group),
+                "PUT",
+                f"/v1/raw/{KEYS[0]}",
+                body=b"x",
+                headers=bearer(client) | {"Idempotency-Key": "1"},
+            ).status
+            for client, group in (("a", 0), ("a", 1), ("b", 1))
+        ]
+        self.assertEqual(statuses, [201, 201, 200])
+
     def test_join_an_open_cluster(self) -> None:
         """All groups of a new machine join, and stay open until there is a file."""
         first, second = free_names(2)

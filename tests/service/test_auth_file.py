@@ -6,12 +6,13 @@ import os
 from pathlib import Path
 
 from twisted.internet.task import Clock
-from twisted.logger import LogLevel, capturedLogs
+from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
-from twisted_kvs.service.auth_file import LOOK_S, AuthFile
+from twisted_kvs.core.secrets import Secrets
+from twisted_kvs.service.auth_file import DAY_S, LOOK_S, AuthFile
 
 OLD, NEW = "a" * 32, "b" * 32
 TOKEN = AccessToken("cart", frozenset({"read"}), "", 2e9)
@@ -131,6 +132,39 @@ class AuthFileTests(SynchronousTestCase):
         self.path.write_text("#" * 40)
         self.assertEqual(self.later(), [str(self.path)] * 2)
         self.assertRaises(Unauthorized, self.file.decode, header_of("#" * 40))
+
+    def test_marks(self) -> None:
+        """They tell sets of secrets apart, also while the cluster's secret changes."""
+
+        def marks(text: str, *cluster: bytes) -> tuple[bytes, ...]:
+            self.path.write_text(text)
+            mark = Secrets(cluster).marks
+            return AuthFile(str(self.path), clock=self.clock, mark=mark).marks()
+
+        [both] = marks(f"{OLD}\n{NEW}", b"x")
+        self.assertEqual(marks(f"# ours\n{NEW}\n{OLD}\n{NEW}", b"y", b"x")[1], both)
+        others = marks(OLD, b"x") + marks("", b"x") + marks(f"{OLD}\n{NEW}", b"y")
+        self.assertEqual(len({both, b"", *others}), 5)
+
+    def test_token_expires_soon(self) -> None:
+        """The log names it once a day in its last two weeks, except on the last day."""
+
+        def wall_us() -> int:
+            return int((TOKEN.expires_s - 15.5 * DAY_S + self.clock.seconds()) * 1e6)
+
+        file = AuthFile(str(self.path), clock=self.clock, wall_us=wall_us)
+        file.startService()
+        self.addCleanup(file.stopService)
+        counts = []
+        for _ in range(17):
+            with capturedLogs() as events:
+                for blanks in (b"", b"", b" "):
+                    file.decode(header_of(OLD) + blanks)
+            counts.append(len(events))
+            for event in events:
+                self.assertIn("cart expires at 2033-05-18 03:33", formatEvent(event))
+            self.clock.advance(DAY_S)
+        self.assertEqual(counts, [0] * 2 + [1] * 13 + [0] * 2)
 
     def test_empty(self) -> None:
         """With an empty file no token is valid; the log says so."""

@@ -19,6 +19,13 @@ _COLUMNS = (
     *("HEARD", "CLOCK", "LAG", "BEHIND"),
 )
 _GROUP_COLUMNS = ("GROUP", "ROLE", "VERSIONS", "SIZE", "LAG", "REPLICAS AT NODES")
+_AUTH_FILES: dict[str | None, str] = {
+    "different": (
+        "HAS OTHER SECRETS IN ITS AUTH FILE than this node: one of the two may accept "
+        "revoked tokens; give all nodes the same file"
+    ),
+    "missing": "HAS NO AUTH FILE: it answers clients without a token",
+}
 
 
 class BadStatus(KVSError):
@@ -31,6 +38,7 @@ class _PeerStatus(msgspec.Struct, frozen=True):
     alive: bool
     standing: str
     release: str | None = None
+    auth_file: str | None = None
     heard_s_ago: float | None = None
     clock_ahead_s: float | None = None
     lag_s: float | None = None
@@ -167,6 +175,11 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
         f"{name} HAS ANOTHER NUMBER OF GROUPS: KVS_GROUPS={count}, here "
         f"{node.group_count}; they exchange no data until both have the greater one"
         for name, count in sorted(node.other_group_counts.items())
+    ]
+    lines += [
+        f"{name} {_AUTH_FILES[peer.auth_file]}"
+        for name, peer in sorted(node.peers.items())
+        if peer.auth_file in _AUTH_FILES
     ]
     held = loads([one.view[: one.replica_count] for one in known], node.view).values()
     is_whole = known and len(known) == len(groups) and {*node.view} <= {*node.alive}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -32,6 +32,8 @@ class Moment(NamedTuple):
 
 
 NEVER = Moment(-math.inf, -math.inf)
+NO_AUTH_FILE = (b"",)
+"""``Runtime.auth_marks`` of a node whose clients need no token."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +55,9 @@ class Runtime:
     """The newest protocol version of this program; simulations have older ones."""
     holds: Callable[[str], bool] | None = None
     """Returns whether a key belongs to this cluster; None: every key does."""
+    auth_marks: Callable[[], Sequence[bytes]] = lambda: NO_AUTH_FILE
+    """Returns ``Header.auth`` of this node, then what a node with the same auth file
+    sends that signs with another of the cluster's secrets."""
     now: Callable[[], float] = field(init=False)
     """Returns monotonic seconds."""
 

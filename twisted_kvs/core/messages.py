@@ -102,6 +102,9 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """None if the sender has no port for Redis clients, or is about to close it."""
     release: Annotated[str, msgspec.Meta(max_length=32)] = ""
     """Of the sender's program."""
+    auth: Annotated[bytes, msgspec.Meta(max_length=16)] | None = None
+    """Stands for the secrets in the sender's auth file, see ``Secrets.marks``; empty if
+    its clients need no token.  From protocol version 6 on."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):

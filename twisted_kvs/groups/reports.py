@@ -85,7 +85,14 @@ _COMPACTION: _Rules = {
     **dict.fromkeys(("stable", "blocked_s", "held_up_s", "missing"), _greatest),
 }
 _PROTOCOL: _Rules = {"version": min, "held_back_by": _union}
-_PEER: _Rules = {"alive": all, "heard_s_ago": max, "lag_s": max, "writes_behind": sum}
+_PEER: _Rules = {
+    "alive": all,
+    "heard_s_ago": max,
+    "lag_s": max,
+    "writes_behind": sum,
+    # "same" sorts last.
+    "auth_file": min,
+}
 _STATUS: _Rules = {
     **dict.fromkeys(("removed", "disk_full"), any),
     **dict.fromkeys(("replica_count", "lamport"), max),

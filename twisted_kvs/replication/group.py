@@ -74,6 +74,8 @@ class PeerState:
     """Its wall clock in its last message, microseconds since the epoch."""
     release: str | None = None
     """Of its program; None until it has sent a header."""
+    auth: bytes | None = None
+    """``Header.auth`` of its last message."""
     standing: Standing = Standing.LAGGING
     place: int = 0
     """Its place in the queue of those that decide conditions (R23); 0: none."""

@@ -150,6 +150,7 @@ class Messenger:
             uses=self._protocol.version,
             redis=self._redis(),
             release=RELEASE,
+            auth=self._runtime.auth_marks()[0],
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -187,6 +188,7 @@ class Messenger:
         state.actor, state.redis = header.actor, header.redis
         state.retired, state.log = header.retired, header.log
         state.wall_us, state.release = header.wall_us, header.release
+        state.auth = header.auth
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())
         replica.hear_lamport(header.lamport)

@@ -9,14 +9,16 @@ as there is one, and never opens again by itself.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import lru_cache, partial
+from collections.abc import Callable, Iterable
+from datetime import UTC, datetime
+from functools import lru_cache
 
 from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
+from twisted_kvs.cluster.runtime import NO_AUTH_FILE
 from twisted_kvs.core.access_tokens import (
     AccessToken,
     AuthSecrets,
@@ -34,6 +36,10 @@ its directory, is not seen in the file itself."""
 TOKENS_MAX = 1024
 """Limit for the valid tokens that are remembered.  Verifying one takes longer than the
 rest of the check."""
+DAY_S = 86400
+EXPIRY_WARNING_S = 14 * DAY_S
+"""How long before a token expires the node warns, once a day.  It does not on the last
+day: some programs issue tokens for hours, and renew them by themselves."""
 ADD_FILE = """kubectl patch secret kvs -p "stringData: {auth: '$(cat auth)'}\""""
 """Gives the file to all nodes; only the manifests for Kubernetes let them start without
 it."""
@@ -68,6 +74,8 @@ class AuthFile(Service):
         is_open: bool = False,
         remember: Callable[[bool], None] = lambda is_open: None,
         is_quiet: bool = False,
+        mark: Callable[[Iterable[bytes]], tuple[bytes, ...]] = lambda _: NO_AUTH_FILE,
+        wall_us: Callable[[], int] = lambda: 0,
     ) -> None:
         """
         Read the file.
@@ -76,9 +84,15 @@ class AuthFile(Service):
         :param is_open: the file is missing; clients need no token until it is there.
         :param remember: records for the next start whether this node is open.
         :param is_quiet: another process warns at the start about the same file.
+        :param mark: ``Secrets.marks`` of the cluster.
+        :param wall_us: wall clock in microseconds since the epoch.
         :raises BadConfiguration: if it cannot be read, or is invalid.
         """
         self._path = path
+        self._mark, self._wall_us = mark, wall_us
+        self._warned: set[str] = set()
+        """Names of tokens that expire soon, and that the log has named today."""
+        self._day_ends = clock.seconds() + DAY_S
         self._is_quiet = is_quiet
         self._remember = remember
         content = self._read() if is_open else parse_auth_file(read_text(path))
@@ -113,12 +127,28 @@ class AuthFile(Service):
         """
         return None if self._is_open else self._decode(header)
 
+    def marks(self) -> tuple[bytes, ...]:
+        """Return what tells other nodes whether they have the same secrets."""
+        return NO_AUTH_FILE if self._is_open else self._marks
+
     def _use(self, content: AuthSecrets) -> None:
         self._used = content
+        self._marks = self._mark(content.secrets)
         # Does not remember errors, so invalid tokens cannot displace valid ones.
-        self._decode: Callable[[bytes], AccessToken] = lru_cache(TOKENS_MAX)(
-            partial(decode_header, secrets=content.secrets)
-        )
+        self._decode = lru_cache(TOKENS_MAX)(self._verify)
+
+    def _verify(self, header: bytes) -> AccessToken:
+        token = decode_header(header, self._used.secrets)
+        ends_soon = DAY_S < token.expires_s - self._wall_us() / 1e6 <= EXPIRY_WARNING_S
+        is_new = token.name not in self._warned and len(self._warned) < TOKENS_MAX
+        if ends_soon and is_new:
+            self._warned.add(token.name)
+            self._log.warn(
+                "the token of {name} expires at {end}; issue a new one: kvs token",
+                name=token.name,
+                end=f"{datetime.fromtimestamp(token.expires_s, UTC):%F %R} UTC",
+            )
+        return token
 
     def read_again(self) -> None:
         """Read the file now, and log it if it cannot be used."""
@@ -132,6 +162,10 @@ class AuthFile(Service):
             return str(error)
 
     def _look(self) -> None:
+        if (now := self._loop.clock.seconds()) >= self._day_ends:
+            self._day_ends = now + DAY_S
+            self._warned.clear()
+            self._decode.cache_clear()
         before, self._seen = self._seen, self._read()
         # It may be half written: use it when it has not changed for LOOK_S.
         if before == self._seen != self._taken:

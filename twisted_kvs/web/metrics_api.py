@@ -35,6 +35,7 @@ from twisted_kvs.slots import WHOLE, Share
 from .answers import Answers
 from .api import Answer
 from .port.request import HttpRequest
+from .status_api import compare_auth_file
 
 _GROUP_UP = "kvs_group_up"
 _FAMILY = re.compile(
@@ -229,6 +230,12 @@ class NodeCollector(Collector):
         node = self._node
         members = node.members.view.members or {node.me}
         yield GaugeMetricFamily("kvs_members", "Members of the cluster.", len(members))
+        compared = [compare_auth_file(node, peer) for peer in node.members.peers]
+        yield GaugeMetricFamily(
+            "kvs_auth_file_mismatches",
+            "Members whose auth file has other secrets than this one, or is missing.",
+            sum(one not in {"same", None} for one in compared),
+        )
         yield GaugeMetricFamily(
             "kvs_members_alive",
             "Members of the cluster that this node believes alive, itself included.",

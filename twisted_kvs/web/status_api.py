@@ -6,6 +6,8 @@ Not part of the API for clients: fields may be added at any time.
 
 from __future__ import annotations
 
+from typing import Literal
+
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.node import Node
@@ -88,6 +90,23 @@ def describe_groups(counts: GroupCounts) -> dict[str, object]:
     }
 
 
+def compare_auth_file(
+    node: Node, peer: Name
+) -> Literal["same", "different", "missing"] | None:
+    """
+    Return whether a peer accepts the same tokens as this node.
+
+    :returns: ``missing`` if only this node has an auth file; None if the peer has not
+        said it, as release 0.3.0 does not.
+    """
+    mark = node.group.of(peer).auth
+    if mark is None:
+        return None
+    if mark in node.runtime.auth_marks():
+        return "same"
+    return "different" if mark else "missing"
+
+
 def _peer(node: Node, peer: Name) -> dict[str, object]:
     state, durable = node.group.of(peer), node.replica.durable.vv
     heard = node.members.liveness.last_heard_s(peer, node.runtime.now())
@@ -95,6 +114,7 @@ def _peer(node: Node, peer: Name) -> dict[str, object]:
     return {
         "alive": peer in node.members.alive(),
         "release": state.release,
+        "auth_file": compare_auth_file(node, peer),
         "heard_s_ago": None if heard is None else round(heard, 3),
         "clock_ahead_s": None if heard is None else round(state.clock_ahead_s, 3),
         "standing": state.standing.name.lower(),
