@@ -95,6 +95,26 @@ class SearchTests(SynchronousTestCase):
         demand_order([deleting, [renewal, _call("GET k", None, 6, 7)]])
         self.assert_no_order(deleting, [renewal, _call("GET k", b"1", 6, 7)])
 
+    def test_a_call_without_a_reply(self) -> None:
+        """It takes effect once, however late, or never; but not before it is sent."""
+        lost = _call("EVAL add 1 k", None, 2, math.inf)
+        for seen in ((None, None), (None, b"1"), (b"1", b"1")):
+            reads = [
+                _call("GET k", v, 3 + 2 * n, 4 + 2 * n) for n, v in enumerate(seen)
+            ]
+            demand_order([[lost], reads])
+        self.assert_no_order([lost], [_call("GET k", b"2", 3, 4)])
+        self.assert_no_order([lost], [_call("GET k", b"1", 0, 1)])
+        undone = [_call("GET k", b"1", 3, 4), _call("GET k", None, 5, 6)]
+        self.assert_no_order([lost], undone)
+
+    def test_crossed_pipelines(self) -> None:
+        """Of two clients that set a flag and read the other's, one sees it."""
+        first = [_call("SET a 1", "OK", 0, 2), _call("GET b", None, 0, 3)]
+        flag = _call("SET b 1", "OK", 1, 4)
+        demand_order([first, [flag, _call("GET a", b"1", 1, 5)]])
+        self.assert_no_order(first, [flag, _call("GET a", None, 1, 5)])
+
     def test_a_watched_key(self) -> None:
         """A transaction fails if and only if another client has changed the key."""
         watch, rival = _call("WATCH k", "OK", 0, 1), _call("SET k 1", "OK", 2, 3)

@@ -9,15 +9,37 @@ test compares it with a real Redis.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 LIFE_S = 10_000_000
 """Times to live are multiples of this, so that no clock changes a rounded reply."""
 FOREVER = -1
+QUERIES = frozenset({"GET", "TTL", "MGET", "EXISTS", "SMEMBERS"})
+STATES_MAX = 500_000
+"""Limit for a search; each call without a reply may double its states."""
+NO_SUCH_KEY = "ERR no such key"
+"""The only error that the model gives."""
+LUA = {
+    "release": (
+        "if redis.call('GET', KEYS[1]) == ARGV[1] then "
+        "return redis.call('DEL', KEYS[1]) end return 0"
+    ),
+    "add": (
+        "local sum = (redis.call('GET', KEYS[1]) or 0) + 1 "
+        "redis.call('SET', KEYS[1], sum) return sum"
+    ),
+    "shift": (
+        "local old = redis.call('GET', KEYS[1]) "
+        "if old then redis.call('SET', KEYS[2], old) end "
+        "redis.call('SET', KEYS[1], ARGV[1]) return old"
+    ),
+}
+"""The scripts that the model knows; calls have the name in place of the source."""
 
 Words: TypeAlias = tuple[str, ...]
+Value: TypeAlias = bytes | frozenset[bytes]
 
 
 @dataclass(slots=True)
@@ -28,16 +50,23 @@ class RaceCall:
     is_transaction: bool = False
     reply: object = None
     sent: float = math.inf
-    """Minus infinity for a read that may be stale."""
+    """Minus infinity for a read that may be stale; infinity if it has not run."""
     answered: float = math.inf
+    """Infinity if no reply has come, so that it may or may not have run."""
 
     def __str__(self) -> str:
         """Return a line for the report of a violation."""
-        text = "; ".join(" ".join(words) for words in self.wire())
+        text = "; ".join(" ".join(words) for words in self._framed())
         return f"{self.sent} to {self.answered}: {text} -> {self.reply!r}"
 
     def wire(self) -> tuple[Words, ...]:
         """Return the commands that the client sends; the last one gets the reply."""
+        return tuple(
+            (name, LUA[rest[0]], *rest[1:]) if name == "EVAL" else (name, *rest)
+            for name, *rest in self._framed()
+        )
+
+    def _framed(self) -> tuple[Words, ...]:
         if self.is_transaction:
             return ("MULTI",), *self.commands, ("EXEC",)
         return self.commands
@@ -46,12 +75,19 @@ class RaceCall:
 class RedisState(NamedTuple):
     """All that decides the next reply of a Redis."""
 
-    held: frozenset[tuple[str, tuple[bytes, int]]] = frozenset()
+    held: frozenset[tuple[str, tuple[Value, int]]] = frozenset()
     """Each key with its value and its time to live."""
     watches: frozenset[tuple[int, str]] = frozenset()
     """Clients, and the keys that they watch."""
     spoilt: frozenset[int] = frozenset()
     """Clients of which a watched key has changed."""
+
+
+_STORES: dict[str, Callable[..., frozenset[bytes]]] = {
+    "SUNIONSTORE": frozenset.union,
+    "SINTERSTORE": frozenset.intersection,
+    "SDIFFSTORE": frozenset.difference,
+}
 
 
 class _Keys:
@@ -84,14 +120,85 @@ class _Keys:
                     return value
                 return None if excluded in options else "OK"
             case "INCR" | "DECR" | "INCRBY", *by:
+                assert not isinstance(value, frozenset)
                 total = int(value or 0) + (-1 if name == "DECR" else int(*by or ["1"]))
                 self._put(key, b"%d" % total, max(life, FOREVER))
                 return total
             case "DEL", *_:
                 return sum(self.run(("GETDEL", one)) is not None for one in words[1:])
+            case "EVAL", _, *arguments:
+                return self._script(key, arguments)
+            case "EXISTS" | "MSETNX" | "RENAME" | "RENAMENX" | "COPY", *_:
+                return self._across(words)
+            case _ if name.startswith("S"):
+                return self._sets(words)
         return self._change(words, value, life)
 
-    def _change(self, words: Words, value: bytes | None, life: int) -> object:
+    def _script(self, name: str, arguments: Sequence[str]) -> object:
+        """Do what a script of ``LUA`` does with its keys and arguments."""
+        key = arguments[0]
+        old = self.run(("GET", key))
+        assert old is None or isinstance(old, bytes)
+        if name == "release":
+            return self.run(("DEL", key)) if old == arguments[1].encode() else 0
+        if name == "add":
+            self._put(key, b"%d" % (int(old or 0) + 1), FOREVER)
+            return int(old or 0) + 1
+        assert name == "shift", f"no model of the script {name}"
+        if old is not None:
+            self._put(arguments[1], old, FOREVER)
+        self._put(key, arguments[2].encode(), FOREVER)
+        return old
+
+    def _across(self, words: Words) -> object:
+        """Run a command in which one key depends on another."""
+        name, *rest = words
+        if name == "EXISTS":
+            return sum(key in self.held for key in rest)
+        if name == "MSETNX":
+            is_free = not self.run(("EXISTS", *rest[::2]))
+            return int(is_free and self.run(("MSET", *rest)) == "OK")
+        source, target, *replace = rest
+        if source not in self.held:
+            return 0 if name == "COPY" else NO_SUCH_KEY
+        if target in self.held and not (name == "RENAME" or replace):
+            return 0
+        self._put(target, *self.held[source])
+        if name != "COPY":
+            self.run(("DEL", source))
+        return "OK" if name == "RENAME" else 1
+
+    def _sets(self, words: Words) -> object:
+        """Run a command of sets, which have no time to live here."""
+        name, key, *rest = words
+        had = self._members(key)
+        match name:
+            case "SMEMBERS":
+                return sorted(had)
+            case "SADD" | "SREM":
+                named = frozenset(member.encode() for member in rest)
+                members = had | named if name == "SADD" else had - named
+                count = len(members ^ had)
+            case "SMOVE":
+                moves = self.run(("SREM", key, rest[1]))
+                if moves:
+                    self.run(("SADD", *rest))
+                return moves
+            case _:
+                members = _STORES[name](*map(self._members, rest))
+                count = len(members)
+        if members:
+            self._put(key, members, FOREVER)
+        else:
+            self.run(("DEL", key))
+        return count
+
+    def _members(self, key: str) -> frozenset[bytes]:
+        members, _ = self.held.get(key, (frozenset(), FOREVER))
+        assert not isinstance(members, bytes), f"{key} is no set"
+        return members
+
+    def _change(self, words: Words, value: Value | None, life: int) -> object:
         """Run a command that does nothing to a key without a value."""
         name, key, *_ = words
         assert name in {"GETDEL", "GETEX", "EXPIRE", "PERSIST"}, f"no model of {words}"
@@ -105,7 +212,7 @@ class _Keys:
                 self._put(key, value, int(wanted))
         return value if name.startswith("GET") else int(changes)
 
-    def _put(self, key: str, value: bytes, life: int) -> None:
+    def _put(self, key: str, value: Value, life: int) -> None:
         self.held[key] = value, life
         self.changed.add(key)
 
@@ -129,17 +236,40 @@ def execute(
     return RedisState(frozenset(keys.held.items()), watches, spoilt), reply
 
 
+def _moves(
+    state: RedisState, calls: Mapping[int, RaceCall]
+) -> list[tuple[int, RedisState]]:
+    """Return the clients whose call may be the next one, with the state after it."""
+    moves = []
+    for client, call in calls.items():
+        later, reply = execute(state, client, call)
+        is_open = call.answered == math.inf
+        if is_open or reply == call.reply:
+            if call.commands[0][0] in QUERIES and not call.is_transaction:
+                # It changes nothing, so any order is as good with this call first.
+                return [(client, state)]
+            moves += [(client, later), *[(client, state)] * is_open]
+    return moves
+
+
 def demand_order(clients: Sequence[Sequence[RaceCall]]) -> None:
     """
     Check that calls are linearizable, from keys without values.
 
     Each call takes effect after the earlier ones of its client, and after all that were
-    answered before it was sent.
+    answered before it was sent.  One without a reply may take effect at any later time,
+    or never.
 
     :raises AssertionError: if no such order explains all replies.
     """
+    clients = [[call for call in calls if call.sent < math.inf] for calls in clients]
     first = (0,) * len(clients), RedisState()
     seen, left = {first}, [first]
+    # A call without a reply must not hide that the next one of its client is due.
+    dues = [
+        [min(call.answered for call in calls[at:]) for at in range(len(calls))]
+        for calls in clients
+    ]
     while left:
         done, state = left.pop()
         heads = {
@@ -149,13 +279,12 @@ def demand_order(clients: Sequence[Sequence[RaceCall]]) -> None:
         }
         if not heads:
             return
-        due = min(call.answered for call in heads.values())
-        for client, call in heads.items():
-            if call.sent > due:
-                continue
-            later, reply = execute(state, client, call)
+        assert len(seen) < STATES_MAX, f"no order found in {STATES_MAX} states"
+        due = min(dues[client][done[client]] for client in heads)
+        able = {client: call for client, call in heads.items() if call.sent <= due}
+        for client, later in _moves(state, able):
             step = (*done[:client], done[client] + 1, *done[client + 1 :]), later
-            if reply == call.reply and step not in seen:
+            if step not in seen:
                 seen.add(step)
                 left.append(step)
     furthest = max((done for done, _ in seen), key=lambda done: (sum(done), done))

@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
 
-from .one_redis import LIFE_S, RaceCall, Words
-from .redis_client import encode_command
+from .one_redis import LIFE_S, NO_SUCH_KEY, QUERIES, RaceCall, Words
+from .redis_client import RefusedCommand, encode_command
 
 READS = ("GET key", "TTL key", "MGET keys")
 WRITES = ("SET key value", "SET key value EX life", "MSET pairs", "DEL key", "DEL keys")
@@ -21,6 +21,28 @@ DECISIONS = (
     "GETDEL key",
 )
 COUNTS = ("INCR key", "INCR key", "DECR key", "INCRBY key value")
+SCRIPTS = ("EVAL add 1 key", "EVAL shift 2 both value")
+ACROSS = (
+    "EXISTS keys",
+    "MSETNX pairs",
+    "RENAME both",
+    "RENAMENX both",
+    "COPY both",
+    "COPY both REPLACE",
+)
+SETS = (
+    *["SADD key member member"] * 2,
+    "SREM key member",
+    "SMEMBERS key",
+    "SMOVE both member",
+    "SUNIONSTORE key keys",
+    "SINTERSTORE key keys",
+    "SDIFFSTORE key both",
+    "RENAME both",
+    "DEL keys",
+)
+CONDITIONS = ("SET key value NX", "SET key value NX", "SET key value XX", "DEL key")
+"""What an HTTP client can do with ``If-None-Match: *`` and ``If-Match: *``."""
 _COMMANDS = (*READS, *WRITES, *RENEWALS, *DECISIONS)
 
 
@@ -34,15 +56,24 @@ class Scripts:
         serial: Callable[[], int],
         *,
         counts: bool = False,
+        scripts: bool = False,
+        sets: bool = False,
     ) -> None:
         """
         :param serial: returns a new positive number each time.
         :param counts: whether the clients increment, too.
+        :param scripts: whether they also use Lua, locks, and commands across keys.
+        :param sets: whether the keys hold sets, and nothing else.
         """
         self._rng, self._keys, self._serial = rng, keys, serial
+        self._locks, self._sets = scripts and not sets, sets
+        forms = SETS if sets else _COMMANDS + (SCRIPTS * 2 + ACROSS) * scripts
+        self._forms = [one for one in forms if len(keys) > 1 or "both" not in one]
         # An even mixture would overwrite most renewals at once.
-        self._weights = [rng.choice((0.1, 1, 1, 4)) for _ in _COMMANDS]
-        self._weights += [4 * counts] * len(COUNTS)
+        self._weights = [rng.choice((0.1, 1, 1, 4)) for _ in self._forms]
+        if counts and not sets:
+            self._forms += COUNTS
+            self._weights += [4] * len(COUNTS)
 
     def call(self, form: str) -> RaceCall:
         """Return one command of a form, such as ``SET key value``."""
@@ -50,33 +81,58 @@ class Scripts:
 
     def opening(self) -> list[list[RaceCall]]:
         """Return calls after which the keys do not depend on what they had before."""
-        return [[self.call("DEL keys")], [self.call("SET key value")]]
+        first = "SADD key member" if self._sets else "SET key value"
+        return [[self.call("DEL keys")], [self.call(first)]]
 
     def closing(self) -> list[list[RaceCall]]:
         """Return calls that read all that is left."""
         lives = [RaceCall((("TTL", key),)) for key in self._keys]
-        return [[self.call("MGET keys"), *lives]]
+        return [[*self._read_all(), *lives]]
 
     def polling(self, count: int) -> list[list[RaceCall]]:
         """Return reads; one of them may come just after a write at another node."""
-        return [[self.call("MGET keys")] for _ in range(count)]
+        return [self._read_all() for _ in range(count)]
+
+    def conditions(self, count: int) -> list[list[RaceCall]]:
+        """Return calls that an HTTP client can make as conditional writes."""
+        return [[self.call(form)] for form in self._rng.choices(CONDITIONS, k=count)]
 
     def draw(self, count: int, *, watches: bool = True) -> list[list[RaceCall]]:
         """Return at least ``count`` pipelines, most of them with one call."""
         rng, pipelines = self._rng, []
         for _ in range(count):
             chance = rng.random()
-            if chance < 0.15 and watches:
+            if chance < 0.15 and watches and not self._sets:
                 pipelines.append([self.call(rng.choice(("WATCH key", "WATCH keys")))])
             if chance < 0.22:
                 pipelines.append([RaceCall(self._commands(rng.randint(1, 3)), True)])
+            elif chance > 0.85 and self._locks:
+                pipelines += self._lock()
+            elif chance > 0.75 and self._locks and len(self._keys) > 1:
+                pipelines.append(self._flag())
             else:
                 size = rng.choice((1, 1, 1, 2, 4))
                 pipelines.append([RaceCall((words,)) for words in self._commands(size)])
         return pipelines
 
+    def _read_all(self) -> list[RaceCall]:
+        if self._sets:
+            return [RaceCall((("SMEMBERS", key),)) for key in self._keys]
+        return [self.call("MGET keys")]
+
+    def _lock(self) -> list[list[RaceCall]]:
+        """Return calls that take a lock, and release it if it is still held."""
+        taking = self._fill("SET key value NX EX life")
+        releasing = ("EVAL", "release", "1", *taking[1:3])
+        return [[RaceCall((taking,))], [RaceCall((releasing,))]]
+
+    def _flag(self) -> list[RaceCall]:
+        """Return a pipeline that sets one key, and then looks at another."""
+        own, other, value = self._fill("both value")
+        return [RaceCall((("SET", own, value),)), RaceCall((("GET", other),))]
+
     def _commands(self, count: int) -> tuple[Words, ...]:
-        forms = self._rng.choices((*_COMMANDS, *COUNTS), self._weights, k=count)
+        forms = self._rng.choices(self._forms, self._weights, k=count)
         return tuple(map(self._fill, forms))
 
     def _fill(self, form: str) -> Words:
@@ -87,6 +143,10 @@ class Scripts:
                     words.append(self._rng.choice(self._keys))
                 case "keys":
                     words += self._keys
+                case "both":
+                    words += self._rng.sample(self._keys, 2)
+                case "member":
+                    words.append(self._rng.choice("abcd"))
                 case "value":
                     words.append(str(self._serial()))
                 case "life":
@@ -101,7 +161,7 @@ class Scripts:
 
 def only_reads(call: RaceCall) -> bool:
     """Return whether a call writes nothing."""
-    return all(words[0] in {"GET", "TTL", "MGET"} for words in call.commands)
+    return all(words[0] in QUERIES for words in call.commands)
 
 
 def renews(words: Words) -> bool:
@@ -158,14 +218,19 @@ class Racer:
         if call is not None:
             if call.is_transaction and isinstance(reply, list):
                 pairs = zip(call.commands, reply, strict=True)
-                call.reply = [_rounded(words, one) for words, one in pairs]
+                call.reply = [_as_modelled(words, one) for words, one in pairs]
             else:
-                call.reply = _rounded(call.commands[0], reply)
+                call.reply = _as_modelled(call.commands[0], reply)
             call.answered = self._tick()
         return call
 
 
-def _rounded(words: Words, reply: object) -> object:
+def _as_modelled(words: Words, reply: object) -> object:
+    """Return a reply in the form that ``one_redis.py`` gives it."""
+    if isinstance(reply, RefusedCommand) and str(reply) == NO_SUCH_KEY:
+        return NO_SUCH_KEY
+    if words[0] == "SMEMBERS" and isinstance(reply, list):
+        return sorted(reply)
     if words[0] == "TTL" and isinstance(reply, int) and reply > 0:
         return round(reply / LIFE_S) * LIFE_S
     return reply
