@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import product
+
+from twisted_kvs.resp.plain import FEW_WRITES
 from twisted_kvs.simulation.redis_client import RedisLine, encode_command
 
 from .redis_case import RedisCase
@@ -19,8 +22,11 @@ class PipelineTests(RedisCase):
         line.ask("GET", "first")
         return line
 
-    def replies(self, line: RedisLine, *commands: str) -> list[object]:
+    def write(self, line: RedisLine, *commands: str) -> None:
         line.write(b"".join([encode_command(*one.split()) for one in commands]))
+
+    def replies(self, line: RedisLine, *commands: str) -> list[object]:
+        self.write(line, *commands)
         found: list[object] = []
 
         def has_all() -> bool:
@@ -60,6 +66,47 @@ class PipelineTests(RedisCase):
             line.send("MSET", number, "v")
         self.assertEqual([line.answer() for line in lines], ["OK"] * 5)
         self.assertEqual(self.commits() - before, 1)
+
+    def test_a_get_stays_behind_a_set(self) -> None:
+        """Of two clients that set their flag and read the other's, one sees it."""
+        paddings = [], [f"SET pad{n} x" for n in range(2 * FEW_WRITES)]
+        for n, (one, two, pad) in enumerate(product((0, 1, 3), (0, 1, 3), paddings)):
+            first, second = self.line(one), self.line(two)
+            self.write(first, *pad, f"SET a{n} 1", f"GET b{n}")
+            self.write(second, *pad, f"SET b{n} 1", f"GET a{n}")
+            self.cluster.advance(0.3)
+            seen = first.received()[-1], second.received()[-1]
+            self.assertIn(seen, [(None, b"1"), (b"1", None)], (one, two))
+
+    def test_a_set_stays_behind_a_get(self) -> None:
+        """A GET between two SETs shows the first one, and no write that follows."""
+        for at in (0, 1, 3):
+            line, rival = self.line(at), self.line(at)
+            line.ask("MSET", "k", "0", "echo", "none")
+            self.write(line, "SET k 1", "GET k", "GET echo", "SET k 2")
+            self.write(rival, "SET x 1", "GET k", "SET echo heard")
+            self.cluster.advance(0.3)
+            (_, own, echo, _), (_, heard, _) = line.received(), rival.received()
+            self.assertEqual(own, b"1")
+            self.assertIn((echo, heard), [(b"none", b"2"), (b"heard", b"0")])
+
+    def test_unusual_values_behind_a_set(self) -> None:
+        """A set and long values get their replies, and each SET is made once."""
+        line = self.line(0)
+        line.ask("SADD", "set", "member")
+        line.ask("SET", "long", "x" * 2**20)
+        replies = self.replies(line, "GET k", "SET k 1", "GET set", "GET k")
+        self.assert_refused(replies.pop(2), "WRONGTYPE")
+        self.assertEqual(replies, [None, "OK", b"1"])
+        replies = self.replies(line, "GET k", "SET k 2", *["GET long"] * 3)
+        self.assertEqual(replies, [b"1", "OK", *[b"x" * 2**20] * 3])
+
+    def test_a_full_disk_behind_a_set(self) -> None:
+        """Another replica runs the commands that the primary could not store."""
+        line = self.line(0)
+        self.storm.weather.full(0, True)
+        replies = self.replies(line, "SET a 1", "GET a", "GET b")
+        self.assertEqual(replies, ["OK", b"1", None])
 
     def test_times_to_live(self) -> None:
         """Every form of SET gives the time that it names, or its error."""

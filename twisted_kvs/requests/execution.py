@@ -130,7 +130,10 @@ class Execution:
         shares = not (options.steps or options.hidden) and (
             self._group.replica.has_all(request.payload.vector, request.upto)
         )
-        if self._open is not None and not (shares and self._open.admits(request)):
+        if request.read_first is not None:
+            self._close()
+            request.read_first()
+        elif self._open is not None and not (shares and self._open.admits(request)):
             self._close()
         digest = _digest(request) if options.id else b""
         found: Executed | KVSError | None = self.find(request) if options.id else None

@@ -30,6 +30,9 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     connection.  That node has given up by then, so a late write must be refused."""
     client_left: Callable[[], bool] | None = None
     """Of any other write: returns whether its client may have given up."""
+    read_first: Callable[[], None] | None = None
+    """Reads the applied state just before the writes are minted, so that no other write
+    comes between.  If it raises an error, nothing is written."""
 
     @property
     def key(self) -> str:

@@ -279,3 +279,10 @@ def _unescaped(found: re.Match[bytes]) -> bytes:
     if len(code) == 3:
         return bytes([int(code[1:], 16)])
     return _ESCAPED.get(code, code)
+
+
+def split_commands(data: bytes) -> list[list[bytes]]:
+    """Return the commands in some input that has only whole and valid ones."""
+    reader = CommandReader(len(data))
+    reader.feed(data)
+    return [command for command in iter(reader.next, None) if command]

@@ -36,6 +36,7 @@ from twisted_kvs.core.results import Changed, Listed, Rejected, Result
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.node import Node
 from twisted_kvs.requests.gathering import LONG_TURN_S
+from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.steps import Way
 
 SHARED_BYTES_MAX = 256 * 1024
@@ -122,6 +123,10 @@ class RedisSession:
     def show(self, key: str, *, wall_us: int) -> Version | None:
         """Return what a key shows, only if this node answers alone."""
         return visible(self._replica.chains.durable(key), wall_us=wall_us)
+
+    def show_applied(self, key: str, *, wall_us: int) -> Version | None:
+        """Return what a key shows to a write: with changes that are not durable."""
+        return visible(self._replica.chains.applied(key), wall_us=wall_us)
 
     def learn(self, payload: Payload) -> None:
         """Let the clients see all that a payload covers."""
@@ -220,6 +225,29 @@ class RedisSession:
         return self._node.writes.change(
             operation, writes, self.past, client_left=client_left
         ).addCallback(self._written)
+
+    def write_and_read(
+        self,
+        writes: tuple[Write, ...],
+        client_left: Callable[[], bool],
+        read: Callable[[], None],
+    ) -> Deferred[None]:
+        """
+        Do what ``write`` does, but never at another node.
+
+        :param read: see ``KeyRequest.read_first``.
+        """
+        node = self._node
+        node.running.check()
+        request = KeyRequest(
+            operation=_BATCH,
+            writes=writes,
+            payload=self.past,
+            deadline=node.runtime.now() + node.settings.request_s,
+            client_left=client_left,
+            read_first=read,
+        )
+        return node.writes.gathering.execute(request).addCallback(self._written)
 
     def _written(self, result: Result) -> None:
         # The clients of one turn get the same payload.
