@@ -358,6 +358,7 @@ def manifests(session: nox.Session) -> None:
     if not which("helm"):
         install_programs(session, "helm", HELM)
     session.run(PYTHON, ".ci/check_deploy.py")
+    run_tests(session, PYTHON, *TRIAL, ".ci/test_chart_templates.py")
     files = ("-f", "compose.yaml", "-f", "deploy/compose.tls.yaml")
     session.run("docker-compose", *files, "config", "-q")
 

@@ -32,14 +32,18 @@ TLS_PATCH = PROJECT / "deploy" / "kubernetes-tls.yaml"
 CHART = PROJECT / "deploy" / "chart"
 CHART_VALUES = (
     "nodes=3",
-    "groups=16,resources.requests=null",
+    "groups=16,resources.requests=null,backup.enabled=true,backup.className=slow",
+    "nodes=16,resources=null,env=null,userId=auto,backup.enabled=true",
     "nodes=7,tls.mode=none,secret.name=own,env.KVS_DRAIN_S=2.5",
     "tls.mode=allow,tls.extraNames={kvs.example},storage.className=fast,"
     "serviceType=LoadBalancer,imagePullSecrets[0].name=pull,nodeSelector.disk=ssd,"
     "tolerations[0].operator=Exists,podAnnotations.team=data",
 )
 """Each must give valid objects, and pods whose nodes start."""
-BAD_VALUES = ("nodes=2", "node=5", "tls.mode=off", "groups=3", "env.KVS_GROUPS=2")
+BAD_VALUES = (
+    *("nodes=2", "node=5", "tls.mode=off", "groups=3", "env.KVS_GROUPS=2", "tls=null"),
+    *("env.POD_NAME=a", "nameOverride=A_b", "userId=0", "backup.keep=0"),
+)
 IMMUTABLE = ("podManagementPolicy", "selector", "serviceName", "volumeClaimTemplates")
 """Fields of a StatefulSet."""
 COMPOSE_FILES = ("compose.yaml", "deploy/compose.tls.yaml")

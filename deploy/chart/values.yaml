@@ -1,11 +1,16 @@
 # docs/kubernetes.md explains the chart.
 
+# Names begin with that of the release.  nameOverride is added to it, fullnameOverride replaces it.
+# Set them only at the installation: another name is another cluster.
+nameOverride: ""
+fullnameOverride: ""
+
 # The image of the nodes, with registry and version.
 image: twisted-kvs
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Number of pods, at least 3.  Change it with "helm upgrade", not with "kubectl scale".
+# Number of pods, from 3 to 16.  Change it with "helm upgrade", not with "kubectl scale".
 nodes: 3
 # K: so many nodes store all data, the others are proxies.
 replicas: 3
@@ -20,8 +25,8 @@ membersJob: true
 secret:
   # Default: the name of the release.
   name: ""
-  # Whether to create it if it does not exist.  Turn this off for Argo CD and "helm template",
-  # which cannot see whether it does.
+  # Whether to create it for a new cluster, if it does not exist.  Turn this off for Argo CD and
+  # "helm template", which cannot see whether it does.
   generate: true
 
 tls:
@@ -31,7 +36,7 @@ tls:
   secretName: ""
   # As above.
   generate: true
-  # More host names for a certificate that is generated, and the days for which it is valid.
+  # More host names and IP addresses for a certificate that is generated, and the days for which it is valid.
   extraNames: []
   days: 3650
 
@@ -40,6 +45,21 @@ clusterDomain: cluster.local
 # Kubernetes refuses to change these after the installation.
 storage:
   size: 1Gi
+  className: ""
+
+# A CronJob that saves all keys on a volume.
+backup:
+  enabled: false
+  # In the time zone of Kubernetes' control plane, usually UTC.
+  schedule: "17 3 * * *"
+  # So many backups stay.  The volume needs room for one more.
+  keep: 7
+  # A backup or a restore fails after so long; at most a day.
+  timeoutSeconds: 21600
+  # A PersistentVolumeClaim of your own.  Without one, the chart creates a claim once, and never
+  # changes or deletes it.  The default of className is storage.className.
+  claim: ""
+  size: 10Gi
   className: ""
 
 # Variables of the nodes: docs/configuration.md.
@@ -63,6 +83,9 @@ resources:
 serviceType: ClusterIP
 # Whether only pods with the label kvs-client or kvs-metrics reach the nodes.
 networkPolicy: true
+
+# The user and group of all pods.  With "auto" the platform chooses them, as OpenShift does.
+userId: 10001
 
 podAnnotations: {}
 nodeSelector: {}

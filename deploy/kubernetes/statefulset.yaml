@@ -22,9 +22,9 @@ spec:
       labels:
         app.kubernetes.io/name: twisted-kvs
       annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "8080"
         prometheus.io/path: /metrics
+        prometheus.io/port: "8080"
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
       # Otherwise services whose names begin with kvs would set variables named KVS_...
@@ -71,21 +71,20 @@ spec:
                   fieldPath: metadata.namespace
             - name: K
               value: "3"
-            # The pods in VIEW found the cluster.  All others join it.
             - name: VIEW
-              value: kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080
+              value: "kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080"
             - name: KVS_JOIN
-              value: kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080
+              value: "kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080"
             - name: IPPORT
-              value: $(POD_NAME).kvs:8080
+              value: "$(POD_NAME).kvs:8080"
             - name: KVS_REDIS_LISTEN
               value: "6379"
             - name: KVS_REDIS_ANNOUNCE
-              value: $(POD_NAME).kvs.$(POD_NAMESPACE).svc:6379
+              value: "$(POD_NAME).kvs.$(POD_NAMESPACE).svc:6379"
             - name: KVS_SECRET_FILE
-              value: /run/kvs/secrets
+              value: "/run/kvs/secrets"
             - name: KVS_AUTH_FILE
-              value: /run/kvs/auth
+              value: "/run/kvs/auth"
             - name: KVS_BODY_BYTES_IN_FLIGHT_MAX
               value: "67108864"
             - name: KVS_CONNECTIONS_MAX

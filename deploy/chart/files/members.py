@@ -53,6 +53,13 @@ def follow(client: Client, name: str, count: int, group: str) -> list[str]:
     ]
     pending = [f"waiting for {node} to stop" for node in sorted(pods - wanted)]
     pending += [f"waiting for {node} to join" for node in sorted(wanted - alive)]
+    # Otherwise the next upgrade could stop the last replica that has the data.
+    known = {**status["peers"], status["name"]: status}
+    pending += [
+        f"waiting for {node} to catch up"
+        for node in status["replicas"]
+        if known[node]["standing"] != "serving"
+    ]
     for kind, node in changes:
         try:
             path = f"/kv-store/update_view?type={kind}&{group}"
@@ -65,7 +72,7 @@ def follow(client: Client, name: str, count: int, group: str) -> list[str]:
 
 
 def main(name: str, count: int, drain_s: float, groups: int) -> None:
-    """Return when the members are right, and no stopping pod can join any more."""
+    """Return when members and replicas are right, and no stopping pod can join."""
     unsettled_at = time.monotonic()
     told: list[str] = []
     # Each group has a view of its own.

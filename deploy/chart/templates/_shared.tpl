@@ -1,27 +1,15 @@
-{{/*
-The label of the nodes' pods.  It differs between releases.  For the release "kvs" it is the one of
-the manifests of 0.2.0, because the selector of a StatefulSet cannot be changed.
-*/}}
-{{- define "kvs.label" -}}
-app.kubernetes.io/name: twisted-kvs{{ if ne .Release.Name "kvs" }}-{{ .Release.Name }}{{ end }}
-{{- end }}
-
-{{- define "kvs.secret" -}}
-{{ .Values.secret.name | default .Release.Name }}
-{{- end }}
-
-{{- define "kvs.tlsSecret" -}}
-{{ .Values.tls.secretName | default (printf "%s-tls" .Release.Name) }}
-{{- end }}
-
-{{/* The nodes that found the cluster.  They never change, so scaling restarts no pod. */}}
-{{- define "kvs.first" -}}
-{{ range $n := until 3 }}{{ if $n }},{{ end }}{{ $.Release.Name }}-{{ $n }}.{{ $.Release.Name }}:8080{{ end }}
-{{- end }}
-
-{{/* An entry of "env" as text.  Helm reads 67108864 as a float, and would print 6.7108864e+07. */}}
+{{/* A value as text.  Helm reads 67108864 as a float, and would print 6.7108864e+07. */}}
 {{- define "kvs.text" -}}
 {{ if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end }}
+{{- end }}
+
+{{/* A map as JSON, with its values as text, and without those that are null. */}}
+{{- define "kvs.texts" -}}
+{{- $texts := dict }}
+{{- range $key, $value := . }}
+{{- if not (kindIs "invalid" $value) }}{{ $_ := set $texts $key (include "kvs.text" $value) }}{{ end }}
+{{- end }}
+{{- toJson $texts }}
 {{- end }}
 
 {{/* The ports that a pod with groups has besides "http" and "redis". */}}
@@ -50,7 +38,7 @@ redis-{{ $n }}: {{ add 6379 $n }}
 
 {{/* "resources", with cpu and memory for all groups. */}}
 {{- define "kvs.resources" -}}
-{{- $resources := deepCopy .Values.resources }}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
 {{- if gt (int .Values.groups) 1 }}
 {{- range $amounts := list $resources.requests $resources.limits }}
 {{- range $name, $amount := pick ($amounts | default dict) "cpu" "memory" }}
@@ -63,29 +51,6 @@ redis-{{ $n }}: {{ add 6379 $n }}
 {{- toYaml $resources }}
 {{- end }}
 
-{{/*
-Refuses fewer groups than the pods have, with which none would start, and to stop so many
-pods that they could be all replicas of a group.
-*/}}
-{{- define "kvs.checkGroups" -}}
-{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
-{{- range $container := dig "spec" "template" "spec" "containers" list $installed }}
-{{- $copies := $.Values.replicas }}
-{{- range $container.env }}
-{{- if eq .name "K" }}{{ $copies = min $copies .value }}{{ end }}
-{{- end }}
-{{- range $container.env }}
-{{- if and (eq .name "KVS_GROUPS") (gt (int .value) (int $.Values.groups)) }}
-{{- fail (printf "groups: got %v, expected at least %s: groups cannot be joined. If no pod has split its store yet, use helm rollback" $.Values.groups .value) }}
-{{- end }}
-{{- $least := add1 (sub $installed.spec.replicas $copies) }}
-{{- if and (eq .name "KVS_GROUPS") (gt (int .value) 1) (lt (int64 $.Values.nodes) $least) }}
-{{- fail (printf "nodes: got %v, expected at least %d: all replicas of a group could stop at once. First run kvs remove for the surplus pods, then kubectl scale" $.Values.nodes $least) }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- end }}
-
 {{/* Where a probe asks. */}}
 {{- define "kvs.probed" -}}
 port: http
@@ -94,20 +59,30 @@ scheme: HTTPS
 {{- end }}
 {{- end }}
 
-{{/* What the pods of the nodes and the pod of the job have in common. */}}
+{{/* What the pods of the nodes and the pods of the jobs have in common. */}}
 {{- define "kvs.pod" -}}
 automountServiceAccountToken: false
 # Otherwise services whose names begin with kvs would set variables named KVS_...
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
+  {{- if ne (toString .Values.userId) "auto" }}
+  {{- $user := int64 (.Values.userId | default 10001) }}
+  runAsUser: {{ $user }}
+  runAsGroup: {{ $user }}
+  fsGroup: {{ $user }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
-{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
+{{- $pull := list }}
+{{- range concat (.Values.imagePullSecrets | default list) ((.Values.global).imagePullSecrets | default list) }}
+{{- $pull = append $pull (ternary (dict "name" .) . (kindIs "string" .)) }}
+{{- end }}
+{{- with uniq $pull }}
+imagePullSecrets: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- range $field := list "nodeSelector" "tolerations" }}
 {{- with get $.Values $field }}
 {{ $field }}: {{- toYaml . | nindent 2 }}
 {{- end }}
@@ -115,13 +90,55 @@ securityContext:
 {{- end }}
 
 {{- define "kvs.container" -}}
-image: {{ .Values.image }}
+{{- $image := .Values.image }}
+{{- /* As Docker tells a registry from a directory. */}}
+{{- if and (.Values.global).imageRegistry (not (regexMatch "^([^/]*[.:][^/]*|localhost)/" $image)) }}
+{{- $image = printf "%s/%s" (trimSuffix "/" .Values.global.imageRegistry) $image }}
+{{- end -}}
+image: {{ $image }}
 imagePullPolicy: {{ .Values.imagePullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
+{{- end }}
+
+{{/* The mode of files with secrets.  A platform that chooses the user may set no fsGroup. */}}
+{{- define "kvs.mode" -}}
+defaultMode: {{ ternary "0444" "0440" (eq (toString .Values.userId) "auto") }}
+{{- end }}
+
+{{/* With this volume at /run/kvs and these variables, a job signs its own token and trusts the nodes. */}}
+{{- define "kvs.accessVolume" -}}
+- name: access
+  projected:
+    {{ include "kvs.mode" . }}
+    sources:
+      - secret:
+          name: {{ include "kvs.secret" . }}
+          items: [{key: auth, path: auth}]
+      {{- if ne .Values.tls.mode "none" }}
+      - secret:
+          name: {{ include "kvs.tlsSecret" . }}
+          items: [{key: ca.crt, path: ca.crt}]
+      {{- end }}
+{{- end }}
+
+{{- define "kvs.accessVariables" -}}
+- name: KVS_AUTH_FILE
+  value: /run/kvs/auth
+{{- if ne .Values.tls.mode "none" }}
+- name: KVS_CA
+  value: /run/kvs/ca.crt
+{{- end }}
+{{- end }}
+
+{{/* Annotations of an object that Helm creates before the release, and never changes or deletes. */}}
+{{- define "kvs.once" -}}
+helm.sh/hook: pre-install,pre-upgrade
+# Any value but the default, with which Helm would replace an object that exists.
+helm.sh/hook-delete-policy: never
 {{- end }}
 
 {{- define "kvs.service" -}}

@@ -2,7 +2,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kvs.base" . }}
   labels:
     {{ include "kvs.label" . }}
 spec:

@@ -5,7 +5,6 @@ removed earlier becomes ready only after the job has added it.
 A job cannot be changed.  So its name has a hash of its pod, and Helm replaces it when that changes.
 */}}
 {{- define "kvs.membersPod" -}}
-{{- $tls := ne .Values.tls.mode "none" -}}
 metadata:
   labels:
     kvs-client: "true"
@@ -20,17 +19,12 @@ spec:
         - -c
         - |
           {{- .Files.Get "files/members.py" | nindent 10 }}
-        - {{ .Release.Name | quote }}
+        - {{ include "kvs.base" . | quote }}
         - {{ .Values.nodes | quote }}
-        - {{ include "kvs.text" (.Values.env.KVS_DRAIN_S | default 1) | quote }}
+        - {{ include "kvs.text" ((.Values.env).KVS_DRAIN_S | default 1) | quote }}
         - {{ .Values.groups | quote }}
       env:
-        - name: KVS_AUTH_FILE
-          value: /run/kvs/auth
-        {{- if $tls }}
-        - name: KVS_CA
-          value: /run/kvs/ca.crt
-        {{- end }}
+        {{- include "kvs.accessVariables" . | nindent 8 }}
       resources:
         requests:
           cpu: 10m
@@ -42,25 +36,15 @@ spec:
           mountPath: /run/kvs
           readOnly: true
   volumes:
-    - name: access
-      projected:
-        defaultMode: 0440
-        sources:
-          - secret:
-              name: {{ include "kvs.secret" . }}
-              items: [{key: auth, path: auth}]
-          {{- if $tls }}
-          - secret:
-              name: {{ include "kvs.tlsSecret" . }}
-              items: [{key: ca.crt, path: ca.crt}]
-          {{- end }}
+    {{- include "kvs.accessVolume" . | nindent 4 }}
 {{- end }}
 {{- if .Values.membersJob }}
 {{- $pod := include "kvs.membersPod" . }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ .Release.Name }}-members-{{ sha256sum $pod | trunc 8 }}
+  {{- /* The name becomes a label of the pod, which has at most 63 characters. */}}
+  name: {{ include "kvs.shorten" (list (include "kvs.base" .) 46) }}-members-{{ sha256sum $pod | trunc 8 }}
   labels:
     {{ include "kvs.label" . }}
 spec:

@@ -3,7 +3,7 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kvs.base" . }}
   labels:
     {{ include "kvs.label" . }}
 spec:

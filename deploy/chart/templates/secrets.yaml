@@ -3,13 +3,10 @@ Each secret is created if it is missing, and never touched again.  They are hook
 part of the release: "helm rollback" would bring back a revoked line of "auth", and after "helm
 uninstall" the volumes that remain open only with their secret.
 */}}
-{{- define "kvs.once" -}}
-helm.sh/hook: pre-install,pre-upgrade
-# Any value but the default, with which Helm would replace a secret that exists.
-helm.sh/hook-delete-policy: never
-{{- end }}
+{{- $base := include "kvs.base" . }}
 {{- $name := include "kvs.secret" . }}
-{{- if and .Values.secret.generate (not (lookup "v1" "Secret" .Release.Namespace $name)) }}
+{{- if and .Values.secret.generate (not (include "kvs.installed" (list . "v1" "Secret" $name) | fromJson)) }}
+{{- include "kvs.checkNewSecret" . }}
 ---
 apiVersion: v1
 kind: Secret
@@ -21,20 +18,30 @@ metadata:
     {{- include "kvs.once" . | nindent 4 }}
 stringData:
   secrets: {{ printf "%s\n" (randAlphaNum 64) | quote }}
-  auth: {{ printf "%s\n" (randAlphaNum 64) | quote }}
+  # Line 1 signs the tokens of applications, line 2 those of operators.
+  auth: {{ printf "%s\n%s\n" (randAlphaNum 64) (randAlphaNum 64) | quote }}
 {{- end }}
 {{- $name = include "kvs.tlsSecret" . }}
 {{- $tls := .Values.tls }}
-{{- if and (ne $tls.mode "none") $tls.generate (not (lookup "v1" "Secret" .Release.Namespace $name)) }}
-{{- $client := printf "%s-client" .Release.Name }}
-{{- $names := concat (list "localhost" $client (printf "%s.%s" $client .Release.Namespace)) $tls.extraNames }}
+{{- if and (ne $tls.mode "none") $tls.generate (not (include "kvs.installed" (list . "v1" "Secret" $name) | fromJson)) }}
+{{- include "kvs.checkNewCertificate" . }}
+{{- $client := printf "%s-client" $base }}
+{{- $names := list "localhost" $client (printf "%s.%s" $client .Release.Namespace) }}
+{{- $addresses := list "127.0.0.1" }}
+{{- range $tls.extraNames }}
+{{- if regexMatch "^[0-9.]+$|:.*:" . }}
+{{- $addresses = append $addresses (trimAll "[]" .) }}
+{{- else }}
+{{- $names = append $names . }}
+{{- end }}
+{{- end }}
 {{- /* The wildcard covers the pods, however many there will be. */}}
-{{- range $host := list $client (printf "*.%s" .Release.Name) }}
+{{- range $host := list $client (printf "*.%s" $base) }}
 {{- $inside := printf "%s.%s.svc" $host $.Release.Namespace }}
 {{- $names = concat $names (list $inside (printf "%s.%s" $inside $.Values.clusterDomain)) }}
 {{- end }}
-{{- $ca := genCA (printf "%s CA" .Release.Name) (int $tls.days) }}
-{{- $node := genSignedCert .Release.Name (list "127.0.0.1") $names (int $tls.days) $ca }}
+{{- $ca := genCA (printf "%s CA" $base) (int $tls.days) }}
+{{- $node := genSignedCert $base $addresses $names (int $tls.days) $ca }}
 ---
 apiVersion: v1
 kind: Secret

@@ -3,7 +3,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kvs.base" . }}
   labels:
     {{ include "kvs.label" . }}
 spec:
@@ -20,7 +20,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-client
+  name: {{ include "kvs.base" . }}-client
   labels:
     {{ include "kvs.label" . }}
 spec:

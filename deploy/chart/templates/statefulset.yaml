@@ -1,16 +1,64 @@
+{{- /* The variables of a node, unless "env" has the same name. */}}
+{{- define "kvs.variables" -}}
+{{- $name := include "kvs.base" . }}
+{{- $host := printf "$(POD_NAME).%s.$(POD_NAMESPACE).svc" $name }}
+- name: K
+  value: {{ .Values.replicas | quote }}
+# The pods in VIEW found the cluster.  All others join it.
+- name: VIEW
+  value: {{ include "kvs.first" . }}
+- name: KVS_JOIN
+  value: {{ include "kvs.first" . }}
+- name: IPPORT
+  value: $(POD_NAME).{{ $name }}:8080
+{{- if gt (int .Values.groups) 1 }}
+# Each group adds its number to the two Redis ports below.
+- name: KVS_GROUPS
+  value: {{ .Values.groups | quote }}
+{{- end }}
+- name: KVS_REDIS_LISTEN
+  value: "6379"
+- name: KVS_REDIS_ANNOUNCE
+  value: {{ $host }}:6379
+- name: KVS_SECRET_FILE
+  value: /run/kvs/secrets
+- name: KVS_AUTH_FILE
+  value: /run/kvs/auth
+{{- if ne .Values.tls.mode "none" }}
+- name: KVS_TLS
+  value: {{ .Values.tls.mode }}
+- name: KVS_TLS_CERT
+  value: /run/tls/tls.crt
+- name: KVS_TLS_KEY
+  value: /run/tls/tls.key
+- name: KVS_TLS_CA
+  value: /run/tls/ca.crt
+# For the kvs command in the pod.
+- name: KVS_NODE
+  value: {{ $host }}:8080
+- name: KVS_CA
+  value: /run/tls/ca.crt
+{{- end }}
+{{- end }}
+
+{{- include "kvs.checkDependency" . -}}
+{{- include "kvs.checkSize" . -}}
+{{- $name := include "kvs.base" . -}}
 {{- $tls := ne .Values.tls.mode "none" -}}
 {{- $grouped := gt (int .Values.groups) 1 -}}
-{{- include "kvs.checkGroups" . -}}
-{{- $host := printf "$(POD_NAME).%s.$(POD_NAMESPACE).svc" .Release.Name -}}
+{{- $env := include "kvs.texts" .Values.env | fromJson -}}
+{{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "8080" "prometheus.io/path" "/metrics" -}}
+{{- if $tls }}{{ $_ := set $annotations "prometheus.io/scheme" "https" }}{{ end -}}
+{{- $annotations = mergeOverwrite $annotations (include "kvs.texts" .Values.podAnnotations | fromJson) -}}
 # A pod keeps its name and its volume, so a node keeps its identity and its data at any IP address.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels:
     {{ include "kvs.label" . }}
 spec:
-  serviceName: {{ .Release.Name }}
+  serviceName: {{ $name }}
   replicas: {{ .Values.nodes }}
   # Pods start at the same time.  An update still restarts one after the other.
   podManagementPolicy: Parallel
@@ -25,19 +73,11 @@ spec:
       labels:
         {{ include "kvs.label" . }}
       annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "8080"
-        prometheus.io/path: /metrics
-        {{- if $tls }}
-        prometheus.io/scheme: https
-        {{- end }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- toYaml $annotations | nindent 8 }}
     spec:
       {{- include "kvs.pod" . | nindent 6 }}
       # KVS_DRAIN_S, and ample time for the stop itself, which takes less than 4 s.
-      terminationGracePeriodSeconds: {{ add 20 (int (float64 .Values.env.KVS_DRAIN_S)) }}
+      terminationGracePeriodSeconds: {{ add 20 (int (float64 $env.KVS_DRAIN_S)) }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -66,46 +106,15 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            - name: K
-              value: {{ .Values.replicas | quote }}
-            # The pods in VIEW found the cluster.  All others join it.
-            - name: VIEW
-              value: {{ include "kvs.first" . }}
-            - name: KVS_JOIN
-              value: {{ include "kvs.first" . }}
-            - name: IPPORT
-              value: $(POD_NAME).{{ .Release.Name }}:8080
-            {{- if $grouped }}
-            # Each group adds its number to the two Redis ports below.
-            - name: KVS_GROUPS
-              value: {{ .Values.groups | quote }}
+            {{- range include "kvs.variables" . | fromYamlArray }}
+            {{- if not (hasKey $env .name) }}
+            - name: {{ .name }}
+              value: {{ .value | quote }}
             {{- end }}
-            - name: KVS_REDIS_LISTEN
-              value: "6379"
-            - name: KVS_REDIS_ANNOUNCE
-              value: {{ $host }}:6379
-            - name: KVS_SECRET_FILE
-              value: /run/kvs/secrets
-            - name: KVS_AUTH_FILE
-              value: /run/kvs/auth
-            {{- if $tls }}
-            - name: KVS_TLS
-              value: {{ .Values.tls.mode }}
-            - name: KVS_TLS_CERT
-              value: /run/tls/tls.crt
-            - name: KVS_TLS_KEY
-              value: /run/tls/tls.key
-            - name: KVS_TLS_CA
-              value: /run/tls/ca.crt
-            # For the kvs command in the pod.
-            - name: KVS_NODE
-              value: {{ $host }}:8080
-            - name: KVS_CA
-              value: /run/tls/ca.crt
             {{- end }}
-            {{- range $name, $value := .Values.env }}
-            - name: {{ $name }}
-              value: {{ include "kvs.text" $value | quote }}
+            {{- range $variable, $value := $env }}
+            - name: {{ $variable }}
+              value: {{ $value | quote }}
             {{- end }}
           startupProbe:
             httpGet:
@@ -145,12 +154,12 @@ spec:
         - name: secrets
           secret:
             secretName: {{ include "kvs.secret" . }}
-            defaultMode: 0440
+            {{ include "kvs.mode" . }}
         {{- if $tls }}
         - name: tls
           secret:
             secretName: {{ include "kvs.tlsSecret" . }}
-            defaultMode: 0440
+            {{ include "kvs.mode" . }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

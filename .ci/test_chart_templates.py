@@ -1,0 +1,448 @@
+"""
+What Helm makes of the chart, without a cluster; ``.ci/run manifests`` runs this.
+
+``helm template`` sees no installed objects.  So the tests render a copy of the chart,
+whose one ``lookup`` reads a file.  ``tests/kubernetes`` uses the real one.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import yaml
+from cryptography import x509
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.service.auth_file import read_auth_file
+
+PROJECT = Path(__file__).resolve().parent.parent
+RELEASED = PROJECT / "tests" / "kubernetes" / "twisted-kvs-0.3.0.tgz"
+LOOKUP = "lookup (index . 1) (index . 2) $root.Release.Namespace (last .)"
+FROM_FILE = 'dig (index . 2) (last .) dict ($root.Files.Get "installed" | fromJson)'
+QUICK = "tls.generate=false"
+"""Making the keys takes most of the time."""
+Object = dict[str, Any]
+
+
+class Refusal(Exception):
+    """Helm has refused the values."""
+
+
+class _StrictLoader(yaml.SafeLoader):
+    """Refuses a key that appears twice, as Kubernetes does."""
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> Any:
+        keys = [key.value for key, _ in node.value]
+        assert len(set(keys)) == len(keys), keys
+        return super().construct_mapping(node, deep)
+
+
+def only(objects: Sequence[Object], kind: str) -> Object:
+    """Return the one object of a kind."""
+    [found] = [one for one in objects if one["kind"] == kind]
+    return found
+
+
+def names(objects: Sequence[Object]) -> list[str]:
+    """Return ``Kind/name`` of each object, in order."""
+    return sorted(f"{one['kind']}/{one['metadata']['name']}" for one in objects)
+
+
+def pod(objects: Sequence[Object], kind: str = "StatefulSet") -> Object:
+    """Return the specification of the pods that an object makes."""
+    spec = only(objects, kind)["spec"]
+    return spec.get("jobTemplate", {"spec": spec})["spec"]["template"]["spec"]
+
+
+def pods(objects: Sequence[Object]) -> list[Object]:
+    """Return the specifications of the pods of nodes and jobs."""
+    return [pod(objects, kind) for kind in ("StatefulSet", "Job", "CronJob")]
+
+
+def variables(spec: Object) -> list[tuple[str, str | None]]:
+    """Return the variables of a pod's container."""
+    return [(one["name"], one.get("value")) for one in spec["containers"][0]["env"]]
+
+
+def certified(objects: Sequence[Object]) -> x509.SubjectAlternativeName:
+    """Return the names in the generated certificate."""
+    [secret] = [one for one in objects if one.get("type") == "kubernetes.io/tls"]
+    found = x509.load_pem_x509_certificate(base64.b64decode(secret["data"]["tls.crt"]))
+    return found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+
+
+class ChartCase(SynchronousTestCase):
+    """Renders a copy of the chart."""
+
+    def setUp(self) -> None:
+        """Copy the chart into a parent chart, which has no dependency yet."""
+        self.parent = Path(self.mktemp()).absolute()
+        self.chart = self.parent / "charts" / "twisted-kvs"
+        shutil.copytree(PROJECT / "deploy" / "chart", self.chart)
+        checks = self.chart / "templates" / "_checks.tpl"
+        checks.write_text(checks.read_text("utf-8").replace(LOOKUP, FROM_FILE), "utf-8")
+        self.install([])
+
+    def install(self, objects: Sequence[Object]) -> None:
+        """Let the chart see these objects."""
+        by_kind: dict[str, Object] = {}
+        for one in objects:
+            by_kind.setdefault(one["kind"], {})[one["metadata"]["name"]] = one
+        (self.chart / "installed").write_text(json.dumps(by_kind), "utf-8")
+
+    def render(
+        self, *values: str, release: str = "kvs", chart: Path | None = None
+    ) -> list[Object]:
+        """Return the objects for these values, each as for ``--set``."""
+        command = ["helm", "template", release, str(chart or self.chart)]
+        command += [f"--set={value}" for value in values]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise Refusal(done.stderr)
+        return list(filter(None, yaml.load_all(done.stdout, _StrictLoader)))
+
+    def assert_refused(self, reason: str, *values: str, **more: Any) -> None:
+        refusal = self.assertRaises(Refusal, self.render, *values, **more)
+        self.assertIn(reason, str(refusal))
+
+
+class ReleasedTests(ChartCase):
+    """What worked with the chart of 0.3.0 keeps working."""
+
+    def test_same_objects(self) -> None:
+        """An upgrade changes no name, selector or volume, and restarts no pod."""
+
+        def lasting(objects: list[Object]) -> list[object]:
+            # Secrets are random, and a job is replaced at each change.
+            return [
+                one["metadata"] if one["kind"] == "Secret" else one
+                for one in objects
+                if one["kind"] != "Job"
+            ]
+
+        for release, values in (
+            ("kvs", "nodes=3"),
+            ("other", "nodes=7,groups=4,secret.name=own,tls.secretName=mine"),
+            ("a" * 46, "tls.mode=none,env.KVS_DRAIN_S=2.5,storage.className=fast"),
+            ("a" * 51, f"{QUICK},membersJob=false,imagePullSecrets[0].name=pull"),
+            ("kvs", f"{QUICK},podAnnotations.a=b,nodeSelector.c=d,global.team=data"),
+        ):
+            old = self.render(values, release=release, chart=RELEASED)
+            self.install([])
+            new = self.render(values, release=release)
+            self.assertEqual(lasting(new), lasting(old))
+            self.install(old)
+            upgraded = self.render(values, release=release)
+            self.assertEqual(upgraded, [*filter(_has_spec, new)])
+
+    def test_reused_values(self) -> None:
+        """With ``--reuse-values`` the new defaults are missing, and nothing changes."""
+        changes = (QUICK, "secret.generate=false"), (QUICK, "backup.enabled=true")
+        wanted = [[*filter(_has_spec, self.render(*values))] for values in changes]
+        show = ["helm", "show", "values", str(RELEASED)]
+        (self.chart / "values.yaml").write_bytes(subprocess.check_output(show))
+        found = [[*filter(_has_spec, self.render(*values))] for values in changes]
+        self.assertEqual(found, wanted)
+
+
+def _has_spec(one: Object) -> bool:
+    return "spec" in one
+
+
+class NameTests(ChartCase):
+    """Kubernetes takes the names for every release that Helm takes."""
+
+    def test_long_names(self) -> None:
+        """Names and labels fit, differ between releases, and agree with each other."""
+        seen: list[str] = []
+        odd = ("a" * 41 + "-" + "b" * 11, "shop.example.org")
+        for release in (*("a" * n for n in (45, 46, 47, 52, 53)), *odd):
+            objects = self.render("backup.enabled=true", release=release)
+            seen += names(objects)
+            for one in objects:
+                # Kubernetes adds 11 characters to these two, for labels and jobs.
+                limit = 52 if one["kind"] in ("StatefulSet", "CronJob") else 63
+                name, labels = (
+                    one["metadata"]["name"],
+                    one["metadata"].get("labels", {}),
+                )
+                self.assertLessEqual(len(name), limit, name)
+                for text in (name, *labels.values()):
+                    self.assertTrue(re.fullmatch(r"[a-z][-a-z\d]{,61}[a-z\d]", text))
+            nodes = only(objects, "StatefulSet")["metadata"]["name"]
+            self.assertIn(f"Service/{nodes}", names(objects))
+            self.assertIn(f"Service/{nodes}-client", names(objects))
+            self.assertIn(
+                ("IPPORT", f"$(POD_NAME).{nodes}:8080"), variables(pod(objects))
+            )
+            self.assertIn(nodes, pod(objects, "Job")["containers"][0]["command"])
+            backup = variables(pod(objects, "CronJob"))
+            self.assertIn(("KVS_NODE", f"{nodes}-client:8080"), backup)
+            hosts = certified(objects).get_values_for_type(x509.DNSName)
+            self.assertLessEqual(
+                {f"{nodes}-client", f"*.{nodes}.default.svc"}, {*hosts}
+            )
+        self.assertEqual(len(set(seen)), len(seen))
+
+
+class DependencyTests(ChartCase):
+    """The chart inside another one."""
+
+    def depend(self, *aliases: str, condition: str = "{}.enabled") -> None:
+        entries = [
+            {"name": "twisted-kvs", "version": "*", "alias": alias}
+            | {"condition": condition.format(alias)}
+            for alias in aliases
+        ]
+        chart = {"apiVersion": "v2", "name": "kvs", "version": "1.0.0"}
+        text = json.dumps({**chart, "dependencies": entries})
+        (self.parent / "Chart.yaml").write_text(text, "utf-8")
+
+    def shop(self, *values: str) -> list[Object]:
+        return self.render(*values, release="shop", chart=self.parent)
+
+    def test_enabled(self) -> None:
+        """It turns the chart on and off; where it cannot, Helm says why."""
+        self.depend("cache")
+        self.assertEqual(self.shop("cache.enabled=false"), [])
+        # As with the chart of 0.3.0, the alias is no part of a name.
+        self.assertIn("StatefulSet/shop", names(self.shop("cache.enabled=true")))
+        self.depend("cache", condition="")
+        reason = "condition: cache.enabled"
+        self.assert_refused(reason, "cache.enabled=false", chart=self.parent)
+
+    def test_aliases(self) -> None:
+        """Two clusters of one release share no object and no selector."""
+        self.depend("cache", "flags")
+        self.assert_refused("would both name their objects kvs", chart=self.parent)
+        both = "cache.backup.enabled=true,flags.backup.enabled=true"
+        for values, wanted in (
+            ("cache.nameOverride=cache", {"shop-cache", "shop"}),
+            ("cache.nameOverride=a,flags.fullnameOverride=kvs", {"shop-a", "kvs"}),
+        ):
+            objects = self.shop(both, values)
+            self.assertEqual(len({*names(objects)}), len(objects))
+            sets = [one for one in objects if one["kind"] == "StatefulSet"]
+            self.assertEqual({one["metadata"]["name"] for one in sets}, wanted)
+            self.assertNotEqual(*(one["spec"]["selector"] for one in sets))
+
+    def test_global(self) -> None:
+        """All pods use the parent's registry and its secrets for pulling."""
+        self.depend("cache")
+        values = (
+            f"cache.{QUICK},cache.backup.enabled=true,cache.imagePullSecrets[0].name=a",
+            "global.imageRegistry=mirror.example,global.imagePullSecrets={a,b}",
+        )
+        for given, wanted in (
+            ("twisted-kvs:0.4.0", "mirror.example/twisted-kvs:0.4.0"),
+            ("team/kvs", "mirror.example/team/kvs"),
+            ("own.example/kvs", "own.example/kvs"),
+            ("localhost:5000/kvs", "localhost:5000/kvs"),
+        ):
+            for spec in pods(self.shop(*values, f"cache.image={given}")):
+                self.assertEqual(spec["containers"][0]["image"], wanted)
+                self.assertEqual(spec["imagePullSecrets"], [{"name": n} for n in "ab"])
+
+    def test_null_in_the_parent(self) -> None:
+        """The values of a parent can remove the chart's defaults."""
+        self.depend("cache")
+        values = "cache: {resources: null, groups: 2, env: {KVS_DRAIN_S: null}}"
+        (self.parent / "values.yaml").write_text(values, "utf-8")
+        spec = pod(self.shop(f"cache.{QUICK}"))
+        self.assertEqual(spec["containers"][0]["resources"], {})
+        self.assertNotIn("KVS_DRAIN_S", dict(variables(spec)))
+
+
+class ValueTests(ChartCase):
+    """Ordinary values give what they say."""
+
+    def test_null(self) -> None:
+        """Null removes a default."""
+        for values in ("resources=null", "resources=null,groups=2,env=null"):
+            objects = self.render(QUICK, values, "podAnnotations=null,backup=null")
+            self.assertEqual(pod(objects)["containers"][0]["resources"], {})
+
+    def test_overridden(self) -> None:
+        """A variable or an annotation that the chart also sets appears once."""
+        objects = self.render(
+            f"{QUICK},env.KVS_REDIS_ANNOUNCE=lb.example:6379,env.K=2",
+            r"podAnnotations.prometheus\.io/scrape=false",
+            r"podAnnotations.prometheus\.io/path=",
+        )
+        found = variables(pod(objects))
+        self.assertEqual(len(dict(found)), len(found))
+        self.assertIn(("KVS_REDIS_ANNOUNCE", "lb.example:6379"), found)
+        self.assertIn(("K", "2"), found)
+        template = only(objects, "StatefulSet")["spec"]["template"]
+        annotations = template["metadata"]["annotations"]
+        self.assertEqual(annotations["prometheus.io/scrape"], "false")
+        self.assertEqual(annotations["prometheus.io/path"], "")
+
+    def test_addresses_in_the_certificate(self) -> None:
+        """IP addresses are certified as such, and host names as host names."""
+        given = "tls.extraNames={10.1.2.3,fd00::1,[fd00::2],1.example}"
+        found = certified(self.render(given))
+        addresses = {*map(str, found.get_values_for_type(x509.IPAddress))}
+        self.assertEqual(addresses, {"127.0.0.1", "10.1.2.3", "fd00::1", "fd00::2"})
+        hosts = found.get_values_for_type(x509.DNSName)
+        self.assertEqual([h for h in hosts if re.search(r"\d", h)], ["1.example"])
+        self.assert_refused("10.1.2.300", "tls.extraNames={10.1.2.300}")
+
+    def test_user(self) -> None:
+        """No pod has a fixed id with ``auto``, and any user can read its secrets."""
+        ids = ("runAsUser", "runAsGroup", "fsGroup")
+        for given, user, mode in ("auto", None, 0o444), (10**9, 10**9, 0o440):
+            for spec in pods(self.render(QUICK, f"backup.enabled=true,userId={given}")):
+                security = spec["securityContext"]
+                self.assertEqual([*map(security.get, ids)], [user] * 3)
+                self.assertTrue(security["runAsNonRoot"])
+                sources = [v.get("secret", v.get("projected")) for v in spec["volumes"]]
+                self.assertEqual({s["defaultMode"] for s in sources if s}, {mode})
+
+
+class SecretTests(ChartCase):
+    """The chart generates a secret only for a new cluster."""
+
+    def test_two_lines(self) -> None:
+        """Applications and operators have different secrets for their tokens."""
+        path = self.parent / "auth"
+        entries = only(self.render(QUICK), "Secret")["stringData"]
+        path.write_text(entries["auth"], "utf-8")
+        self.assertEqual(len(set(read_auth_file(str(path)))), 2)
+
+    def test_mistyped(self) -> None:
+        """An upgrade with a name that no secret has is refused."""
+        installed = self.render("secret.name=own")
+        self.install(installed)
+        self.assert_refused("The pods use the secret own:", "secret.name=onw")
+        self.assert_refused("The pods use the secret own:")
+        self.assert_refused("secret kvs-tls:", "secret.name=own,tls.secretName=x")
+        self.install([*installed, {"kind": "Secret", "metadata": {"name": "copy"}}])
+        self.assertNotIn("Secret", str(names(self.render("secret.name=copy"))))
+
+    def test_new_certificate(self) -> None:
+        """One is generated when TLS is turned on, or the old one was deleted."""
+        for before in self.render("tls.mode=none"), self.render(QUICK):
+            self.install(before)
+            self.assertIn("Secret/kvs-tls", names(self.render()))
+
+    def test_volumes_that_remain(self) -> None:
+        """A new secret is refused for old volumes, unless they are being deleted."""
+        [claim] = only(self.render(QUICK), "StatefulSet")["spec"][
+            "volumeClaimTemplates"
+        ]
+        claim["kind"], claim["metadata"]["name"] = "PersistentVolumeClaim", "data-kvs-0"
+        self.install([claim])
+        self.assert_refused("such as data-kvs-0", QUICK)
+        for change in {"deletionTimestamp": "2027-01-01T00:00:00Z"}, {"labels": {}}:
+            self.install([{**claim, "metadata": claim["metadata"] | change}])
+            self.assertIn("Secret/kvs", names(self.render(QUICK)))
+
+
+class SizeTests(ChartCase):
+    """``nodes`` stays within the guarantees."""
+
+    def test_at_most_16(self) -> None:
+        """A larger cluster of an earlier chart may stay or shrink, but not grow."""
+        self.assert_refused("nodes: got 17, expected at most 16", "nodes=17")
+        self.install(self.render(QUICK, "nodes=20", chart=RELEASED))
+        for nodes in (20, 18):
+            found = only(self.render(QUICK, f"nodes={nodes}"), "StatefulSet")
+            self.assertEqual(found["spec"]["replicas"], nodes)
+        self.assert_refused("expected at most 16", QUICK, "nodes=21")
+
+    def test_a_replica_stays(self) -> None:
+        """Fewer pods stop than a key has replicas, before and after the upgrade."""
+        for before, after, least in (
+            ("replicas=3", "replicas=3", 6),
+            ("groups=2", "groups=2", 6),
+            ("replicas=1", "replicas=1", 8),
+            ("replicas=2", "replicas=7", 7),
+            ("replicas=5", "replicas=2", 7),
+            ("env.K=2", "replicas=5", 7),
+            ("replicas=5", "env.K=2", 7),
+        ):
+            self.install(self.render(QUICK, "nodes=8", before, chart=RELEASED))
+            self.render(QUICK, after, f"nodes={least}")
+            reason = f"nodes: got {least - 1}, expected at least {least}"
+            self.assert_refused(reason, QUICK, after, f"nodes={least - 1}")
+
+    def test_groups_stay(self) -> None:
+        """Groups cannot be joined."""
+        self.install(self.render(QUICK, "groups=4"))
+        self.assert_refused("groups cannot be joined", QUICK, "groups=2")
+
+
+class BackupTests(ChartCase):
+    """The CronJob; ``tests/kubernetes`` restores one of its backups."""
+
+    def test_is_a_client(self) -> None:
+        """The network policy admits its pod, and no service leads to it."""
+        self.assertNotIn("CronJob/kvs-backup", names(self.render(QUICK)))
+        for mode, wanted in ("require", "/run/kvs/ca.crt"), ("none", None):
+            objects = self.render(QUICK, f"backup.enabled=true,tls.mode={mode}")
+            job = only(objects, "CronJob")["spec"]["jobTemplate"]["spec"]
+            [clients] = only(objects, "NetworkPolicy")["spec"]["ingress"][1]["from"]
+            labels = job["template"]["metadata"]["labels"]
+            self.assertEqual(labels, clients["podSelector"]["matchLabels"])
+            found = dict(variables(pod(objects, "CronJob")))
+            self.assertEqual(found.get("KVS_CA"), wanted)
+
+    def test_claim(self) -> None:
+        """The chart creates it once, and never where it could not see that it has."""
+        enabled = f"{QUICK},backup.enabled=true"
+        objects = self.render(enabled)
+        metadata = only(objects, "PersistentVolumeClaim")["metadata"]
+        self.assertEqual(metadata["annotations"]["helm.sh/hook-delete-policy"], "never")
+        self.assertNotIn("labels", metadata)
+        self.assert_refused("backup.claim: expected", enabled, "secret.generate=false")
+        for installed, given, used in ([], "own", "own"), (objects, "", "kvs-backup"):
+            self.install(installed)
+            found = self.render(enabled, f"backup.claim={given}")
+            self.assertNotIn("PersistentVolumeClaim", str(names(found)))
+            volume = pod(found, "CronJob")["volumes"][-1]
+            self.assertEqual(volume["persistentVolumeClaim"], {"claimName": used})
+
+    def test_failure_deletes_nothing(self) -> None:
+        """Old backups stay if no node answers; an unknown one is not restored."""
+        objects = self.render(QUICK, "backup.enabled=true,backup.keep=1")
+        *program, _, keep = pod(objects, "CronJob")["containers"][0]["command"]
+        place, auth = self.parent / "backups", self.parent / "auth"
+        auth.write_text(only(objects, "Secret")["stringData"]["auth"], "utf-8")
+        place.mkdir()
+        old = [place / f"2027-01-0{day}T031700Z.backup" for day in (1, 2)]
+        for path in old:
+            path.touch()
+        with socket.socket() as refusing:
+            refusing.bind(("127.0.0.1", 0))
+            env = {
+                "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+                "KVS_AUTH_FILE": str(auth),
+                "KVS_NODE": f"127.0.0.1:{refusing.getsockname()[1]}",
+            }
+            for more, said in (
+                ({}, env["KVS_NODE"]),
+                ({"RESTORE": "monday"}, f"has:\n{old[0].name}\n{old[1].name}\n"),
+                ({"RESTORE": ""}, "no such backup"),
+                ({"RESTORE": "latest"}, f"restoring {old[1].name}"),
+            ):
+                done = subprocess.run(
+                    [*program, place, keep],
+                    env=env | more,
+                    capture_output=True,
+                    text=True,
+                    check=False,
+                )
+                self.assertNotEqual(done.returncode, 0)
+                self.assertIn(said, done.stdout + done.stderr)
+                self.assertEqual(sorted(place.iterdir()), old)
