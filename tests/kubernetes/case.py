@@ -19,11 +19,13 @@ from typing import Any
 
 from twisted.trial.unittest import FailTest, SynchronousTestCase
 
-from tests.process.harness import FAULTS
+from tests.process.harness import FAULTS, PROJECT
 
 IMAGE = os.environ.get("KUBERNETES_IMAGE", "")
 STEP_S = 600
 """Limit for each command, and for each wait."""
+CHART = str(PROJECT / "deploy" / "chart")
+WAIT = ("--wait", "--wait-for-jobs", f"--timeout={STEP_S}s")
 POLL_S = 2.0
 WRITES_MIN = 10
 """Each client must succeed so often after a step."""
@@ -61,6 +63,22 @@ class KubernetesCase(SynchronousTestCase):
 
     def kubectl(self, *arguments: str, given: str = "") -> str:
         return self.command("kubectl", *arguments, given=given)
+
+    def install(self, *options: str, chart: str = CHART) -> None:
+        image = f"--set=image={IMAGE}"
+        self.command("helm", "install", "kvs", chart, image, *options, *WAIT)
+        # DNS may remember for 30 s that there was no such pod.
+        host = f"kvs-0.kvs.{self.namespace}.svc"
+        look_up = f"python3 -c \"import socket; print(socket.gethostbyname('{host}'))\""
+        self.wait_until("the pod has its name", lambda: self.in_pod(look_up))
+
+    def upgrade(self, value: str) -> None:
+        change = ("--reuse-values", f"--set={value}")
+        self.command("helm", "upgrade", "kvs", CHART, *change, *WAIT)
+
+    def in_pod(self, line: str) -> str:
+        """Run a line of shell beside the first node."""
+        return self.kubectl("exec", "kvs-0", "--", "sh", "-c", line).strip()
 
     def wait_until(self, what: str, look: Callable[[], object]) -> None:
         """Look until the result is true; a command that fails is tried again."""
@@ -123,7 +141,7 @@ class KubernetesCase(SynchronousTestCase):
                 self._check_node(number, nodes, written)
         except FailTest as error:
             print(f"{name}: {error}")
-            self._show_state()
+            self.show_state()
             raise
         took_s = time.monotonic() - began
         print(f"{name}: {took_s:.0f} s; {len(written)} writes so far, none has failed")
@@ -166,7 +184,8 @@ class KubernetesCase(SynchronousTestCase):
         log = self.kubectl("logs", f"kvs-{number}")
         self.assertIsNone(FAULTS.search(log), log)
 
-    def _show_state(self) -> None:
+    def show_state(self) -> None:
+        """Print the objects, and the end of each log."""
         print(self.kubectl("get", "pods,jobs,persistentvolumeclaims", "-o=wide"))
         for pod in self.kubectl("get", "pods", "-o=name").split():
             try:

@@ -13,7 +13,7 @@
 set -euo pipefail
 
 machine=192.168.240.1 pods=192.168.241.0/24 services=192.168.242.0/24
-volumes=24
+volumes=40
 
 # Outside: prepares a directory, and shows the logs in it if the command fails.
 if [ $$ -ne 1 ]; then
@@ -172,7 +172,7 @@ kind: PersistentVolume
 metadata: {name: volume-$number}
 spec:
   accessModes: [ReadWriteOnce]
-  capacity: {storage: 1Gi}
+  capacity: {storage: 10Gi}
   hostPath: {path: /run/volumes/$number}
 END
     done | kubectl create --filename - >/dev/null

@@ -6,12 +6,7 @@ from itertools import product
 
 from twisted.trial.unittest import FailTest
 
-from tests.process.harness import PROJECT
-
-from .case import IMAGE, STEP_S, KubernetesCase
-
-CHART = str(PROJECT / "deploy" / "chart")
-WAIT = ("--wait", "--wait-for-jobs", f"--timeout={STEP_S}s")
+from .case import STEP_S, WAIT, KubernetesCase
 
 
 class ChartTests(KubernetesCase):
@@ -90,22 +85,6 @@ class ChartTests(KubernetesCase):
         self.install("--set=secret.name=own")
         self.assertEqual(self.in_pod(f"{admitted} kvs get colour"), "green")
         self.assertEqual(self.in_pod("cat /run/tls/ca.crt"), authority)
-
-    def install(self, *options: str) -> None:
-        image = f"--set=image={IMAGE}"
-        self.command("helm", "install", "kvs", CHART, image, *options, *WAIT)
-        # DNS may remember for 30 s that there was no such pod.
-        host = f"kvs-0.kvs.{self.namespace}.svc"
-        look_up = f"python3 -c \"import socket; print(socket.gethostbyname('{host}'))\""
-        self.wait_until("the pod has its name", lambda: self.in_pod(look_up))
-
-    def upgrade(self, value: str) -> None:
-        change = ("--reuse-values", f"--set={value}")
-        self.command("helm", "upgrade", "kvs", CHART, *change, *WAIT)
-
-    def in_pod(self, line: str) -> str:
-        """Run a line of shell beside the first node."""
-        return self.kubectl("exec", "kvs-0", "--", "sh", "-c", line).strip()
 
     def secrets(self) -> str:
         return self.kubectl("get", "secrets", "kvs", "kvs-tls", "-o=json")
