@@ -54,6 +54,11 @@ class Editor:
         self._known = Forgettable()
         self._doubted: dict[Dot, None] = {}
 
+    @property
+    def stable(self) -> VersionVector:
+        """Covers the writes whose history this process may drop."""
+        return self._known.stable
+
     def learn(self, known: Forgettable) -> None:
         """Note what may be forgotten from now on."""
         self._known = known

@@ -8,7 +8,7 @@ keys besides.  They also share the wait for the disk, and the payload of their a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import KW_ONLY, dataclass
 from typing import TypeAlias
 
@@ -29,6 +29,7 @@ from twisted_kvs.core.requests import (
     Executed,
 )
 from twisted_kvs.core.results import Changed, Result
+from twisted_kvs.core.versions import Antichain
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.standing import OwnStanding
 
@@ -104,6 +105,10 @@ class OpenBatch:
             self.lamport = request.payload.lamport
 
 
+OnMinted: TypeAlias = Callable[[OpenBatch, Mapping[str, Antichain]], None]
+"""Sees a batch that was just minted, and the versions that its keys had before."""
+
+
 @dataclass(eq=False, repr=False)
 class Minting:
     """Turns accepted requests into versions, and these into results."""
@@ -113,11 +118,14 @@ class Minting:
     standing: OwnStanding
     confirmations: Confirmations
     running: Running
+    on_minted: OnMinted | None = None
 
     def mint(self, batch: OpenBatch) -> None:
         """Mint the writes of at least one request."""
         replica, committer = self.group.replica, self.group.committer
         first = batch.accepted[0].request
+        watched = batch.values if self.on_minted else ()
+        before = {key: replica.chains.applied(key) for key, _, _ in watched}
         written = replica.put_together(
             batch.values,
             Payload(join(batch.vector, first.upto), batch.lamport),
@@ -137,6 +145,8 @@ class Minting:
             more = put_hidden(replica, written, first.options.hidden)
             committer.expect([one.version for one in more])
             written += more
+        if self.on_minted:
+            self.on_minted(batch, before)
         last = written[-1]
         if first.options.steps and not leq(batch.vector, last.payload.vector):
             # It names missing writes, which these must not replace.

@@ -17,7 +17,7 @@ The checkers know nothing of the faults.  Each has a name, which a violation car
 * ``repeats``: no node executes a request that it has heard of.
 * ``conditions``: a condition held at the node of its write, and one replica decides.
 * ``order``: one Redis could have given the replies; see ``racing.py``.
-* ``renewals``: a change of the time to live undoes nothing; see ``renewals.py``.
+* ``renewals``: a new TTL takes effect and undoes nothing; see ``renewals.py``.
 * ``merging``: counters, hashes and sets show what was done to them; see ``merges.py``.
 * ``feed``: a reader has what its node shows; see ``readers.py``.
 * ``answers``: every live node answers within a second.
@@ -53,6 +53,7 @@ from .admissions import Admissions
 from .cluster import Process, SimulatedCluster
 from .disk import SimulatedDisk
 from .excuses import Timeline, Verdicts
+from .executions import Executions
 from .given_up import GivenUp
 from .hidden import check_hidden, is_hidden
 from .invariants import Invariants, minted
@@ -134,7 +135,7 @@ class Witness:
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
         self.given_up = GivenUp(cluster, self.oracle, events)
-        self.merges = Merges(cluster, self.oracle, events, self._mint)
+        self.merges = Merges(cluster, self.oracle, events, self.verdicts)
         self.stability = Stability(
             cluster,
             self.oracle,
@@ -152,7 +153,7 @@ class Witness:
         """Retired actors that the node of a write knew just before the write."""
         self._known_retired: dict[int, Retired] = {}
         """By boot id, as of the end of the last step."""
-        self.renewals = Renewals(self.oracle, events)
+        self.renewals = Renewals(self.oracle, events, self.verdicts)
         self.repeats = Repeats(cluster, events, self.oracle.renewals)
         self.unseen = UnseenChecks(self.oracle, events)
         self.reads = ReadChecks(
@@ -169,10 +170,13 @@ class Witness:
         self._steps = 0
         cluster.committing, cluster.started = self._committing, self._started
         cluster.ends = self.timeline.ends
+        cluster.minted = Executions(
+            cluster, self._mint, merges=self.merges, renewals=self.renewals
+        ).minted
 
     def _started(self, process: Process) -> None:
         self.timeline.started(process)
-        self.merges.watch(process)
+        self.merges.outdated.started(process)
 
     @property
     def lost(self) -> set[Dot]:

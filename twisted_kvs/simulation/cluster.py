@@ -162,6 +162,8 @@ class SimulatedCluster:
         """Called with every commit of a node when it begins."""
         self.started: Callable[[Process], None] = lambda process: None
         """Called with every new process."""
+        self.minted: Callable[..., None] = lambda process, batch, before: None
+        """Called with a process and the arguments of its ``on_minted``."""
         self.ends: Callable[[Process, bool], None] = lambda process, keep_disk: None
         """Called with every process just before it ends."""
 
@@ -254,6 +256,7 @@ class SimulatedCluster:
             replica_count=k,
             fatal=fatal,
             seeds=Seeds(self.seeds.get(name, ())),
+            on_minted=lambda batch, before: self.minted(process, batch, before),
         )
         answer = node.answer_peer
         self.network.listen(name, boot_id, answer, speaks=runtime.speaks, beside=beside)

@@ -239,6 +239,7 @@ class Counting:
         for words in self._replies.keys() & set(commands):
             self._replies[words] = one.reply
         self._scene.events["merging command"] += len(commands)
+        self._witness.renewals.answered(commands, one.reply)
         if isinstance(one.reply, RefusedCommand) and not self._may_fail(one):
             raise Violation("answers", line)
 

@@ -17,6 +17,7 @@ from typing import NamedTuple, TypeAlias
 
 import msgspec
 
+from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.values import merges
 
 from .one_redis import Words
@@ -49,6 +50,21 @@ class Effect:
     """It ranks as if it was made between its timestamp and this time."""
 
 
+@dataclass(frozen=True, slots=True)
+class Ttl:
+    """One change of the time to live; ``lifetimes.py`` says which one holds."""
+
+    expires: int
+    """0: never."""
+    name: Dot | int | None = None
+    """The dot of its version, or the timestamp of a plain value."""
+    origin: Write | None = field(default=None, compare=False, repr=False)
+
+
+NO_TTL = Ttl(0)
+"""That of a value which never got one."""
+
+
 @dataclass(slots=True, eq=False)
 class Booking:
     """A version, with all effects that it has seen."""
@@ -58,6 +74,12 @@ class Booking:
     """For its effects."""
     made_at: float = 0.0
     """In virtual time."""
+    started_at: float = 0.0
+    """When its process was started, in virtual time; 0 if no command has made it."""
+    passed_us: int = 0
+    """The latest time that any wall clock had shown when it was made."""
+    is_behind: bool = True
+    """Whether the wall clock of its node may have shown less."""
     added: set[Effect] = field(default_factory=set)
     removed: set[Effect] = field(default_factory=set)
     unsure: set[Effect] = field(default_factory=set)
@@ -66,6 +88,9 @@ class Booking:
     """These were removed in versions that it has replaced without having them."""
     missed: set[Booking] = field(default_factory=set)
     """Entries that became stable at a node which lacked this one."""
+    ttls: set[Ttl] = field(default_factory=lambda: {NO_TTL})
+    """It has one of these."""
+    ttls_seen: set[Ttl] = field(default_factory=set)
 
     @property
     def live(self) -> set[Effect]:
@@ -84,16 +109,13 @@ class Booking:
 
     def run(self, words: Words) -> None:
         """Do what a command does."""
-        name, _, *rest = words
+        name, cell = words[0], cell_of(words)
         if name == "PEXPIRE":
             return
-        if name in {"ZADD", "ZINCRBY"}:
-            rest.reverse()
-        cell = "" if name in {*_WHOLE, "INCRBY"} else rest.pop(0)
         if name not in _COUNTS:
             self.remove(None if name in _WHOLE else cell)
         if name not in _REMOVES:
-            number = int(rest[0]) if rest else 0
+            number = 0 if name == "SADD" else int(words[2 if name[0] == "Z" else -1])
             counts = name in _COUNTS
             self.added.add(Effect(cell, number, counts, self.write, self.latest_us))
 
@@ -145,6 +167,18 @@ def _spell_number(number: int) -> str:
 
 def _spell(effects: Iterable[Effect]) -> str:
     return str(sorted(f"{_spell_number(e.number)} of {e.origin.dot}" for e in effects))
+
+
+def cell_of(words: Words) -> str:
+    """Return the field or member that a command names; a string has no name."""
+    if words[0] in {*_WHOLE, "INCRBY", "PEXPIRE"}:
+        return ""
+    return words[-1 if words[0] in {"ZADD", "ZINCRBY"} else 2]
+
+
+def only_removes(words: Words) -> bool:
+    """Return whether a command removes a cell or the value, and adds nothing."""
+    return words[0] in _REMOVES
 
 
 def ends_whole(run: Sequence[Words]) -> bool:

@@ -2,14 +2,14 @@
 Checks of values that merge (R32 to R34), against the specification in ``ledger.py``.
 
 Whenever a node changes, each value must show exactly the effects of the writes that its
-VV covers.  ``bounds`` has the exceptions; ``docs/guarantees.md`` names each of them.
+VV covers, and have the TTL that ``lifetimes.py`` allows.  ``bounds`` has the
+exceptions, each for single effects; ``docs/guarantees.md`` names each of them.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from functools import partial
+from collections.abc import Iterable, Sequence
 
 from twisted_kvs.core.causality import (
     Actor,
@@ -21,17 +21,34 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.values import EMPTIED
-from twisted_kvs.core.versions import Antichain, Version, visible, winner
-from twisted_kvs.requests.minting import OpenBatch
-from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.core.versions import Antichain, Version, visible
 
 from .cluster import Process, SimulatedCluster
-from .ledger import Booking, Bounds, Effect, ends_whole, is_plain, numbers_of
+from .excuses import Event, Verdicts
+from .ledger import (
+    NO_TTL,
+    TIE_US,
+    Booking,
+    Bounds,
+    Effect,
+    Ttl,
+    ends_whole,
+    is_plain,
+    numbers_of,
+)
+from .lifetimes import (
+    Before,
+    allowed_ttls,
+    has_expired,
+    joined_siblings,
+    plain_ttl,
+    ttls_after,
+)
 from .one_redis import Words
 from .oracle import Oracle, Write, above, after, covered, joined
 from .outdated import Outdated
 from .scripts import renews
-from .violation import Violation, checking
+from .violation import checking
 
 KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
 """The keys whose commands the ledger knows."""
@@ -47,11 +64,12 @@ class Merges:
         cluster: SimulatedCluster,
         oracle: Oracle,
         events: Counter[str],
-        mint: Callable[[Version], None],
+        verdicts: Verdicts,
     ) -> None:
-        """:param mint: tells the oracle of a version."""
         self._cluster, self._oracle, self._events = cluster, oracle, events
-        self._mint = mint
+        self._verdicts = verdicts
+        self._excused: dict[Effect, Event] = {}
+        """Why each effect was first allowed to be missing, or to come back."""
         oracle.merging.update(KEYS, RACED_KEYS)
         self._entries: dict[Dot, Booking] = {}
         self._stable: dict[Process, VersionVector] = {}
@@ -66,64 +84,34 @@ class Merges:
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
         """The versions that each command has gone into."""
 
-    def watch(self, process: Process) -> None:
-        """See the requests that a process executes; its versions do not name them."""
-        self.outdated.started(process)
-        minting = process.node.writes._execution._minting
-        vars(minting)["mint"] = partial(self._execute, process, minting.mint)
-
-    def _execute(
-        self, process: Process, mint: Callable[[OpenBatch], None], batch: OpenBatch
+    def made(
+        self, process: Process, dot: Dot, chain: Antichain, run: list[Words]
     ) -> None:
-        replica = process.node.replica
-        before = {
-            key: (one.request, replica.chains.applied(key))
-            for one in batch.accepted
-            for key in one.request.keys
-            if key in KEYS or key in RACED_KEYS
-        }
-        mint(batch)
-        # The timers of a killed process still fire, but nothing leaves it.
-        if not before or self._cluster.process(process.node) is None:
-            return
-        try:
-            for version in replica.uncommitted():
-                self._mint(version)
-            for key, (request, chain) in before.items():
-                for version in replica.chains.applied(key):
-                    if all(version.dot != old.dot for old in chain):
-                        with checking("merging"):
-                            self._made(process, version, chain, _commands(request, key))
-        except Violation as violation:
-            # Not raised here: the node would answer its client with it.
-            self._cluster.deaths.append(violation)
-
-    def _made(
-        self, process: Process, version: Version, chain: Antichain, run: list[Words]
-    ) -> None:
-        """Record a version that commands have made of a chain."""
-        write, now = (
-            self._oracle.writes[version.dot],
-            self._cluster.wall_us(process.name),
-        )
-        kept = any(map(renews, run)) and write.ts in [old.ts for old in chain]
-        assert kept or write.ts == now, f"{write} was made at {now}"
+        """Record a version that commands have made of a chain, and check its TTL."""
+        write = self._oracle.writes[dot]
+        now, stamps = self._cluster.wall_us(process.name), [old.ts for old in chain]
+        kept = any(map(renews, run)) and write.ts in stamps
+        raised = is_plain(write) and write.ts - 1 in stamps
+        assert kept or raised or write.ts == now, f"{write} was made at {now}"
         if self._has_many_writers(self._oracle.by_key[write.key]):
             self._ahead.update(both_actors(write.actor))
         if write.key not in KEYS:
             return
         entry = Booking(write, latest_us=self._cluster.latest_us[process.name])
+        entry.started_at = self.outdated.started_at[process]
+        entry.is_behind = now < self._oracle.latest_us() - TIE_US
         if write.actor in self._ahead:
             entry.latest_us = self._oracle.latest_us()
         for old in chain:
             entry.take(self._entry(old.dot))
         replica, had = process.node.replica, set(entry.added)
         known = self._known(write.key, replica.applied.vv, but=write)
-        must, may = self.bounds(known, replica.cuts.known, chain)
-        entry.unsure |= (had & may) - must
-        shown = visible(chain)
-        if shown is not None and 0 < shown.expires <= now:
+        bounds = self.bounds(known, replica.cuts.known, chain)
+        entry.unsure |= (had & bounds.may) - bounds.must
+        ttls = self._demand_ttl(chain, known, bounds)
+        if has_expired(ttls, now):
             entry.remove()
+            bounds = Bounds(set(), set())
         for words in run:
             entry.run(words)
             self.executions.setdefault(words, []).append((process, write))
@@ -131,13 +119,67 @@ class Merges:
             # It also replaces what its client knows and its node lacks.
             for other in self._known(write.key, write.past, but=write):
                 if other not in known:
-                    entry.unsure |= other.added - had
+                    entry.unsure |= self._excuse(other.added - had, Event.PARTITION)
                     entry.undone |= other.removed - entry.removed
-        lives = [now + 1000 * int(words[2]) for words in run if renews(words)]
-        lives += [0, EMPTIED, shown.expires if shown else 0]
-        assert write.value is None or write.expires in lives, f"{write}: not {lives}"
+        siblings = joined_siblings([self._entry(old.dot) for old in chain])
+        if all(is_plain(one.write) for one in siblings):
+            # A plain value does not record whether it ever had a TTL.
+            ttls = {ttl if ttl.expires else NO_TTL for ttl in ttls}
+        entry.ttls_seen = entry.ttls_seen.union(*[one.ttls_seen for one in siblings])
+        self._take_ttl(entry, ttls_after(run, Before(ttls, bounds), write, now))
         self._add(entry)
         self._events["merged"] += len(chain) > 1
+
+    def _take_ttl(self, entry: Booking, allowed: set[Ttl]) -> None:
+        """Check the TTL of a new version, and record it."""
+        write = entry.write
+        if write.value is None or not numbers_of(write.value):
+            return
+        entry.ttls = {ttl for ttl in allowed if ttl.expires == write.expires}
+        assert entry.ttls, f"{write} must have a TTL of {allowed}"
+        if is_plain(write):
+            entry.ttls, entry.ttls_seen = {plain_ttl(write)}, set()
+        if len(entry.ttls) == 1:
+            entry.ttls_seen |= entry.ttls
+
+    def _demand_ttl(
+        self, chain: Antichain, known: Sequence[Booking], bounds: Bounds
+    ) -> set[Ttl]:
+        """Check the TTL that a node shows; return the changes that it may stem from."""
+        shown, allowed = visible(chain), self._allowed_ttls(chain, known, bounds)
+        if shown is None:
+            return {NO_TTL}
+        if any(one.expires > EMPTIED for one in chain if one.value is not None):
+            excuse = self._excuse_of(bounds) or Event.PARTITION
+            is_open = len({ttl.expires for ttl in allowed}) > 1
+            self._verdicts.judges("merging: TTL", excuse if is_open else None)
+        found = {ttl for ttl in allowed if ttl.expires == shown.expires}
+        assert found, (
+            f"{shown.key} expires at {shown.expires}, but {[v.dot for v in chain]} "
+            f"must have a TTL of {allowed}"
+        )
+        return found
+
+    def _allowed_ttls(
+        self,
+        siblings: Sequence[Version | Write],
+        known: Sequence[Booking],
+        bounds: Bounds,
+    ) -> set[Ttl]:
+        joins = known if len(siblings) > 1 else ()
+        ignored = {one.write for one in joins if self._may_be_ignored(one, known)}
+        return allowed_ttls([self._entry(v.dot) for v in siblings], bounds, ignored)
+
+    def _excuse(self, effects: set[Effect], event: Event) -> set[Effect]:
+        """Note why effects may be missing or come back, and return them."""
+        for effect in effects:
+            self._excused.setdefault(effect, event)
+        return effects
+
+    def _excuse_of(self, bounds: Bounds) -> Event | None:
+        return min(
+            map(self._excused.__getitem__, bounds.may - bounds.must), default=None
+        )
 
     def _has_many_writers(self, writes: Iterable[Write]) -> bool:
         """Return whether a value with these writes does not keep all writers apart."""
@@ -152,6 +194,7 @@ class Merges:
 
     def _add(self, entry: Booking) -> None:
         entry.made_at = self._cluster.clock.seconds()
+        entry.passed_us = self._oracle.latest_us()
         entry.missed |= {e for e in self._settled if e.write.key == entry.write.key}
         self._entries[entry.write.dot] = entry
 
@@ -163,9 +206,13 @@ class Merges:
             for old in writes[: writes.index(write)]:
                 same = (old.value, old.ts) == (write.value, write.ts)
                 if same and write.ts >= 0 and covered(old, write.past):
-                    entry.take(self._entry(old.dot))
+                    entry.take(first := self._entry(old.dot))
+                    entry.ttls, entry.ttls_seen = first.ttls, first.ttls_seen
             if write.ts < 0:
-                entry.unsure |= self._expired_under(write)
+                expired = self._expired_under(write)
+                entry.unsure |= self._excuse(expired, Event.PARTITION)
+            elif is_plain(write) and write.value is not None:
+                entry.ttls = entry.ttls_seen = {plain_ttl(write)}
             self._add(entry)
         return self._entries[dot]
 
@@ -174,15 +221,15 @@ class Merges:
         oracle, found = self._oracle, set[Effect]()
         # The node of the seal may still count writes that others have given up.
         with_all = oracle.live_under(seal.key, seal.past, [{}])
-        for sealed in (oracle.live(seal.key, seal.past), *with_all):
-            is_over = _expired(sealed, oracle.latest_us())
-            for old in sealed if is_over else filter(self._has_expired, sealed):
-                if old is not seal:
-                    found |= self._entry(old.dot).live
+        known = self._known(seal.key, seal.past, but=seal)
+        for live in (oracle.live(seal.key, seal.past), *with_all):
+            sealed = [one for one in live if one is not seal]
+            ttls = self._allowed_ttls(sealed, known, self.bounds(known, {}, sealed))
+            is_over = has_expired(ttls, oracle.latest_us())
+            for entry in [self._entry(one.dot) for one in sealed]:
+                if is_over or has_expired(entry.ttls, oracle.latest_us()):
+                    found |= entry.live
         return found
-
-    def _has_expired(self, version: Version | Write) -> bool:
-        return EMPTIED < version.expires <= self._oracle.latest_us()
 
     def _known(
         self, key: str, vector: VersionVector, *, but: Write | None = None
@@ -209,25 +256,34 @@ class Merges:
             elif entry.write.ts < 0:
                 # A seal that was given up takes effect with a full join (R28).
                 for sealed in self._known(entry.write.key, entry.write.past):
-                    unsure |= sealed.added
+                    unsure |= self._excuse(sealed.added, Event.LOST_WRITE)
             elif any(s.write.ts < 0 and after(s.write, entry.write) for s in kept):
                 # A removal that was compacted on its side returns without a copy.
-                unsure |= entry.removed
-        if kept:
-            # A version may come after a compacted removal that has not arrived yet.
-            named = joined(*[entry.write.past for entry in kept])
-            for other in self._known(kept[0].write.key, named):
-                if other not in known:
-                    unsure |= other.removed | other.unsure
-        if len(siblings) > 1:
-            # A join may take a sibling that has expired for deleted.
-            for one in filter(self._has_expired, siblings):
-                unsure |= self._entry(one.dot).live
-        undone = set[Effect](), self._undone(kept, siblings)
-        for lost, back in (self._outranked(kept), self._too_late(kept, known), undone):
-            unsure |= lost | back
+                unsure |= self._excuse(entry.removed, Event.LOST_WRITE)
+        # A version may come after a compacted removal that has not arrived yet.
+        past = joined(*[entry.write.past for entry in kept])
+        named = self._known(kept[0].write.key, past) if kept else []
+        missing = [other for other in named if other not in known]
+        for other in missing:
+            unsure |= self._excuse(other.removed | other.unsure, Event.PARTITION)
+        for event, (lost, back) in (
+            (Event.CLOCK_ERROR, self._outranked(kept)),
+            (Event.STALE_NODE, self._too_late(kept, [*known, *missing])),
+            (Event.PARTITION, (self._ended(siblings), self._undone(kept, siblings))),
+        ):
+            unsure |= self._excuse(lost | back, event)
             removed -= back
         return Bounds(live - removed - unsure, live - removed)
+
+    def _ended(self, siblings: Sequence[Version | Write]) -> set[Effect]:
+        """Return all of the siblings that had expired when another one was made."""
+        entries = [self._entry(one.dot) for one in siblings]
+        return {
+            effect
+            for one in entries
+            if any(has_expired(one.ttls, e.passed_us) for e in entries if e is not one)
+            for effect in one.live
+        }
 
     def _undone(
         self, known: Sequence[Booking], siblings: Sequence[Version | Write]
@@ -265,26 +321,37 @@ class Merges:
         """
         Return what may be ignored, and come back, when history was dropped (R34).
 
-        :param named: these, and what was given up; its writers are in its copies (R28).
+        :param named: these, those in their pasts, and what was given up; its writers
+            are in its copies (R28).
         """
         lost, back = set[Effect](), set[Effect]()
-        outdated, set_back = self.outdated, self._cluster.set_back
         # It takes a seal or another write to drop history.
         last = max([entry.made_at for entry in known], default=0.0)
-        revivable = {e for e, since in outdated.revivable.items() if since <= last}
+        revivable = {e for e, at in self.outdated.revivable.items() if at <= last}
         for entry in known:
-            name = actor_name(entry.write.actor)
-            late = outdated.has_strayed(name) or name in set_back
-            missed = entry.missed.intersection(known) if late or revivable else set()
-            for other in missed:
+            for other in entry.missed.intersection(named) if revivable else ():
                 back |= entry.live & other.removed & revivable
-            before = entry.missed.intersection(named) if late else ()
-            if self._has_many_writers([other.write for other in before]):
+            if self._may_be_ignored(entry, named):
                 # A copy (R28) also stands for the writes that were given up.
                 others = {one.write for one in known if one is not entry}
                 lost |= {e for e in entry.added if e.origin not in others}
+                missed = entry.missed.intersection(known)
                 back |= {e for o in missed for e in o.live & entry.removed}
         return lost, back
+
+    def _may_be_ignored(self, entry: Booking, named: Sequence[Booking]) -> bool:
+        """Return whether a write may be behind the horizon of its value (R34)."""
+        name, strayed = actor_name(entry.write.actor), self.outdated.has_strayed
+        is_set_back = entry.is_behind and name in self._cluster.set_back
+        if not (is_set_back or strayed(name)):
+            return False
+        before = [other.write for other in entry.missed.intersection(named)]
+        return self._has_many_writers(before) and (
+            is_set_back
+            or strayed(name, since=entry.started_at)
+            # A later process of the node has not caught up.
+            or not all(covered(other, entry.write.past) for other in before)
+        )
 
     def look(self, changed: Iterable[Replica]) -> None:
         """Check the replicas that have changed in this step."""
@@ -292,7 +359,7 @@ class Merges:
         if not self._entries:
             return
         for process in self._cluster.processes:
-            stable = process.node.replica.editor._known.stable
+            stable = process.node.replica.editor.stable
             if stable != self._stable.get(process):
                 self._stable[process] = stable
                 self._settle(process, stable)
@@ -333,45 +400,24 @@ class Merges:
         if not known or seen in self._judged:
             return
         self._judged.add(seen)
-        shown = visible(chain)
+        shown, bounds = visible(chain), self.bounds(known, state.cuts, chain)
+        # The bounds hold also if they leave some effects open.
+        self._verdicts.judges("merging", self._excuse_of(bounds))
         try:
-            self.bounds(known, state.cuts, chain).demand(
-                numbers_of(shown.value if shown else None)
-            )
+            bounds.demand(numbers_of(shown.value if shown else None))
+            self._demand_ttl(chain, known, bounds)
         except AssertionError as error:
             raise AssertionError(f"{key} at {replica.name}: {error}") from None
-        lives = [0, *[version.expires for version in chain]]
-        assert not shown or shown.expires in lives, f"{shown} expires not at {lives}"
         self._events["joins judged"] += len(chain) > 1
 
     def hidden_by(
         self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
     ) -> list[Dot]:
         """Return the writes that must still be shown, of those that a seal replaces."""
-        if seal.key not in KEYS or _expired(live, passed_us):
+        if seal.key not in KEYS:
             return []
-        must = self.bounds(self._known(seal.key, seal.past), cuts, live).must
-        return sorted(effect.origin.dot for effect in must)
-
-
-def _expired(siblings: Sequence[Write], wall_us: int) -> bool:
-    """Return whether a value has expired; the ledger does not know times to live."""
-    chain = [
-        Version(w.actor, w.counter, w.key, w.value, w.ts, {}, w.expires)
-        for w in siblings
-    ]
-    won = winner(tuple(chain))
-    return won is not None and EMPTIED < won.expires <= wall_us
-
-
-def _commands(request: KeyRequest, key: str) -> list[Words]:
-    """Return the commands of a request that name a key; an HTTP write counts as one."""
-    if not request.options.steps:
-        value = next(write.value for write in request.writes if write.key == key)
-        return [("SET", key, value.strip(b'"').decode()) if value else ("DEL", key)]
-    return [
-        (name.decode().upper(), *[word.decode() for word in words])
-        for step in request.options.steps
-        for name, words, *_ in step.commands
-        if key.encode() in words
-    ]
+        known = self._known(seal.key, seal.past)
+        bounds = self.bounds(known, cuts, live)
+        if has_expired(self._allowed_ttls(live, known, bounds), passed_us):
+            return []
+        return sorted(effect.origin.dot for effect in bounds.must)

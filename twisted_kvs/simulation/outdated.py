@@ -25,6 +25,7 @@ class Outdated:
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self._disks: set[SimulatedDisk] = set()
+        self.started_at: dict[Process, float] = {}
         self._began_alone: set[Name] = set()
         self._removed_at: dict[Name, float] = {}
         """Since when the view of any process says that a node is removed."""
@@ -47,6 +48,7 @@ class Outdated:
         if process.disk not in self._disks and process.disk.serial:
             self._stray(process.name)
         self._disks.add(process.disk)
+        self.started_at[process] = self._cluster.clock.seconds()
         if not process.node.members.view:
             self._began_alone.add(process.name)
 
@@ -79,9 +81,9 @@ class Outdated:
         self._astray_at[name] = self._cluster.clock.seconds()
         self._kept_until[name] = min(kept_until, self._kept_until.get(name, math.inf))
 
-    def has_strayed(self, name: Name) -> bool:
+    def has_strayed(self, name: Name, *, since: float = 0.0) -> bool:
         """Return whether the others may have folded the writers of a node too early."""
-        return name in self._astray_at
+        return self._astray_at.get(name, -1.0) >= since
 
     def concerns(self, name: Name) -> bool:
         """Return whether any copy at a node may be outdated."""

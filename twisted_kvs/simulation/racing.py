@@ -209,6 +209,7 @@ class Racing:
         if self._clients.observe is not None:
             self._clients.observe(f"  Redis client of {process.name}, {call}")
         self._scene.events["Redis command"] += 1
+        self._witness.renewals.answered(call.commands, call.reply)
         if not isinstance(call.reply, RefusedCommand):
             return
         # After a write, a command may share the error of a condition or an increment.

@@ -1,9 +1,9 @@
 """
-Checks that a change of the time to live overwrites nothing and brings nothing back.
+Checks that a change of the TTL takes effect, overwrites nothing, brings nothing back.
 
-A renewal (R31) has the value and the timestamp of what its node showed.  All values and
-all times to live that clients send are different, so a renewal with another timestamp
-is noticed, too.
+A renewal (R31) has the value and the timestamp of what its node showed, and the node
+then shows the new TTL.  All values and all TTLs that clients send are different, so a
+renewal with another timestamp is noticed, too.  No event excuses any of this.
 """
 
 from __future__ import annotations
@@ -13,30 +13,74 @@ from collections.abc import Iterable, Sequence
 
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.versions import Antichain, visible
 from twisted_kvs.node import Node
 
 from .cluster import STEP_S
+from .excuses import Verdicts
+from .ledger import is_plain
 from .one_redis import FOREVER, LIFE_S, Words
 from .oracle import Oracle, Write, covered, joined, shown_of, twins
+from .scripts import renews
+from .violation import Violation
+
+_READS = frozenset({"GET", "MGET", "TTL", "EXISTS", "SMEMBERS"})
 
 
 class Renewals:
     """Sees the renewals of one cluster."""
 
-    def __init__(self, oracle: Oracle, events: Counter[str]) -> None:
+    def __init__(
+        self, oracle: Oracle, events: Counter[str], verdicts: Verdicts
+    ) -> None:
         """
         Know all writes from ``oracle``.
 
         :param events: counts what has happened.
         """
         self._oracle = oracle
-        self._events = events
+        self._events, self._verdicts = events, verdicts
+        self._executed: set[Words] = set()
+        """The commands that have gone into a version."""
         self._asked: set[tuple[str, int]] = set()
         """The keys and times to live of the renewals that clients have sent."""
 
     def sent(self, words: Words) -> None:
         """Note that a client sends a renewal."""
         self._asked.add((words[1], FOREVER if "PERSIST" in words else int(words[-1])))
+
+    def executed(
+        self, write: Write, run: Sequence[Words], chain: Antichain, *, wall_us: int
+    ) -> None:
+        """
+        Check that commands have taken effect at the node that has run them.
+
+        :param write: the version that they have made.
+        :param chain: the versions that its key has now.
+        """
+        self._executed.update(run)
+        changes = [words for words in run if words[0] not in _READS]
+        has_value = write.value is not None and write.expires != EMPTIED
+        shown = visible(chain)
+        if changes and renews(changes[-1]) and has_value:
+            self._verdicts.judges("renewals")
+            wanted = _expiry(changes[-1], wall_us)
+            assert shown and shown.expires == wanted, (
+                f"after {changes[-1]} the node shows {shown}, not the expiry {wanted}"
+            )
+        if is_plain(write):
+            found = shown and (shown.value, shown.expires)
+            assert found == ((write.value, write.expires) if has_value else None), (
+                f"after {changes} the node shows {shown}, not {write}"
+            )
+
+    def answered(self, commands: Sequence[Words], reply: object) -> None:
+        """Check that a command, or those of a transaction, did what the reply says."""
+        replies = reply if isinstance(reply, list) else [reply]
+        for words, one in zip(commands, replies, strict=False):
+            if renews(words) and one == 1 and words not in self._executed:
+                raise Violation("renewals", f"{words} got 1, and has written nothing")
 
     def minted(
         self, write: Write, vv: VersionVector, cuts: Sequence[VersionVector]
@@ -92,6 +136,13 @@ class Renewals:
                     continue
                 for write in oracle.live(key, node.replica.durable.vv, seals=False):
                     assert write.ts <= shown.ts, f"{shown} has undone {write}"
+
+
+def _expiry(renewal: Words, wall_us: int) -> int:
+    """Return when a value expires after a renewal; 0: never."""
+    if "PERSIST" in renewal:
+        return 0
+    return wall_us + int(renewal[-1]) * (1000 if renewal[0] == "PEXPIRE" else 10**6)
 
 
 def _life(write: Write) -> int:
