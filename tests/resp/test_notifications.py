@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 
 from twisted_kvs.requests import events
 from twisted_kvs.simulation.redis_client import RedisLine
@@ -110,9 +111,52 @@ class EventTests(EventCase):
         self.ask("SET", "c", "v")
         self.cluster.advance(0.9)
         self.assertNotIn("a expired", [one for n in self.lines for one in told(n)])
-        self.assert_told(0.25, "a expired")
+        self.assert_told(0.5, "a expired")
         self.ask("DEL", "a")
         self.assert_told(15, "b expired")
+
+    def test_a_change_just_before_the_end(self) -> None:
+        """The value has not expired, although the change arrives after its end."""
+        ask = self.connect(0).ask
+        ask("GET", "k")
+        self.cluster.network.faults.delay_s = 0.12, 0.12
+        for command, *expected in (
+            ("EXPIRE k 100", "k expire"),
+            ("SET k new", "k set"),
+            ("DEL k", "k del"),
+        ):
+            self.expire_soon(ask)
+            ask(*command.split())
+            self.assert_told(2, *expected)
+
+    def test_a_renewal_on_a_slow_disk(self) -> None:
+        """A replica tells no expiry that a commit under way removes."""
+        ask = self.connect(0).ask
+        self.expire_soon(ask)
+        self.cluster.disks[self.names[0]].delay_s = 0.7, 0.7
+        self.assertEqual(ask("EXPIRE", "k", 100), 1)
+        self.cluster.advance(3)
+        self.assertEqual(told(self.lines[0]), ["k expire"])
+
+    def test_a_renewal_behind_a_partition(self) -> None:
+        """Subscribers that were told of the expiry hear that the value is back."""
+        ask = self.connect(0).ask
+        self.expire_soon(ask)
+        self.cluster.network.partition(self.names[:1], self.names[1:])
+        self.assertEqual(ask("EXPIRE", "k", 100), 1)
+        self.cluster.advance(2)
+        self.storm.weather.heal()
+        self.cluster.advance(10)
+        self.assertEqual(told(self.lines[2]), ["k expired", "k set", "k expire"])
+
+    def expire_soon(self, ask: Callable[..., object]) -> None:
+        """Write a value, and wait until 10 ms before its end."""
+        ends_ms = self.cluster.wall_us(self.names[0]) // 1000 + 3000
+        ask("SET", "k", "v", "PXAT", ends_ms)
+        self.cluster.advance(
+            ends_ms / 1e3 - self.cluster.wall_us(self.names[0]) / 1e6 - 0.01
+        )
+        self.assert_told(0, "k set", "k expire")
 
     def test_a_short_life(self) -> None:
         """A value that has expired before it arrives is told, and then its expiry."""

@@ -29,6 +29,8 @@ from twisted_kvs.storage.api import START, Cursor, Expiry
 
 EXPIRY_S = 0.1
 """How often a reader asks which values have expired."""
+GRACE_US = 250_000
+"""An expiry is told so much later: a renewal from another node may be on its way."""
 UNREAD_S = 15.0
 """A replica remembers no changes if no reader has asked for so long."""
 CHANGES_BYTES_MAX, CHANGE_BYTES = 8 * 2**20, 250
@@ -45,6 +47,9 @@ class KeyChange(NamedTuple):
     """If the value before it had expired: when."""
     expires: int = 0
     """When the value that it has set or renewed expires; 0: never."""
+    late: KeyChange | None = None
+    """If the value before it has expired while the write was on its way: what the write
+    has done for a reader that was told so."""
 
 
 def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> KeyChange:
@@ -72,7 +77,7 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
 
 def _is_same_write(one: Version, other: Version) -> bool:
     """Return whether both show the same, apart from the expiry (R31, R32)."""
-    if one.ts != other.ts:
+    if other.ts - one.ts not in (0, 1):  # See ``shown_among``.
         return False
     if one.value == other.value or one.value is None or other.value is None:
         return one.value == other.value
@@ -116,7 +121,11 @@ class KeyEvents:
                 continue
             keys.add(key)
             before = (*[one for one in after if one.dot not in came], *removed[key])
-            changes.append(describe(version.dot, before, after, wall_us))
+            change = describe(version.dot, before, after, wall_us)
+            if not version.is_seal and version.ts < change.lapsed:
+                in_time = describe(version.dot, before, after, version.ts)
+                change = in_time._replace(late=change)
+            changes.append(change)
         return changes
 
     def read(
@@ -132,7 +141,9 @@ class KeyEvents:
         if not place.upto_us:
             place = ExpiryPlace(wall_us, wall_us)
         events = []
-        for change in self._changes_of(page, done):
+        for one in self._changes_of(page, done):
+            is_told = one.late and not place.is_ahead(one.late.lapsed)
+            change = one.late if one.late and is_told else one
             if place.is_ahead(change.lapsed):
                 events.append(KeyEvent(change.key, "expired"))
             events += [KeyEvent(change.key, name) for name in change.names]
@@ -162,7 +173,7 @@ class KeyEvents:
     ) -> tuple[list[str], ExpiryPlace]:
         """Return the next keys whose values have expired, and the place after them."""
         if place.is_complete:
-            upto_us = max(place.upto_us, wall_us)
+            upto_us = max(place.upto_us, self._settled_us(place, wall_us - GRACE_US))
             place = ExpiryPlace(place.upto_us, upto_us, upto_us + 1, START)
         found = self._due(place)
         if len(found) < EXAMINED_MAX:
@@ -182,6 +193,17 @@ class KeyEvents:
             if place.is_ahead(ends) and not after.is_ahead(ends):
                 expired[key] = None
         return list(expired), after
+
+    def _settled_us(self, place: ExpiryPlace, upto_us: int) -> int:
+        """Return a time up to which no commit under way changes an expiry."""
+        chains = self._group.replica.chains
+        for key in chains.pending_keys():
+            shown = visible(chains.durable(key))
+            if shown and place.upto_us < shown.expires <= upto_us:
+                applied = visible(chains.applied(key))
+                if applied is None or applied.expires != shown.expires:
+                    upto_us = shown.expires - 1
+        return upto_us
 
     def _due(self, place: ExpiryPlace) -> list[tuple[Expiry, str]]:
         below, found = Expiry(place.below_us, Cursor(place.below_row)), []
