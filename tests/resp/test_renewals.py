@@ -1,8 +1,9 @@
-"""A change of the time to live overwrites nothing, and brings nothing back (R31)."""
+"""A change of the time to live takes effect, and undoes nothing (R31)."""
 
 from __future__ import annotations
 
 from tests.resp.redis_case import RedisCase
+from tests.resp.test_notifications import PATTERN, told
 
 
 class RenewalTests(RedisCase):
@@ -75,6 +76,23 @@ class RenewalTests(RedisCase):
         self.cluster.advance(5)
         self.assertIsNone(other.ask("GET", "k"))
 
+    def test_a_session_from_the_other_side(self) -> None:
+        """A lock expires, although the clients of its node know missing writes."""
+        self.start(2, k=2)
+        self.cluster.advance(1)
+        self.storm.weather.partition(0b01)
+        self.cluster.advance(4)
+        one, ask = self.connect(0), self.connect(1).ask
+        one.ask("SET", "other", 1)
+        session = one.ask("KVS.SESSION")
+        assert isinstance(session, bytes)
+        self.assertEqual(ask("KVS.SESSION", session), 0)
+        replies = [ask("SETNX", "lock", "me"), ask("EXPIRE", "lock", 2)]
+        self.assertEqual([*replies, ask("TTL", "lock")], [1, 1, 2])
+        self.storm.weather.heal()
+        self.cluster.advance(10)
+        self.assertIsNone(one.ask("GET", "lock"))
+
     def test_what_a_proxy_has_kept(self) -> None:
         """A proxy that is cut off renews its write only until a replica has it."""
         self.start(2, k=1)
@@ -92,3 +110,94 @@ class RenewalTests(RedisCase):
         self.storm.weather.heal()
         self.cluster.advance(5)
         self.assertIsNone(replica.ask("GET", "k"))
+
+
+class MissingWriteTests(RedisCase):
+    """The clients of a proxy know a write that only a dead primary has."""
+
+    def setUp(self) -> None:
+        self.weather = self.start(4, k=3).weather
+        self.cluster.advance(2)
+        self.line = self.connect(3)
+        self.ask = self.line.ask
+        self.ask("GET", "other")
+        self.weather.partition(0b1001)
+        self.assertEqual(self.ask("SET", "other", 1), "OK")
+        self.weather.kill(0)
+        self.weather.heal()
+        self.cluster.advance(6)
+
+    def assert_gone(self, *keys: str) -> None:
+        """Check that no node has these keys, some time after the primary is back."""
+        self.weather.revive()
+        self.cluster.advance(15)
+        for at in range(4):
+            line = self.connect(at)
+            line.ask("READONLY")
+            self.assertEqual(line.ask("EXISTS", *keys), 0, at)
+
+    def test_a_lock_expires(self) -> None:
+        """Each command that shortens a TTL takes effect, also more than once."""
+        at_s = self.cluster.wall_us(self.names[1]) // 10**6 + 10
+        commands = [
+            ("EXPIRE", "a", 10),
+            ("PEXPIRE", "b", 10_000),
+            ("EXPIREAT", "c", at_s),
+            ("PEXPIREAT", "d", 1000 * at_s),
+            ("GETEX", "e", "EX", 10),
+        ]
+        for command in commands:
+            key = str(command[1])
+            self.assertEqual(self.ask("SETNX", key, "me"), 1)
+            for seconds in 500, 900, 100:
+                self.assertEqual(self.ask("EXPIRE", key, seconds), 1)
+                self.assertEqual(self.ask("TTL", key), seconds)
+            self.assertEqual(self.ask("PERSIST", key), 1)
+            self.assertEqual(self.ask("TTL", key), -1)
+            self.ask(*command)
+            self.assertIn(self.ask("TTL", key), range(5, 11))
+        self.assert_gone(*"abcde")
+
+    def test_scripts_and_transactions(self) -> None:
+        """They may change other keys, too."""
+        self.ask("SET", "a", "v", "EX", 1000)
+        self.ask("SET", "b", "v")
+        script = "redis.call('incr', 'n') return redis.call('expire', 'a', 5)"
+        self.assertEqual(self.ask("EVAL", script, 0), 1)
+        for command in "MULTI", "EXPIRE b 5", "INCR n":
+            self.ask(*command.split())
+        self.assertEqual(self.ask("EXEC"), [1, 2])
+        self.assertEqual([self.ask("TTL", key) for key in "ab"], [5, 5])
+        self.assert_gone("a", "b")
+
+    def test_writes_beside_an_increment(self) -> None:
+        """A write or delete that replaces nothing wins, even by a slow clock."""
+        self.ask("MSET", "a", "old", "b", "old")
+        for node in range(1, 4):
+            self.weather.skew(node, -60)
+        for command in "MULTI", "SET a new", "DEL b", "INCR n", "EXEC":
+            self.ask(*command.split())
+        self.assertEqual(self.ask("MGET", "a", "b"), [b"new", None])
+
+    def test_it_is_told_as_a_renewal(self) -> None:
+        """Subscribers hear of no new value."""
+        self.ask("SET", "k", "v")
+        self.cluster.advance(1)
+        subscriber = self.connect(2)
+        subscriber.ask("PSUBSCRIBE", PATTERN)
+        self.ask("EXPIRE", "k", 2)
+        self.cluster.advance(5)
+        self.assertEqual(told(subscriber), ["k expire", "k expired"])
+
+    def test_it_brings_nothing_back(self) -> None:
+        """Deletes on the other side of a partition hold, also that of a counter."""
+        self.ask("MSET", "a", 1, "n", 1)
+        self.cluster.advance(1)
+        self.weather.partition(0b0100)
+        self.cluster.advance(4)
+        other = self.connect(2)
+        for command in "DEL a", "INCR n", "DEL n":
+            self.assertIn(other.ask(*command.split()), (1, 2))
+        self.assertEqual([self.ask("EXPIRE", key, 900) for key in "an"], [1, 1])
+        self.weather.heal()
+        self.assert_gone("a", "n")

@@ -56,6 +56,18 @@ MERGES = (
         "spent.began, spent.last, spent.total, spent.spent_at,",
     ),
     _broken(
+        "R32",
+        "the join drops times to live",
+        "    _join_lifetimes(joined, states)\n",
+        "",
+    ),
+    _broken(
+        "R32",
+        "the join keeps a time to live that a sibling has changed",
+        "if not any(_supersedes(other, s) for other in alive)]",
+        "if alive]",
+    ),
+    _broken(
         "R33",
         "an increment without an answer is sent to a second replica",
         "once=way.needs is Needs.MERGES,",

@@ -45,6 +45,16 @@ STEPS = (
     ),
     Mutation(
         "R31",
+        "a renewal has no effect",
+        (("renewed = Held(held.value, expires)", "renewed = held"),),
+    ),
+    Mutation(
+        "R31",
+        "a renewal has no effect on a version that it cannot replace",
+        (("version := shown_among(version, staying)", "version"),),
+    ),
+    Mutation(
+        "R31",
         "the shortest renewal wins",
         (
             (
@@ -107,6 +117,19 @@ STEPS = (
             ),
         ),
         test="tests.resp.test_publishing.DeliveryTests.test_all_nodes",
+    ),
+    Mutation(
+        "R36",
+        "an expiry is told while a renewal is on its way",
+        (("place, wall_us - GRACE_US)", "place, wall_us)"),),
+        test="tests.resp.test_notifications.EventTests"
+        ".test_a_change_just_before_the_end",
+    ),
+    Mutation(
+        "R36",
+        "an expiry is told while a renewal is being committed",
+        (("upto_us = shown.expires - 1", "pass"),),
+        test="tests.resp.test_notifications.EventTests.test_a_renewal_on_a_slow_disk",
     ),
     Mutation(
         "R36",

@@ -49,6 +49,7 @@ from .versions import (
     count_siblings,
     has_merging,
     insert,
+    shown_among,
     siblings_etag,
     visible,
 )
@@ -186,7 +187,8 @@ class Replica(AppliedState):
             stamp = renewed.get(key, ts) if renewed else ts
             version = writer.mint(write, ts=stamp, past=past)
             if keeps_siblings and not all(covers(past, old.dot) for old in chain):
-                self.add_concurrent(version)
+                staying = [old for old in chain if not covers(past, old.dot)]
+                self.add_concurrent(version := shown_among(version, staying))
             else:
                 self._add(version, chain)
             created = not chain or visible(chain, wall_us=wall_us) is None

@@ -19,7 +19,7 @@ by timestamp, does not converge: hole H1.)
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Annotated, TypeAlias
 
@@ -197,6 +197,21 @@ def are_twins(one: Version, other: Version) -> bool:
 
 def _life(version: Version) -> tuple[object, ...]:
     return version.expires or COUNTER_MAX + 1, rank(version)
+
+
+def shown_among(write: Version, siblings: Sequence[Version]) -> Version:
+    """
+    Return a new write so that it wins against versions that it cannot replace (R31).
+
+    If it would lose, it ranks just after them: its node has had them, so it is later.
+    """
+    chain = (*siblings, write)
+    if has_merging(chain):
+        return write  # Its history says what it has seen (R32).
+    won = _plain_winner(chain)
+    if won.value == write.value and (won.value is None or won.expires == write.expires):
+        return write
+    return msgspec.structs.replace(write, ts=min(won.ts + 1, COUNTER_MAX))
 
 
 def visible(chain: Antichain, *, wall_us: int = 0) -> Version | None:

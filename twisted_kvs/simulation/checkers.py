@@ -239,6 +239,7 @@ class Witness:
             )
             # Only its commands say whether a merging value is renewed: see ``merges``.
             old = version.is_seal or again or version.key in self.oracle.merging
+            old = old or version.dot in self.renewals.raised
             if not (old or is_hidden(self.oracle, version)):
                 self._check_stamp(version)
         if version.value in self.conditions and not again:

@@ -137,6 +137,7 @@ _ROWS = (
             "hearsay": (NODE, NODE),
             "strand": (NODE,),
             "logout": (NODE, KEY),
+            "latch": (NODE, KEY),
             "split": (NODE, DRAW),
             "halve": (NODE,),
             "recount": (NODE, KEY),

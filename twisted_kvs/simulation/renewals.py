@@ -3,15 +3,18 @@ Checks that a change of the TTL takes effect, overwrites nothing, brings nothing
 
 A renewal (R31) has the value and the timestamp of what its node showed, and the node
 then shows the new TTL.  All values and all TTLs that clients send are different, so a
-renewal with another timestamp is noticed, too.  No event excuses any of this.
+renewal with another timestamp is noticed, too.  Only a write that cannot replace a
+version may rank just after it instead.  No event excuses any of this.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
-from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, visible
@@ -41,6 +44,8 @@ class Renewals:
         """
         self._oracle = oracle
         self._events, self._verdicts = events, verdicts
+        self.raised: set[Dot] = set()
+        """Writes that rank just after a version which they could not replace."""
         self._executed: set[Words] = set()
         """The commands that have gone into a version."""
         self._asked: set[tuple[str, int]] = set()
@@ -93,7 +98,12 @@ class Renewals:
         """
         oracle = self._oracle
         writes = oracle.by_key.get(write.key, [])
-        had = [one for one in writes if twins(one, write) and covered(one, vv)]
+        here = [one for one in writes if covered(one, vv)]
+        renewal, is_first = write, not any(twins(one, write) for one in here)
+        if is_first and any(_must_outrank(write, one) for one in here):
+            self.raised.add(write.dot)
+            renewal = replace(write, ts=write.ts - 1)
+        had = [one for one in here if twins(one, renewal)]
         # A client that sends its write again may get the same microsecond.
         is_new = oracle.latest_us() - write.ts <= STEP_S * 1e6
         if not had or (is_new and all(one.expires == write.expires for one in had)):
@@ -112,7 +122,7 @@ class Renewals:
                 write.key, joined(write.past, oracle.upto([one.dot])), cuts
             )
         ]
-        assert any(one and twins(one, write) for one in shown), (
+        assert any(one and twins(one, renewal) for one in shown), (
             f"the renewal {write} replaces {shown[-1] or 'a delete'}"
         )
 
@@ -136,6 +146,14 @@ class Renewals:
                     continue
                 for write in oracle.live(key, node.replica.durable.vv, seals=False):
                     assert write.ts <= shown.ts, f"{shown} has undone {write}"
+
+
+def _must_outrank(write: Write, old: Write) -> bool:
+    """Return whether a write is one microsecond after a sibling that would hide it."""
+    if write.ts != old.ts + 1 or old.ts < 0 or covered(old, write.past):
+        return False
+    ends_sooner = 0 < write.expires < (old.expires or math.inf)
+    return old.value != write.value or ends_sooner
 
 
 def _expiry(renewal: Words, wall_us: int) -> int:

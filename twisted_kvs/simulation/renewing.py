@@ -1,4 +1,4 @@
-"""Stories in which a node is asked to renew a value that was deleted (R31)."""
+"""Stories in which a node that lacks writes is asked to renew a value (R31)."""
 
 from __future__ import annotations
 
@@ -23,10 +23,24 @@ class Renewing:
         ask(node + 1, "SET key value", key)
         self._weather.partition(1 << node % len(self._scene.names))
         ask(node + 1, "DEL key", key)
-        session = ask(node + 1, "KVS.SESSION", key)
-        if isinstance(session, bytes):
-            ask(node, f"KVS.SESSION {session.decode()}", key)
+        self._carry(node + 1, node)
         ask(node, "EXPIRE key life", key)
+
+    @operation
+    def latch(self, node: int, key: int) -> None:
+        """A client that knows writes of the other side takes a lock with a TTL."""
+        ask = self._racing.ask
+        self._weather.partition(1 << node % len(self._scene.names))
+        ask(node + 1, "SET key value", key + 1)
+        self._carry(node + 1, node)
+        ask(node, "SET key value", key)
+        ask(node, "EXPIRE key life", key)
+
+    def _carry(self, node: int, other: int) -> None:
+        """Give the clients of another node the session of those of a node."""
+        session = self._racing.ask(node, "KVS.SESSION", 0)
+        if isinstance(session, bytes):
+            self._racing.ask(other, f"KVS.SESSION {session.decode()}", 0)
 
     @operation
     def leftover(self, node: int, key: int) -> None:

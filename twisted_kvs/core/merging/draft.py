@@ -7,7 +7,7 @@ from collections.abc import Callable
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
-from .cells import make_tag
+from .cells import PLAIN, make_tag
 from .contents import ONLY, Content, Items, ValueKind, content_of
 from .numbers import Number, minus, plus
 from .state import Lifetime, State
@@ -90,6 +90,12 @@ class Draft:
 
     def replace(self, content: Content | None, expires: int) -> None:
         """Replace the whole value; None deletes."""
+        seen = self.state.history.seen
+        if PLAIN in seen and make_tag(seen[PLAIN], PLAIN) in self.state.marks.get(
+            ONLY, b""
+        ):
+            # A renewal of this plain value may be a microsecond later (R31).
+            seen[PLAIN] += 1
         self.state.clear(self._change())
         if content is None:
             return
