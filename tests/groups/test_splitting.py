@@ -76,6 +76,24 @@ class SplitTests(SplitCase):
             self.machine.prepare(groups)
             self.assert_holds(self.machine, groups, self.whole)
 
+    def test_other_files_stay(self) -> None:
+        """Copies of an operator are neither removed nor counted as data to split."""
+        copies = [self.root / "kvs.sqlite.gz", self.root / "kvs.sqlite-before"]
+        for copy in copies:
+            with copy.open("wb") as file:
+                file.truncate(shutil.disk_usage(self.root).free)
+            self.addCleanup(copy.unlink, missing_ok=True)
+        self.machine.prepare(2)
+        copies += [self.root / "groups-2/1/kvs.sqlite.gz", self.root / "groups-2/notes"]
+        for copy in copies[2:]:
+            copy.touch()
+        self.machine.prepare(4)
+        self.machine.prepare(4)
+        files = {path for path in self.root.rglob("*") if path.is_file()}
+        files -= {*self.root.glob("groups-4/*/*"), *map(self.root.joinpath, ALWAYS)}
+        self.assertEqual(files, {*copies})
+        self.assertEqual(len(self.machine.held(4).versions), len(self.whole.versions))
+
     def test_new_directory(self) -> None:
         """It gets empty groups, without a word; one group makes its store itself."""
         self.machine = StoppedMachine(Path(self.mktemp(), "below"))

@@ -305,6 +305,10 @@ class CommandTests(SynchronousTestCase):
         path = Path(self.mktemp())
         self.assertEqual(ask("--runs", "2", "--seed", "1", "--trace", str(path))[0], 0)
         self.assertFalse(path.exists())
+        # As /dev/stdout is one.
+        (link := Path(self.mktemp())).symlink_to("target")
+        self.assertEqual(ask("--runs", "1", "--seed", "1", "--trace", str(link))[0], 0)
+        self.assertTrue(link.is_symlink())
         status, output = ask("--runs", "2", "--trace", str(path / "no" / "such"))
         self.assertEqual(status, 2)
         self.assertNotIn("seed", output)

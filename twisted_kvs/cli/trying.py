@@ -170,7 +170,8 @@ def simulate(
         if trace_file is not None:
             _write(trace_file, "\n".join(trace) + "\n")
         sys.exit(1)
-    if trace_file is not None:
+    # Not a device or a link, such as /dev/stdout.
+    if trace_file is not None and trace_file.is_file() and not trace_file.is_symlink():
         trace_file.unlink()
     if result.interrupted:
         sys.exit(INTERRUPTED)

@@ -13,7 +13,8 @@ After a crash the next start undoes step 1, or repeats step 3.  A new directory 
 empty store, which is split like any other.
 
 Invariants: only two things are ever removed: copies that were never used, and stores
-whose split is recorded.  From step 2 on, releases without groups refuse the directory.
+whose split is recorded.  Other files stay, and so do their directories.  From step 2
+on, releases without groups refuse the directory.
 """
 
 from __future__ import annotations
@@ -37,10 +38,12 @@ from twisted_kvs.slots import COUNTS, WHOLE, Share, slot_of_key
 from twisted_kvs.storage.directory import (
     DATABASE_FILE,
     IDENTITY_FILE,
+    LOCK_FILE,
     Identity,
     StoreDirectory,
     sync_directory,
 )
+from twisted_kvs.storage.faults import database_files
 from twisted_kvs.storage.heap import trim_heap
 from twisted_kvs.storage.narrowing import narrow_database
 from twisted_kvs.storage.schema import FORMAT_MIN, look_over
@@ -106,6 +109,24 @@ def _unfinished(root: Path, groups: int) -> Path:
     return root / f"groups-{groups}.new"
 
 
+def _remove_data(directory: Path) -> None:
+    for file in (*database_files(directory / DATABASE_FILE), directory / OPEN_FILE):
+        file.unlink(missing_ok=True)
+
+
+def _remove_groups(place: Path) -> None:
+    """Remove the stores of all groups in a directory, and the directories if empty."""
+    stores = [place / str(number) for number in range(COUNTS[-1])]
+    for store in filter(Path.is_dir, stores):
+        _remove_data(store)
+        for name in (IDENTITY_FILE, f"{IDENTITY_FILE}.new", LOCK_FILE):
+            (store / name).unlink(missing_ok=True)
+    for directory in filter(Path.is_dir, (*stores, place)):
+        # It may have other files, or be a mount point.
+        with suppress(OSError):
+            directory.rmdir()
+
+
 class _Original(NamedTuple):
     """A store that is to be split."""
 
@@ -123,7 +144,7 @@ class _Original(NamedTuple):
     @property
     def room_bytes(self) -> int:
         """The free space that its copies need."""
-        files = self.database.parent.glob(f"{DATABASE_FILE}*")
+        files = database_files(self.database)
         growth = UPGRADE_GROWTH if self.format == FORMAT_MIN else GROWTH
         return int(growth * sum(file.stat().st_size for file in files))
 
@@ -290,18 +311,17 @@ class _Machine:
                 sync_directory(self._root)
                 place.rename(_finished(self._root, groups))
             else:
-                shutil.rmtree(place)
+                _remove_groups(place)
 
     def _remove_older(self, groups: int) -> None:
         if groups == 1:
             return
         # Until the new name is durable, the groups must not store anything under it.
         sync_directory(self._root)
-        for file in (*self._root.glob(f"{DATABASE_FILE}*"), self._root / OPEN_FILE):
-            file.unlink(missing_ok=True)
+        _remove_data(self._root)
         for count in COUNTS[1:]:
             if count < groups and (place := _finished(self._root, count)).exists():
-                shutil.rmtree(place)
+                _remove_groups(place)
 
 
 class _Progress:

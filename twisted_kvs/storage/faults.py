@@ -81,11 +81,24 @@ def is_damage(error: sqlite3.Error) -> bool:
     return code & _PRIMARY in _DAMAGED or code in _UNREADABLE
 
 
+def database_files(path: Path) -> list[Path]:
+    """
+    Return the existing files of a database, and of an unfinished one in its place.
+
+    Not a copy that an operator has made, such as ``kvs.sqlite.gz``.
+    """
+    files = [
+        path.with_name(path.name + stage + part)
+        for stage in ("", ".new")
+        for part in ("", "-wal", "-shm", "-journal")
+    ]
+    return [file for file in files if file.exists()]
+
+
 def _write_beside(path: Path) -> OSError | None:
     """Write where SQLite could not: a limit may only forbid to enlarge its files."""
     try:
-        files = path.parent.glob(f"{path.name}*")
-        size = max(file.stat().st_size for file in files)
+        size = max(file.stat().st_size for file in database_files(path))
         with tempfile.TemporaryFile(dir=path.parent) as file:
             file.seek(size)
             file.write(bytes(_PROBE_BYTES))

@@ -34,7 +34,7 @@ from twisted_kvs.core.view import NO_MEMBERSHIP, Member, ReplicaCount, ViewRecor
 from twisted_kvs.core.wire import WireVector
 
 from .api import STORE_FORMAT
-from .faults import explain
+from .faults import database_files, explain
 from .fresh import TABLES
 from .tally import ActiveFence, Tally
 
@@ -151,16 +151,8 @@ def create_database(path: Path, store_id: str) -> None:
     :raises sqlite3.Error: if SQLite cannot write it.
     """
     unfinished = path.with_name(path.name + ".new")
-    for left_over in (
-        ".new",
-        ".new-journal",
-        ".new-wal",
-        ".new-shm",
-        "-wal",
-        "-shm",
-        "-journal",
-    ):
-        path.with_name(path.name + left_over).unlink(missing_ok=True)
+    for left_over in {*database_files(path)} - {path}:
+        left_over.unlink()
     # SQLite itself would create the file with mode 0644.
     os.close(os.open(unfinished, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
     connection = sqlite3.connect(unfinished, isolation_level=None)
