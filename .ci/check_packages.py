@@ -17,7 +17,12 @@ WANTED = {
     "twisted_kvs/tap.py",
     "twisted_kvs/web/ui/page.html",
 }
-DATA = {"lib/systemd/system/kvs.service", "share/man/man1/kvs.1"}
+DATA = {
+    "lib/systemd/system/kvs.service",
+    "lib/systemd/system/kvs-backup.service",
+    "lib/systemd/system/kvs-backup.timer",
+    "share/man/man1/kvs.1",
+}
 """What is installed beside the package, below the prefix of Python."""
 # With one of these our wheel would overwrite Twisted's own files.
 BANNED = {"twisted/__init__.py", "twisted/plugins/__init__.py"}

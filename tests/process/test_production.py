@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from pathlib import Path
 
-from tests.pages import Commands, pages_with, paste
+from tests.pages import PROJECT, Commands, pages_with, paste
 
 from .harness import FAULTS, ProcessCase, clean_environment, free_names
 
@@ -13,10 +14,13 @@ READY = "curl -skf --retry 60 --retry-delay 1 --retry-all-errors -o /dev/null"
 WAITING = {
     # Readers start each node in a terminal of its own, and wait for the last one.
     r"^.*kvs serve --env-file kvs-cluster/(.*)_(\d+)/.*$": (
-        r"\g<0> &> \1.log & started+=(https://\1:\2/health/ready)"
+        r"\g<0> &>> \1.log & started+=(https://\1:\2/health/ready)"
     ),
     r"& started.*\n(?!.*& started)": (
         rf'\g<0>for url in "${{started[@]}}"; do {READY} $url; done\n'
+    ),
+    r"^cp -a kvs-cluster .*": (
+        r"kill $(jobs -p); wait; started=(); mv kvs-data kvs-data.lost; \g<0>"
     ),
     r"^.*kvs status$": (
         r'until [ $(\g<0> | grep -c "replica  serving") = 3 ]; do sleep 1; done; \g<0>'
@@ -31,6 +35,8 @@ AFTERWARDS = """
 . kvs-cluster/client.env
 .venv/bin/kvs get --node 10.0.0.24:8080 cart/7
 grep -c cart/7 backup
+(set -a; . kvs-cluster/backup.env; mkdir nights; cd nights; BACKUP_UNIT)
+grep -c cart/7 nights/*day
 KVS_TOKEN=$token .venv/bin/kvs put other 1 2>&1 || true
 KVS_TOKEN= .venv/bin/kvs get cart/7 2>&1 || true
 .venv/bin/python - $token <<'END'
@@ -48,21 +54,30 @@ with strict.wrap_socket(plain, server_hostname="10.0.0.21") as redis:
 END
 """
 PRINTS = """
-{"milk": 2} 1 ... allows only keys that begin with 'cart/' ... a token is needed ...
+{"milk": 2} 1 1 ... allows only keys that begin with 'cart/' ... a token is needed ...
 renewed True -NOAUTH ... +OK +OK +OK
 """
+
+
+def backup_command() -> str:
+    """Return the command of the backup's unit, as systemd passes it on."""
+    unit = (PROJECT / "deploy/kvs-backup.service").read_text("utf-8")
+    command: str = re.findall("^ExecStart=(.*)", unit, re.MULTILINE)[0]
+    return command.replace("$$", "$").replace("%%", "%")
 
 
 class ProductionTests(ProcessCase):
     """An operator needs no other page."""
 
     def test_page(self) -> None:
-        """The cluster is secured, and keeps its data when a node is replaced."""
+        """The cluster is secured; a replacement and a restore keep its data."""
         [page] = pages_with("new cluster")
         host, port = free_names(4)[0].split(":")
         network, redis_port = host.rpartition(".")[0], int(port) + 1
         changes = {
-            r"\.venv/bin/": f"{Path(sys.executable).parent}/",
+            "BACKUP_UNIT": backup_command(),
+            "/etc/kvs/ca.crt": "../kvs-cluster/ca.crt",
+            r"\.venv/bin/|/opt/kvs/bin/": f"{Path(sys.executable).parent}/",
             r"(10\.0\.0\.\d+)(?=( 10[\d.]+)*$)": r"\1:8080",
             r"kvs init ": "kvs init --redis-port=6379 ",
             r"10\.0\.0\.": f"{network}.",
