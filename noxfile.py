@@ -31,7 +31,7 @@ GATE = (
     "tests.process.test_health.StopTests.test_told_twice",
     "tests.process.test_launcher.StopTests.test_lives_and_dies_as_a_whole",
     "tests.process.test_moving",
-    "tests.process.test_production",
+    "tests.process.test_production.ProductionTests.test_page",
     "tests.process.test_redis.RedisCase.test_both_ports",
     "tests.process.test_redis.RedisCase.test_tls",
     "tests.process.test_redis_oracle",
@@ -324,7 +324,8 @@ def newest(session: nox.Session) -> None:
     session.install("-e", ".[test]")
     switch = ("env", "KVS_PROCESS_TESTS=1")
     test = "tests.process.test_documentation.DemoTests.test_tls"
-    run_tests(session, *switch, "python", *TRIAL, test, "tests.process.test_production")
+    page = "tests.process.test_production.ProductionTests.test_page"
+    run_tests(session, *switch, "python", *TRIAL, test, page)
 
 
 @with_tools

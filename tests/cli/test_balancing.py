@@ -8,6 +8,8 @@ from typing import Any
 
 from tests.client.memory import MemoryClient
 from tests.groups.machines import PORT, Machine, key_in
+from twisted_kvs.cli import balancing
+from twisted_kvs.replication.standing import OwnStanding
 
 from .machines import CommandsCase
 
@@ -196,3 +198,94 @@ class ObstacleTests(_WithKeys):
         self.assertIn("moved nothing", self.kvs(first, "balance").stdout)
         removed = self.kvs(first, "remove", second.name).output
         self.assertEqual(removed, f"removed {second.name}; 1 nodes are alive\n")
+
+
+class OneGroupTests(_WithKeys):
+    """``kvs remove`` in a cluster without groups."""
+
+    def nodes(self, size: int, k: int) -> list[Machine]:
+        """Start nodes that have a key."""
+        nodes = self.cluster(size, 1, k)
+        nodes[0].put("k")
+        self.network.advance(0.5)
+        return nodes
+
+    def view_of(self, node: Machine) -> list[str]:
+        return list(node.ask("GET", "/kvs/status").fields["view"])
+
+    def slow_copies(self, seconds: float) -> None:
+        """Let nodes that catch up not serve before that time has passed."""
+        until, serve = self.network.seconds() + seconds, OwnStanding._serve
+
+        def later(standing: OwnStanding, why: str) -> None:
+            if self.network.seconds() >= until:
+                serve(standing, why)
+
+        self.patch(OwnStanding, "_serve", later)
+
+    def test_waits_for_the_successor(self) -> None:
+        """The old replica stays a member until the first proxy serves in its place."""
+        old, other, new = self.nodes(3, k=1)
+        new.ask("PUT", "/kv-store/update_view?type=last", {"ip_port": other.name})
+        self.slow_copies(8)
+        said = self.kvs(other, "remove", old.name)
+        self.assertEqual(
+            said.stderr,
+            f"kvs: moving the replica from {old.name} to {new.name}\n"
+            f"kvs: {new.name} has not caught up after 5 s\n",
+        )
+        self.assertEqual(said.stdout, f"removed {old.name}; 2 nodes are alive\n")
+        old.stop()
+        self.assertEqual(new.get("k").status, 200)
+        self.assertNotIn("kvs-stale", new.get("k").headers)
+
+    def test_successor_never_serves(self) -> None:
+        """The node with the data is not removed, also not by a second command."""
+        old, new = self.nodes(2, k=1)
+        self.slow_copies(3600)
+        for _ in range(2):
+            said = self.refusal(new, old)
+            self.assertRegex(said, f"was not removed; .*{new.name} has not caught up")
+        self.assertIn(old.name, self.view_of(new))
+        self.kvs(old, "remove", "--force", old.name)
+        self.assertEqual(self.view_of(new), [new.name])
+
+    def test_replica_that_never_serves(self) -> None:
+        """It can itself be removed."""
+        [old] = self.nodes(1, k=2)
+        self.slow_copies(3600)
+        new = self.machine(1, KVS_JOIN=old.name)
+        self.network.advance(2)
+        self.assertIn("not removed", self.refusal(new, old))
+        self.kvs(old, "remove", new.name)
+
+    def refusal(self, at: Machine, node: Machine) -> str:
+        """Return why a node is not removed."""
+        self.patch(balancing, "COPY_S", 2.0)
+        return self.kvs(at, "remove", node.name, status=3).stderr
+
+    def test_dead_nodes(self) -> None:
+        """They and proxies can be removed; a live replica only after them."""
+        first, second, dead, dead_too, stand_in, proxy = self.nodes(6, k=3)
+        dead.stop()
+        dead_too.stop()
+        self.network.advance(4)
+        self.assertIn(f"{dead.name} does not answer", self.refusal(first, second))
+        for node in (proxy, dead, dead_too, second):
+            self.assertNotIn("missing", self.kvs(first, "remove", node.name).stderr)
+        self.assertEqual(self.view_of(first), [first.name, stand_in.name])
+
+    def test_only_replica_is_dead(self) -> None:
+        """It is removed, with a warning."""
+        dead, proxy = self.nodes(2, k=1)
+        dead.stop()
+        said = self.kvs(proxy, "remove", dead.name).stderr
+        self.assertIn("no live replica has caught up, so keys may be missing", said)
+
+    def test_removed_node_is_asked(self) -> None:
+        """It would take a live member for a dead one, so the command is refused."""
+        gone, second, third = self.nodes(3, k=1)
+        self.kvs(gone, "remove", gone.name)
+        said = self.kvs(gone, "remove", second.name, status=2).stderr
+        self.assertIn(f"{gone.name} is not a member; ask one with --node", said)
+        self.assertEqual(self.view_of(third), [second.name, third.name])

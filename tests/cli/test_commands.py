@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from click.testing import CliRunner, Result
@@ -13,6 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.memory import MemoryClient, World
 from tests.web.fakes import match_of
+from twisted_kvs import clock
 from twisted_kvs.cli.conflicts import explain
 from twisted_kvs.cli.main import COMMANDS, main
 from twisted_kvs.client import Client
@@ -315,8 +317,12 @@ class MemberTests(_WithNodes):
         """A node that runs can be added, and any can be removed."""
         node = self.world.cluster.nodes[Name(self.names[0])]
         # The commands read the status, to learn whether there are groups.
-        status = Answer(200, to_json(describe(node)))
-        self.world.serve(self.names[0], match_of(node, status=lambda _: status))
+        self.world.serve(
+            self.names[0],
+            match_of(node, status=lambda _: Answer(200, to_json(describe(node)))),
+        )
+        self.patch(clock, "seconds", self.world.cluster.clock.seconds)
+        self.patch(time, "sleep", self.world.cluster.advance)
         new = Name("10.0.0.30:8080")
         self.world.cluster.start_alone(new)
         self.world.cluster.advance(1)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from pathlib import Path
 
-from tests.pages import PROJECT, Commands, pages_with, paste
+from tests.pages import PROJECT, Commands, pages_with, paste, read_commands
 
 from .harness import FAULTS, ProcessCase, clean_environment, free_names
 
@@ -35,7 +36,6 @@ AFTERWARDS = """
 . kvs-cluster/client.env
 .venv/bin/kvs get --node 10.0.0.24:8080 cart/7
 grep -c cart/7 backup
-(set -a; . kvs-cluster/backup.env; mkdir nights; cd nights; BACKUP_UNIT)
 grep -c cart/7 nights/*day
 KVS_TOKEN=$token .venv/bin/kvs put other 1 2>&1 || true
 KVS_TOKEN= .venv/bin/kvs get cart/7 2>&1 || true
@@ -57,6 +57,22 @@ PRINTS = """
 {"milk": 2} 1 1 ... allows only keys that begin with 'cart/' ... a token is needed ...
 renewed True -NOAUTH ... +OK +OK +OK
 """
+MOVE_KEYS = int(os.environ.get("KVS_MOVE_KEYS", "100000"))
+LOAD = f"""
+. kvs-cluster/client.env
+.venv/bin/python -m tests.process.programs.reading fill {MOVE_KEYS}
+"""
+READ = f"""
+.venv/bin/python -m tests.process.programs.reading {MOVE_KEYS} 6379 \
+  10.0.0.3{{1,2,3}}:8080 &
+reading=$!
+until [ -e began ]; do kill -0 $reading; sleep 0.1; done
+"""
+OLD_STOP = """
+kill %1 %2 %3; wait %1 %2 %3 || true
+touch ended; wait $reading
+.venv/bin/kvs ls k/ | wc -l
+"""
 
 
 def backup_command() -> str:
@@ -66,24 +82,34 @@ def backup_command() -> str:
     return command.replace("$$", "$").replace("%%", "%")
 
 
+def changes_for_this_machine() -> tuple[str, dict[str, str]]:
+    """Return a free network, and the changes that let the page run in it."""
+    host, port = free_names(13)[0].split(":")
+    network, redis_port = host.rpartition(".")[0], int(port) + 1
+    return network, {
+        r"\.venv/bin/|/opt/kvs/bin/": f"{Path(sys.executable).parent}/",
+        r"(10\.0\.0\.\d+)(?=( 10[\d.]+)*$)": r"\1:8080",
+        r"kvs init ": "kvs init --redis-port=6379 ",
+        r"10\.0\.0\.": f"{network}.",
+        r"(?<=[:_])8080\b": port,
+        r"\b6379\b": str(redis_port),
+        **WAITING,
+    }
+
+
 class ProductionTests(ProcessCase):
     """An operator needs no other page."""
 
     def test_page(self) -> None:
         """The cluster is secured; a replacement and a restore keep its data."""
         [page] = pages_with("new cluster")
-        host, port = free_names(4)[0].split(":")
-        network, redis_port = host.rpartition(".")[0], int(port) + 1
+        network, changes = changes_for_this_machine()
         changes = {
-            "BACKUP_UNIT": backup_command(),
+            "^chmod 600 (.*backup.env)": (
+                rf"\g<0>; (set -a; . \1; mkdir nights; cd nights; {backup_command()})"
+            ),
             "/etc/kvs/ca.crt": "../kvs-cluster/ca.crt",
-            r"\.venv/bin/|/opt/kvs/bin/": f"{Path(sys.executable).parent}/",
-            r"(10\.0\.0\.\d+)(?=( 10[\d.]+)*$)": r"\1:8080",
-            r"kvs init ": "kvs init --redis-port=6379 ",
-            r"10\.0\.0\.": f"{network}.",
-            r"(?<=[:_])8080\b": port,
-            r"\b6379\b": str(redis_port),
-            **WAITING,
+            **changes,
         }
         afterwards = Commands("the test", "", AFTERWARDS, PRINTS)
         shell = self.directory / "shell"
@@ -96,3 +122,22 @@ class ProductionTests(ProcessCase):
             self.assertRegex(log.partition("\n")[0], f"listens on {network}")
             self.assertNotRegex(log, FAULTS)
             self.assertNotIn("default secret", log)
+
+    def test_move(self) -> None:
+        """While the cluster moves to new machines, no read misses a stored key."""
+        blocks = read_commands(PROJECT / "docs/production.md")
+        first, new = blocks[:2], [one for one in blocks if "test_move" in one.setting]
+        shown = f"no key was missing {MOVE_KEYS}"
+        paste(
+            [
+                *first,
+                Commands("the test", "", LOAD, ""),
+                new[0],
+                Commands("the test", "", READ, ""),
+                *new[1:],
+                Commands("the test", "", OLD_STOP, shown),
+            ],
+            changes_for_this_machine()[1],
+            directory=self.directory / "shell",
+            environ=clean_environment({}),
+        )

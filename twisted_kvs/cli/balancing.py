@@ -1,8 +1,10 @@
 """
 Carries out the moves of ``placing``, through the public port of one machine (G9).
 
-Invariants: a replica is moved only while all members are alive and all replicas of all
-groups serve.  Nothing is kept but the views, so a command can be repeated.
+A node without groups counts as a machine with one group.
+
+Invariants: a replica is moved only while all members are alive and all staying replicas
+of all groups serve.  Nothing is kept but the views, so a command can be repeated.
 """
 
 from __future__ import annotations
@@ -15,14 +17,18 @@ from twisted_kvs.client import Client, Value
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 
 from .placing import ReplicaMove, loads, plan
-from .status_table import NodeStatus, SilentGroup, parse_groups
+from .status_table import NodeStatus, SilentGroup, parse_groups, parse_node
 
 POLL_S = 0.25
 PATIENCE_S = 5.0
 """A member that is silent for so long, beyond the time to notice it, counts as dead."""
 COPY_S = 3600.0
 """The longest wait for a new replica."""
-REPORT_S = 10.0
+REPORT_S = 5.0
+_NO_COPY = (
+    "; no live replica has caught up, so keys may be missing until you start it and "
+    "add it again"
+)
 
 
 class NotMoved(KVSError):
@@ -79,17 +85,16 @@ class Balancer:
         :param leaving: a machine that is to hold nothing, if K others are left.
         :raises KVSError: if that is not possible now.
         """
-        groups = self._settled()
-        moves = plan([one.view for one in groups], groups[0].replica_count, leaving)
+        groups = self._settled(leaving)
+        moves = _plan(groups, leaving)
         replicas = [{*one.replicas} for one in groups]
         for number, move in enumerate(moves, 1):
-            self.say(
-                f"move {number} of {len(moves)}: group {move.group} from {move.old} to "
-                f"{move.new}"
-            )
+            what = f"move {number} of {len(moves)}: group {move.group}"
+            what = what if len(groups) > 1 else "moving the replica"
+            self.say(f"{what} from {move.old} to {move.new}")
             self._move(move, groups[move.group])
             replicas[move.group] ^= {move.old, move.new}
-            groups = self._settled()
+            groups = self._settled(leaving)
             if [{*one.replicas} for one in groups] != replicas:
                 raise NotMoved("another command has changed the replicas meanwhile")
         staying = {*groups[0].view} - {leaving or ""}
@@ -100,6 +105,9 @@ class Balancer:
         Return whether a machine is a member of all groups, and still answers.
 
         One that has just died is believed alive, so it must be heard again.
+
+        :raises BadRequest: if the machine that answers is no member: it may not hear
+            one that is alive.
         """
         began = self.now()
         while True:
@@ -107,28 +115,42 @@ class Balancer:
             groups = [one for one in self._look() if isinstance(one, NodeStatus)]
             if not all(name in one.view for one in groups):
                 return False
-            is_alive = all(one.has_heard(name, within_s=waited_s) for one in groups)
-            if is_alive or waited_s >= PATIENCE_S:
-                return is_alive
+            _check_member(groups)
+            if all(one.has_heard(name, within_s=waited_s) for one in groups):
+                return True
+            if waited_s >= PATIENCE_S:
+                risk = "" if all(map(_is_served, groups)) else _NO_COPY
+                self.say(f"{name} does not answer, so it hands nothing over{risk}")
+                return False
             self.sleep(POLL_S)
 
     def _move(self, move: ReplicaMove, group: NodeStatus) -> None:
         for name in move.steps(group.view, group.replica_count):
-            update_view(self.client, "last", name, move.group)
+            update_view(self.client, "last", name, group.group)
 
     def _look(self) -> list[NodeStatus | SilentGroup]:
-        return parse_groups(self.client.ask("GET", "/kvs/status"))
+        status = self.client.ask("GET", "/kvs/status")
+        return parse_groups(status) or [parse_node(status)]
 
-    def _settled(self) -> list[NodeStatus]:
+    def _settled(self, leaving: str | None) -> list[NodeStatus]:
         """Wait until nothing stands against a move; return the groups then."""
         began = calm_at = said_at = self.now()
         while True:
             found, now = self._look(), self.now()
             groups = [one for one in found if isinstance(one, NodeStatus)]
-            if obstacle := _obstacle(found):
+            obstacle, lagging = _obstacle(found), _lagging(groups, leaving)
+            if (
+                leaving
+                and groups == found
+                and not lagging
+                and _is_idle(groups, leaving)
+            ):
+                # Nothing has to move, so a silent member does not matter.
+                return groups
+            if obstacle:
                 if now - calm_at >= PATIENCE_S:
                     raise NotMoved(obstacle)
-            elif lagging := _lagging(groups):
+            elif lagging:
                 calm_at, waiting = now, f"{lagging} after {now - began:.0f} s"
                 if now - began >= COPY_S:
                     raise NotMoved(f"{waiting}; see its log")
@@ -150,8 +172,7 @@ def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
     for one in groups:
         if isinstance(one, SilentGroup):
             return f"the status of group {one.group} is unknown: {one.error}"
-        if one.removed or one.joining:
-            raise BadRequest(f"{one.name} is not a member; ask one with --node")
+        _check_member([one])
         for name in one.view:
             if count := one.other_group_counts.get(name):
                 return f"{name} has KVS_GROUPS={count}, not {len(groups)}; change that"
@@ -166,9 +187,32 @@ def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
     return None
 
 
-def _lagging(groups: Sequence[NodeStatus]) -> str | None:
-    for number, one in enumerate(groups):
+def _check_member(groups: Sequence[NodeStatus]) -> None:
+    for one in groups:
+        if one.removed or one.joining:
+            raise BadRequest(f"{one.name} is not a member; ask one with --node")
+
+
+def _plan(groups: Sequence[NodeStatus], leaving: str | None) -> list[ReplicaMove]:
+    return plan([one.view for one in groups], groups[0].replica_count, leaving)
+
+
+def _is_idle(groups: Sequence[NodeStatus], name: str) -> bool:
+    """Return whether a member is a replica of no group, and no move is planned."""
+    holds = any(name in one.replicas for one in groups)
+    same_members = all({*one.view} == {*groups[0].view} for one in groups)
+    return same_members and not holds and not _plan(groups, name)
+
+
+def _is_served(group: NodeStatus) -> bool:
+    return any(group.standing_of(name) == "serving" for name in group.replicas)
+
+
+def _lagging(groups: Sequence[NodeStatus], leaving: str | None) -> str | None:
+    """Return which replica does not serve; one that leaves may never catch up."""
+    for one in groups:
         for name in one.replicas:
-            if one.standing_of(name) != "serving":
-                return f"{name} has not caught up with group {number}"
+            if name != leaving and one.standing_of(name) != "serving":
+                group = "" if one.group is None else f" with group {one.group}"
+                return f"{name} has not caught up{group}"
     return None

@@ -56,26 +56,31 @@ def add(client: Client, node: str, as_json: bool) -> None:
 
 @click.command()
 @click.argument("node")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Do not wait for other nodes to copy its data; keys may then be missing.",
+)
 @asks
-def remove(client: Client, node: str, as_json: bool) -> None:
+def remove(client: Client, node: str, force: bool, as_json: bool) -> None:
     """
     Remove NODE, an IP:PORT, from the cluster for good.
 
-    With groups, its replicas move to other machines first, unless it is dead.  After an
-    interruption, run this again.
+    Unless it is dead, other nodes take its place first, and the command waits until
+    they have copied the data.  After an interruption, run this again.
     """
     machine, balancer, balanced = _machine(client), _balancer(client), None
-    name = machine and parse_name(node)
-    if name and balancer.can_hand_over(name):
+    name = parse_name(node)
+    if not force and balancer.can_hand_over(name):
         with _unbalanced(f"{node} was not removed", "run this command again"):
             balanced = balancer.balance(leaving=name)
     answer = update_view(client, "remove", node)
     # A machine that is removed moves nothing.
-    if balanced is None and name != machine:
+    if machine and balanced is None and name != machine and not force:
         with _unbalanced(f"{node} was removed"):
             balanced = balancer.balance()
     shown = f"removed {node}; {answer['number_of_nodes']} nodes are alive"
-    _print(answer, [shown], balanced, as_json=as_json)
+    _print(answer, [shown], balanced if machine else None, as_json=as_json)
 
 
 @click.command()

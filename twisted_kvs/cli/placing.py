@@ -4,9 +4,9 @@ Plans which replicas move, so that all machines hold about as many groups (G9); 
 The replicas of a group are the first K members of its view, and a view is changed only
 by putting one member last.
 
-Invariants: a move replaces one replica of one group by one proxy.  The plan depends on
-which machines are replicas, not on the order of the proxies, so a command that is
-repeated continues with the same moves.
+Invariants: a move replaces one replica of one group by one proxy.  A plan for several
+groups depends on which machines are replicas, not on the order of the proxies, so a
+command that is repeated continues with the same moves.
 """
 
 from __future__ import annotations
@@ -60,6 +60,9 @@ def plan(
         if not choices:
             break
         _, new, group = min(choices)
+        if len(views) == 1:
+            # The proxy that would also take over if the replica died.
+            new = views[0][k]
         replicas[group] ^= {old, new}
         moves.append(ReplicaMove(group, old, new))
     return moves

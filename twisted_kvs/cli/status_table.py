@@ -107,6 +107,11 @@ class SilentGroup(msgspec.Struct, frozen=True):
     error: str
 
 
+def parse_node(status: dict[str, Value]) -> NodeStatus:
+    """:raises BadStatus: if it is not the status of a node."""
+    return _convert(status, NodeStatus)
+
+
 def parse_groups(status: dict[str, Value]) -> list[NodeStatus | SilentGroup]:
     """
     Return the groups in the status of a machine; none for any other status.
