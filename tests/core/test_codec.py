@@ -231,7 +231,7 @@ class CodecTests(SynchronousTestCase):
     def test_newer_nodes_may_say_more(self, header: object) -> None:
         """Fields that are added at the end are passed over by older nodes."""
         array = msgspec.to_builtins(header, builtin_types=(bytes,))
-        more = self.plain("Hello", [*array, "new"], "newer")
+        more = self.plain("Hello", [*array, "new"], False, [], "newer")
         read = Codec().decode_request(more)
         assert isinstance(read, Hello)
         self.assertEqual(read.header, header)

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from hypothesis import settings
+from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.requests import Write
 
@@ -23,6 +24,13 @@ class RaceTests(ChangeCase):
     def hold_pushes(self, at: int) -> None:
         """Let a node keep its writes to itself, until others ask for them."""
         self.patch(self.node(at).pushes, "_kick", lambda *_: None)
+
+    def stop(self, at: int) -> Deferred[None]:
+        """Tell a node to stop, without a drain."""
+        process = self.storm.scene.main(self.names[at])
+        assert process is not None
+        self.storm.scene.timeline.stops(process)
+        return self.cluster.stop(process, drains=False)
 
     def test_one_of_several_wins(self) -> None:
         """In a healthy cluster, exactly one of several conditional writes succeeds."""
@@ -48,7 +56,7 @@ class RaceTests(ChangeCase):
             sent = [self.send(0, PUT, Write(f"{stops}", b"1", NO_VALUE))]
             self.cluster.advance(0.01)
             if stops:
-                self.node(0).stop()
+                self.stop(0)
             sent += [
                 self.send(at, PUT, Write(f"{stops}", b"2", NO_VALUE))
                 for at in (1, 2, 3)
@@ -60,8 +68,7 @@ class RaceTests(ChangeCase):
         """Exactly one write succeeds while one replica after the other restarts."""
         number = 0
         for restarting in (0, 1, 2, 0):
-            node = self.node(restarting)
-            stopping = node.stop()
+            stopping = self.stop(restarting)
             others = [at for at in range(4) if at != restarting]
             for _ in range(20):
                 number += 1
@@ -101,7 +108,7 @@ class RaceTests(ChangeCase):
             one, two = (Write(f"k{number}", value, NO_VALUE) for value in (b"1", b"2"))
             first = self.names.index(self.node(3).writes._deciders.queue()[0])
             self.assertEqual(self.ask(first, PUT, one).status, 201)
-            self.node(first).stop()
+            self.stop(first)
             other = (first + 1 + number % 2) % 3
             self.assertEqual(self.ask(other, PUT, two).status, 412)
             self.storm.weather.kill(first)
@@ -114,7 +121,7 @@ class RaceTests(ChangeCase):
         one, two = (Write("k", value, NO_VALUE) for value in (b"1", b"2"))
         self.assertEqual(self.ask(0, PUT, one).status, 201)
         self.assertIsNone(self.value(1, "k"), "the write is at the first one only")
-        self.node(0).stop()
+        self.stop(0)
         self.assertEqual(self.ask(1, PUT, two).status, 412)
 
     def test_an_etag_that_only_another_node_knows(self) -> None:

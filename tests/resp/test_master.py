@@ -41,7 +41,7 @@ class MasterCase(RedisCase):
                 state = PortState(node.settings, node.runtime.clock)
                 self.ports[node] = RedisPort(node, state=state, address=address)
         self.cluster.advance(3)
-        self.assertEqual(self.node(3).deciders.queue(), self.names[:3])
+        self.assertEqual(self.node(3).deciders.queue()[0], self.names[0])
 
     def connect(self, at: int = 0, host: str = "") -> RedisLine:
         """Connect to a node at its default address, or at another one."""

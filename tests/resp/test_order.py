@@ -204,12 +204,15 @@ class FailureTests(OrderCase):
         self.assertEqual(self.lines[self.other].ask("WAIT", 2, 300), 1)
 
     def test_suspended(self) -> None:
-        """It stands still; a command with a condition has an unknown result."""
+        """It stands still; a decision waits until it is believed dead."""
         process = self.cluster.process(self.node(self.first))
         assert process is not None
         self.cluster.pause(process)
-        self.assert_refused(self.lines[3].ask("SETNX", "k", "v"), "UNKNOWN")
+        waiting = self.connect(3)
+        waiting.send("SETNX", "k", "v")
         self.assert_available()
+        self.assertEqual(waiting.received(), [])
+        self.assertEqual(waiting.answer(limit_s=4), 1)
 
     def test_cut_off(self) -> None:
         """It is cut off, and answers its own clients."""

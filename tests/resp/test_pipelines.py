@@ -128,9 +128,9 @@ class PipelineTests(RedisCase):
     def test_without_a_replica(self) -> None:
         """A command that is refused there takes no other one with it."""
         self.storm.weather.partition(0b1000)
-        self.cluster.advance(5)
+        self.cluster.advance(11)
         first, refused, last = self.replies(
             self.line(3), "SET a 1", "SET a 2 NX", "GET a"
         )
         self.assertEqual((first, last), ("OK", b"1"))
-        self.assert_refused(refused, "no replica")
+        self.assert_refused(refused, "no primary")

@@ -101,6 +101,13 @@ class FakeNode:
     def beat(self) -> None:
         self._events.append("round")
 
+    def leave(self) -> None:
+        self._events.append("primary steps down")
+
+    def hand_over(self) -> Deferred[None]:
+        self._events.append("handover")
+        return succeed(None)
+
     def stop(self) -> Deferred[None]:
         self._events.append("node stops")
         return self.stops
@@ -249,8 +256,8 @@ class Stop(SynchronousTestCase):
         parts = self.started()
         self.successResultOf(parts.service.stopService())
         wanted = [
-            *("not ready", "port closes", "connections close", "node stops"),
-            *("peers close", "store closes"),
+            *("not ready", "primary steps down", "handover", "port closes"),
+            *("connections close", "node stops", "peers close", "store closes"),
         ]
         self.assertEqual(parts.events, wanted)
         self.assertFalse(parts.service.running)
@@ -261,7 +268,8 @@ class Stop(SynchronousTestCase):
         parts = self.started(drain_s=1)
         stopped = parts.service.stopService()
         parts.clock.pump([0.1] * 9)
-        self.assertEqual(set(parts.events), {"not ready", "round"})
+        wanted = {"not ready", "primary steps down", "round"}
+        self.assertEqual(set(parts.events), wanted)
         parts.clock.advance(0.2)
         self.successResultOf(stopped)
         self.assertEqual(parts.events[-1], "store closes")

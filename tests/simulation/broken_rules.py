@@ -558,7 +558,7 @@ RULES = (
     Mutation(
         "R23",
         "every replica decides about conditions",
-        (("return self.queue(without)[:1] == [self._members.me]", "return True"),),
+        (("if self.deciders.leads:\n            return me", "if me:\n            return me"),),
     ),
     Mutation(
         "R37",

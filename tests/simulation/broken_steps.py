@@ -143,10 +143,4 @@ STEPS = (
         (("self._unwritten.get(options.id)", "self._unwritten.get('')"),),
         test="tests.requests.test_copies.CopyTests.test_commands",
     ),
-    Mutation(
-        "R23",
-        "a replica that stops decides the requests that have waited",
-        (("request.conditional and self._running.stopping", "False"),),
-        test="tests.simulation.test_excuses.TwoWinnersTests.test_a_stop_is_not_excused",
-    ),
 )

@@ -119,7 +119,7 @@ class Process:
         )
         standing = OwnStanding(runtime, members, group)
         protocol = CommonProtocol(runtime, members, self.replica)
-        deciders = Deciders(runtime, members, group, standing=standing)
+        deciders = Deciders(members, group, standing=standing)
         self.messenger = messenger = Messenger(
             runtime,
             members,

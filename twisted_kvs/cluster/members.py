@@ -57,6 +57,15 @@ class Peer:
     skip_until: float = 0.0
     """Clients' requests avoid this peer until then (monotonic seconds)."""
     restart_logged: float = -1e9
+    answered_at: float = -math.inf
+    """When it last answered a message of this node."""
+    failed_since: float | None = None
+    """When the first message after that failed; None: none has."""
+    silent: bool = False
+    """Whether a request has waited in vain for it as the primary since then (R30)."""
+    unreachable: bool = False
+    """Whether it has refused a connection since then, or messages have failed for
+    ``dead_after_s``.  It then has no place in this node's queue (R23)."""
 
 
 class Members:
@@ -246,6 +255,11 @@ class Members:
             default=-math.inf,
         )
 
+    @property
+    def last_restart(self) -> float:
+        """When this node last noticed that a peer has restarted."""
+        return max((p.restarted_at for p in self._peers.values()), default=-math.inf)
+
     def unaware(self) -> list[Name]:
         """
         List removed members that may not know that they were removed (R16).
@@ -296,6 +310,8 @@ class Members:
             peer.restarted_at = peer.heard_at
         peer.boot_id, peer.speaks = boot_id, PROTOCOL_MIN
         peer.skip_until = 0.0
+        # A new process may be the primary before it has answered this node.
+        peer.failed_since, peer.silent, peer.unreachable = None, False, False
         if restarted:
             self._log_restart(name, peer)
         return restarted
@@ -323,4 +339,20 @@ class Members:
         A message that the peer sent by itself is not enough: it shows only that the
         network works in one direction.
         """
-        self.peer(name).skip_until = 0.0
+        peer = self.peer(name)
+        peer.skip_until, peer.answered_at = 0.0, self._runtime.now()
+        peer.failed_since, peer.silent, peer.unreachable = None, False, False
+
+    def failed(self, name: Name, *, asked_at: float, refused: bool) -> None:
+        """
+        Record that a message to a peer got no answer.
+
+        :param refused: whether no process listens at the peer's address.
+        """
+        peer, now = self.peer(name), self._runtime.now()
+        if peer.answered_at > asked_at:
+            return
+        if peer.failed_since is None:
+            peer.failed_since = now
+        if refused or now - peer.failed_since >= self._runtime.settings.dead_after_s:
+            peer.unreachable = True

@@ -12,7 +12,14 @@ from msgspec import Struct
 from twisted_kvs.core.access_tokens import AccessToken
 from twisted_kvs.core.databases import FIRST_PLAIN, in_words, is_marked
 from twisted_kvs.core.editor import Editor
-from twisted_kvs.core.errors import BadRequest, NotServing, TooLarge, ValueDamaged
+from twisted_kvs.core.errors import (
+    MAYBE_EXECUTED,
+    BadRequest,
+    NotServing,
+    TooLarge,
+    Unanswered,
+    ValueDamaged,
+)
 from twisted_kvs.core.merging.contents import (
     ONLY,
     Content,
@@ -105,6 +112,8 @@ class Stock:
     """Whether a key may be used here; None: every key."""
     unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
     """The merging values that steps have used last, for the next ones."""
+    is_repeat: bool = False
+    """Whether another replica may have run the same steps, unknown to this one."""
 
     @property
     def scripts_s(self) -> float:
@@ -151,6 +160,11 @@ class Keyspace:
                 self._stock.unpacked[key] = held.value, draft.state
                 self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
         return self._edits
+
+    def check_first_run(self) -> None:
+        """Call this before a change that would count twice at two replicas (R33)."""
+        if self._stock.is_repeat:
+            raise Unanswered(MAYBE_EXECUTED)
 
     # Any kind of value.
 

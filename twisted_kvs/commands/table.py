@@ -24,6 +24,7 @@ from . import (
     zsets,
 )
 from .algebra import Combination
+from .args import Args
 from .command import Command, KeyPlaces, by_name
 from .expiry import EX, EXAT, PX, PXAT
 from .keyspace import Keyspace
@@ -60,6 +61,22 @@ def _merges(
     **given: object,
 ) -> _Row:
     return Command(name, arity, partial(run, **given), PUT, keys, Needs.MERGES)
+
+
+def _counts(
+    name: str,
+    arity: int,
+    run: Callable[..., Reply],
+    keys: KeyPlaces = ONE,
+    **given: object,
+) -> _Row:
+    """Return a command that adds or takes more each time, so it is never repeated."""
+
+    def once(keyspace: Keyspace, args: Args) -> Reply:
+        keyspace.check_first_run()
+        return run(keyspace, args, **given)
+
+    return _merges(name, arity, once, keys)
 
 
 def _combinations(how: Combination) -> list[_Row]:
@@ -110,18 +127,18 @@ KEY_COMMANDS = by_name(
     _reads("object", -2, objects.object_, KeyPlaces(2, 2)),
     _reads("memory", -2, objects.memory, KeyPlaces(2, 2)),
     # Counters.
-    _merges("incr", 2, counters.incr, sign=1),
-    _merges("decr", 2, counters.incr, sign=-1),
-    _merges("incrby", 3, counters.incr, sign=1),
-    _merges("decrby", 3, counters.incr, sign=-1),
-    _merges("incrbyfloat", 3, counters.incrbyfloat),
+    _counts("incr", 2, counters.incr, sign=1),
+    _counts("decr", 2, counters.incr, sign=-1),
+    _counts("incrby", 3, counters.incr, sign=1),
+    _counts("decrby", 3, counters.incr, sign=-1),
+    _counts("incrbyfloat", 3, counters.incrbyfloat),
     # Hashes.
     _merges("hset", -4, hashes.hset),
     _merges("hmset", -4, hashes.hmset),
     Command("hsetnx", 4, hashes.hsetnx, PUT, ONE, DECISION),
     _merges("hdel", -3, items.remove, kind=HASH),
-    _merges("hincrby", 4, counters.hincrby),
-    _merges("hincrbyfloat", 4, counters.hincrbyfloat),
+    _counts("hincrby", 4, counters.hincrby),
+    _counts("hincrbyfloat", 4, counters.hincrbyfloat),
     _reads("hget", 3, hashes.hget),
     _reads("hmget", -3, hashes.hmget),
     _reads("hgetall", 2, hashes.hgetall),
@@ -135,7 +152,7 @@ KEY_COMMANDS = by_name(
     # Sets.
     _merges("sadd", -3, sets.sadd),
     _merges("srem", -3, items.remove, kind=SET),
-    _merges("spop", -2, sets.spop),
+    _counts("spop", -2, sets.spop),
     _merges("smove", 4, sets.smove, TWO),
     _reads("smembers", 2, sets.smembers),
     _reads("sismember", 3, items.contains, kind=SET),
@@ -146,14 +163,14 @@ KEY_COMMANDS = by_name(
     _reads("sintercard", -3, algebra.sintercard, COUNTED),
     # Sorted sets.
     _merges("zadd", -4, zsets.zadd),
-    _merges("zincrby", 4, zsets.zincrby),
+    _counts("zincrby", 4, zsets.zincrby),
     _merges("zrem", -3, items.remove, kind=ZSET),
-    _merges("zremrangebyrank", 4, ranges.zremrange, by=By.PLACE),
+    _counts("zremrangebyrank", 4, ranges.zremrange, by=By.PLACE),
     _merges("zremrangebyscore", 4, ranges.zremrange, by=By.SCORE),
     _merges("zremrangebylex", 4, ranges.zremrange, by=By.NAME),
-    _merges("zpopmin", -2, ranges.zpop, reverse=False),
-    _merges("zpopmax", -2, ranges.zpop, reverse=True),
-    _merges("zmpop", -4, ranges.zmpop, COUNTED),
+    _counts("zpopmin", -2, ranges.zpop, reverse=False),
+    _counts("zpopmax", -2, ranges.zpop, reverse=True),
+    _counts("zmpop", -4, ranges.zmpop, COUNTED),
     _merges("zrangestore", -5, ranges.zrangestore, TWO),
     _reads("zscore", 3, zsets.zscore),
     _reads("zmscore", -3, zsets.zmscore),

@@ -8,6 +8,11 @@ errors into answers in one place; the rest of the package does not deal with sta
 
 from __future__ import annotations
 
+MAYBE_EXECUTED = (
+    "a replica got this command and did not answer, so it may have been executed; read "
+    "the key before you send it again"
+)
+
 
 class KVSError(Exception):
     """
@@ -163,6 +168,12 @@ class NotServing(KVSError):
     status = 503
 
 
+class NotPrimary(NotServing):
+    """This node has stepped down while a request waited; nothing was written (R38)."""
+
+    code = "not_primary"
+
+
 class StorageFull(Unanswered):
     """
     The disk is full, or another program has locked the database, and no other replica
@@ -200,6 +211,12 @@ class PeerUnreachable(PeerError):
     """
 
     code = "peer_unreachable"
+
+
+class PeerRefused(PeerUnreachable):
+    """The peer's machine has refused the connection, so no process listens there."""
+
+    code = "peer_refused"
 
 
 class PeerTimedOut(PeerError):

@@ -19,9 +19,9 @@ from .versions import Version
 
 CLIENTS_S = 120.0
 """How long a request is kept that has an id of its client."""
-FORWARDED_S = 2.0
+FORWARDED_S = 8.0
 """How long a request is kept that has an id of the node that forwarded it.  That node
-repeats it within a second, or never."""
+repeats it when there is a new primary, which takes more than three seconds."""
 REQUESTS_MAX = 100_000
 """Limit for the requests of either kind; the oldest are forgotten."""
 SENT_MAX = 10_000

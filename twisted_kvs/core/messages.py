@@ -36,6 +36,8 @@ from .wire import Cuts, Natural, PeerMessage, WireVector
 MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
 pushes (R8) have one large value at most, the reply to a step two."""
+AWAITED_MAX = 1024
+RequestIds: TypeAlias = Annotated[list[str], msgspec.Meta(max_length=AWAITED_MAX)]
 
 
 class Standing(enum.IntEnum):
@@ -153,6 +155,11 @@ class Hello(PeerMessage, frozen=True):
     """Opens an exchange by comparing digests.  Also serves as a probe."""
 
     header: Header
+    # Nodes that speak only protocol version 5 ignore the rest.
+    takes_over: bool = False
+    """Whether the sender wants to become the primary (R38)."""
+    awaits: RequestIds = []
+    """Requests that the sender has forwarded, and whose answers it waits for (R30)."""
 
 
 class HelloAnswer(PeerMessage, frozen=True):
@@ -161,6 +168,10 @@ class HelloAnswer(PeerMessage, frozen=True):
     header: Header
     vectors: Vectors | None
     """None if the digests are equal."""
+    objects: bool = False
+    """Whether the asker must not become the primary yet (R38)."""
+    works_on: RequestIds = []
+    """Those of the awaited requests that the sender has got and not answered yet."""
 
 
 class Exchange(PeerMessage, frozen=True, kw_only=True):
@@ -317,7 +328,9 @@ NOT_SERVING = 421
 """The asking peer should try another node.  Not 503: the peer would take it for
 overload, and for the whole cluster if no other replica is left."""
 NOT_DECIDING = 409
-"""The same, but this node could decide if the other one cannot (R23)."""
+"""The same, for a request that needs the primary (R23)."""
+DAMAGED_VALUE = "has a damaged value"
+"""Ends the message of a refusal whose status is also that of an internal error."""
 
 
 class Refused(PeerMessage, frozen=True):

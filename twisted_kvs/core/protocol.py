@@ -18,6 +18,8 @@ a message or lose a part of it."""
 
 TOKEN_IDS_PROTOCOL = 6
 """The first one in which the id of a request names the client's token (R22)."""
+REPEATS_PROTOCOL = 6
+"""The first one in which a step can say that it may have run before (R33)."""
 
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]
 """Also older ones: stores name them, and so does a new node of the last release."""

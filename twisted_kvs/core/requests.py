@@ -274,6 +274,9 @@ class RequestOptions(
     """Replicas that were not asked for an ordered request: they have just failed."""
     patient: bool = False
     """Of QUERY: whether its sender waits for a reply of many megabytes."""
+    repeats_after_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
+    """Of STEPS: how long ago a replica got them and did not answer; None: none did.
+    Only steps that cannot count twice run then (R33).  From protocol version 6 on."""
 
 
 NO_OPTIONS = RequestOptions()

@@ -41,6 +41,13 @@ class Settings:
     # A client's request.
     request_s: float = 0.9
     """Deadline for answering a client; the promise to the client is one second."""
+    redis_wait_s: float = 60.0
+    """How long a Redis client waits for a busy primary or a slow disk."""
+    handover_s: float = 0.6
+    """How long a plain Redis command waits for a new primary; then it runs without."""
+    failover_s: float = 7.0
+    """How long a decision of a Redis client waits for a new primary: a silent one must
+    be believed dead first, and a second member may have fallen silent later."""
     answer_reserve_s: float = 0.1
     """Reserved at the end of every deadline for the node's own answer."""
     connect_s: float = 0.15

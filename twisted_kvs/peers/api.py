@@ -40,7 +40,7 @@ class PeerTransport(Protocol):
 
         :param connect_s: limit for getting a connection, name lookup included.
         :param total_s: limit for the whole exchange, bodies included.  It also ends if
-            nothing is transferred for ``gossip_progress_s``.
+            nothing is transferred for ``gossip_progress_s``; a ``Forward`` does not.
         :param version: of the protocol; the peer refuses one that it does not speak.
         :returns: fires with the peer's answer, which may be ``Refused``.  Fails with
             ``PeerUnreachable`` if the request was certainly not sent, ``PeerTimedOut``

@@ -18,6 +18,7 @@ from treq.client import HTTPClient
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
 from twisted.internet.error import ConnectError, ConnectingCancelledError
+from twisted.internet.error import ConnectionRefusedError as NothingListens
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -28,6 +29,7 @@ from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import (
     BadPeerMessage,
     PeerError,
+    PeerRefused,
     PeerTimedOut,
     PeerUnreachable,
 )
@@ -85,6 +87,8 @@ class Question(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     repeatable: bool
     """Whether the peer may process it twice."""
     with_treq: bool
+    is_forward: bool = False
+    """Whether it is a client's request, on which a busy peer may work in silence."""
     connect_s: float
     total_s: float
 
@@ -102,7 +106,7 @@ class Conversation:
         self._deadlines = Deadlines(
             wiring.alarm,
             total_s=question.total_s,
-            progress_s=wiring.progress_s,
+            progress_s=question.total_s if question.is_forward else wiring.progress_s,
             expired=self.stop,
         )
         self._upload: Upload | None = None
@@ -218,7 +222,7 @@ class Conversation:
         host, port = split_name(self._question.peer)
         port += self._wiring.port_offset
         addresses = self._wiring.addresses
-        problem = "the host name has no address"
+        problem, kinds = "the host name has no address", set()
         for address in await addresses.find(host):
             kind = TCP6ClientEndpoint if ":" in address else TCP4ClientEndpoint
             endpoint = kind(self._wiring.reactor, address, port, timeout=limit_s)
@@ -229,12 +233,14 @@ class Conversation:
                 raise CancelledError from error
             except (ConnectError, OSError, TlsFailed) as error:
                 addresses.failed(host, address)
+                kinds.add(type(error))
                 # Some of Twisted's errors end with the text of the original failure.
                 problem = f"{address}: {str(error).partition(': [Failure')[0]}"
                 continue
             addresses.worked(host, address)
             return connection
-        raise PeerUnreachable(f"cannot connect to {self._question.peer}: {problem}")
+        failure = PeerRefused if kinds == {NothingListens} else PeerUnreachable
+        raise failure(f"cannot connect to {self._question.peer}: {problem}")
 
     async def _open(self, endpoint: IStreamClientEndpoint) -> PeerConnection:
         """Connect over TLS if possible; in plain text only if that is allowed."""

@@ -25,7 +25,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
 from twisted_kvs.core.forwards import Forward, ForwardGets
-from twisted_kvs.core.messages import PeerRequest, Publish, Push, Tell
+from twisted_kvs.core.messages import Hello, PeerRequest, Publish, Push, Tell
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Traffic
@@ -137,10 +137,13 @@ class TreqTransport:
             body=self._codec.encode(request),
             repeatable=_is_repeatable(request),
             with_treq=not isinstance(request, _OFTEN),
+            is_forward=isinstance(request, Forward),
             connect_s=connect_s,
             total_s=total_s,
         )
-        if len(known.conversations) >= QUESTIONS_MAX or known.waiting:
+        is_full = len(known.conversations) >= QUESTIONS_MAX or known.waiting
+        # These show that a busy peer is alive, and there are few of them at a time.
+        if is_full and not isinstance(request, Hello | Push):
             return ensureDeferred(self._in_turn(known, question))
         return self._converse(known, question)
 

@@ -1,19 +1,15 @@
 """
-Says which replica decides conditional writes (R23), and orders steps (R30).
+Says which replica is the primary: it decides conditional writes (R23), and puts the
+commands of Redis clients into one order (R30).
 
-The replicas stand in a queue, and the first one decides.  A replica that begins to
-serve takes the last place, so that one which has just restarted does not decide until
-the others know of it.
+The replicas stand in a queue.  One that begins to serve takes the last place, so a
+restarted replica does not displace the primary.  The first one in the queue acts as the
+primary only after a takeover; see ``takeover.py``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container
-
-from twisted.internet.task import deferLater
-
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 
 from .group import Group
@@ -21,79 +17,91 @@ from .standing import OwnStanding
 
 
 class Deciders:
-    """The queue of replicas, from the view of this node."""
+    """The queue of replicas that can be the primary, from the view of this node."""
 
     def __init__(
-        self, runtime: Runtime, members: Members, group: Group, *, standing: OwnStanding
+        self, members: Members, group: Group, *, standing: OwnStanding
     ) -> None:
-        self._runtime = runtime
         self._members = members
         self._group = group
         self._standing = standing
         self._place = 0
-        self._leads = False
+        self._resigned = False
+        self._has_taken_over = self._leads = False
+        self.term = 0
+        """Grows whenever this node is found not to be the first in the queue."""
+        self.last_decision = 0
+        """The commit that has the last write which this node made as the primary."""
 
     @property
     def place(self) -> int:
-        """This node's place in the queue; 0: it cannot write, or may lack writes."""
-        if not self._standing.serves or self._group.committer.full:
+        """This node's place in the queue; 0: it stops, is full, or lacks writes."""
+        if self._resigned or not self._standing.serves or self._group.committer.full:
             self._place = 0
+            self._step_down()
         elif not self._place:
             places = [self._group.of(peer).place for peer in self._members.peers]
             self._place = 1 + max(places, default=0)
         return self._place
 
-    def queue(self, without: Container[Name] = ()) -> list[Name]:
-        """
-        List the replicas that can decide, the first one at the front.
-
-        :param without: replicas that refused a request, or cannot be reached.
-        """
+    def queue(self) -> list[Name]:
+        """List the live replicas that this node can reach and that have a place."""
+        members = self._members
         places = {
-            name: self.place if name == self._members.me else self._group.of(name).place
-            for name in self._members.replicas()
-            if name not in without
+            name: self.place if name == members.me else self._group.of(name).place
+            for name in members.replicas()
+            if not members.peer(name).unreachable
         }
         # Equal places keep the order of the view.
         return sorted(filter(places.get, places), key=places.__getitem__)
 
-    def decides(self, without: Container[Name] = ()) -> bool:
-        """Return whether this node is the first one in the queue."""
-        return self.queue(without)[:1] == [self._members.me]
+    def unreachable(self) -> tuple[Name, ...]:
+        """List the replicas that are missing in the queue although believed alive."""
+        members = self._members
+        return tuple(
+            name
+            for name in members.replicas()
+            if members.peer(name).unreachable and self._group.of(name).place
+        )
+
+    def decides(self) -> bool:
+        """Return whether this node is the first in the queue; if not, it steps down."""
+        if self.queue()[:1] == [self._members.me]:
+            return True
+        self._step_down()
+        return False
 
     @property
     def leads(self) -> bool:
         """
-        Whether this node decides, and the others know that.
+        Whether this node is the primary: the first in the queue, after its takeover.
 
         Every Redis command asks, so a yes is kept until ``reconsider``.
         """
         if not self._leads:
-            self._leads = self.decides() and not self.unknown_s
+            self._leads = self.decides() and self._has_taken_over
         return self._leads
 
     @property
     def answers(self) -> bool:
-        """Whether a replica decides that has not failed lately."""
-        return any(not self._members.skipped(name) for name in self.queue()[:1])
+        """Whether there is a primary that has not fallen silent."""
+        return any(not self._members.peer(name).silent for name in self.queue()[:1])
 
     def reconsider(self) -> None:
         """Note that the queue may have changed: a peer was heard, or time passed."""
         self._leads = False
 
-    @property
-    def unknown_s(self) -> float:
-        """For how many seconds other members may not know yet that this node serves."""
-        if self._members.alone:
-            return 0.0
-        known_at = self._standing.serves_since + self._runtime.settings.start_hold_s
-        return max(0.0, known_at - self._runtime.now())
+    def take_over(self, term: int) -> None:
+        """Become the primary, if this node has been the first ever since ``term``."""
+        self._has_taken_over = self.decides() and term == self.term
 
-    async def settled(self) -> None:
-        """
-        Wait until a node that has just begun to serve knows whether another one does.
+    def resign(self) -> None:
+        """Leave the queue for good, because this node will stop."""
+        self._resigned = True
+        self._step_down()
 
-        Only the first ones of a cluster wait: all others are not first in the queue.
-        """
-        if self.decides() and self.unknown_s:
-            await deferLater(self._runtime.clock, self.unknown_s)
+    def _step_down(self) -> None:
+        if self._has_taken_over:
+            self.last_decision = self._group.replica.last_commit
+        self._has_taken_over = self._leads = False
+        self.term += 1

@@ -17,6 +17,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.errors import PeerError, PeerRefused
 from twisted_kvs.core.messages import (
     Exchange,
     Header,
@@ -92,13 +93,19 @@ class Messenger:
         :raises PeerError: as ``PeerTransport.ask`` does.
         """
         protocol, for_all = self._protocol, isinstance(request, AGREED_ONLY)
-        reply = await self._transport.ask(
-            peer,
-            self.written_for(peer, request),
-            connect_s=connect_s,
-            total_s=total_s,
-            version=protocol.agreed if for_all else protocol.version,
-        )
+        asked_at = self._runtime.now()
+        try:
+            reply = await self._transport.ask(
+                peer,
+                self.written_for(peer, request),
+                connect_s=connect_s,
+                total_s=total_s,
+                version=protocol.agreed if for_all else protocol.version,
+            )
+        except PeerError as error:
+            refused = isinstance(error, PeerRefused)
+            self._members.failed(peer, asked_at=asked_at, refused=refused)
+            raise
         self.heard(peer, reply.boot_id)
         self._members.answered(peer)
         header = getattr(reply.answer, "header", None)

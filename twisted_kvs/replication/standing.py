@@ -62,8 +62,6 @@ class OwnStanding:
         self._may_drop = False
         """Whether to delete all data as soon as every replica is known to have it."""
         self._served_since_promotion = False
-        self.serves_since = 0.0
-        """When this node last began to serve, monotonic seconds."""
         self._may_serve_first = False
         """Whether it has exchanged with a member that would know of a serving replica.
 
@@ -324,7 +322,6 @@ class OwnStanding:
 
     def _serve(self, why: str) -> None:
         self.level = Standing.SERVING
-        self.serves_since = self._runtime.now()
         self._served_since_promotion, self._after_move = True, False
         self._log.info("{me} is now serving: {why}", me=self._members.me, why=why)
         # Not at once: the exchange that brought the data may still be under way.

@@ -62,19 +62,21 @@ class Confirmations:
         self._expiring: IDelayedCall | None = None
         """One timer for all of them: a cancelled one would still wake the process."""
 
-    def confirmed(self, last: Minted) -> Deferred[int]:
+    def confirmed(self, last: Minted, *, waits: bool) -> Deferred[int]:
         """
         Wait until the writes of a batch are durable and another replica has them.
 
         If no other replica confirms them within ``push_ack_s``, it is answered as well.
 
         :param last: the last one.
+        :param waits: whether their clients wait for a slow disk, as Redis clients do.
         :returns: how many replicas are known to have them on disk.  Fails with
             ``StorageFull`` if the writes were rolled back, and with ``SlowDisk`` if
             they may or may not be stored.
         """
         copies: Deferred[int] = Deferred()
-        until = self.runtime.now() + self.runtime.settings.request_s
+        settings, now = self.runtime.settings, self.runtime.now()
+        until = now + (settings.redis_wait_s if waits else settings.request_s)
         waiting = _Waiting(until, last, copies)
         if self._expiring is None:
             self._expire_at(until)
@@ -87,7 +89,10 @@ class Confirmations:
         return copies
 
     def _expire_at(self, until: float) -> None:
-        wait_s = max(until - self.runtime.now(), 0)
+        # No later than the limit of a write that comes next.
+        wait_s = min(
+            max(until - self.runtime.now(), 0), self.runtime.settings.request_s
+        )
         self._expiring = self.runtime.clock.callLater(wait_s, self._expire)
 
     def _expire(self) -> None:
@@ -96,7 +101,9 @@ class Confirmations:
         for writes in self._waiting.values():
             late += [write for write in writes if write.until <= now]
             writes[:] = [write for write in writes if write.until > now]
-        if left := [writes[0].until for writes in self._waiting.values() if writes]:
+        if left := [
+            write.until for writes in self._waiting.values() for write in writes
+        ]:
             self._expire_at(min(left))
         _fail(late, SlowDisk(SLOW_DISK))
 

@@ -1,176 +1,251 @@
 """
-Sends requests to the replica that decides: conditional writes (R23), and those that it
-puts into one order (R30).
+Sends requests to the primary: conditional writes (R23), and the commands that it puts
+into one order (R30).
 
-Another replica is asked only if the first one cannot: it refuses because it cannot
-serve or store, cannot be connected to, or is believed dead.  If it got a conditional
-write and does not answer, no other one decides: it may have granted the write.  Nor
-does another one count an increment (R33).  Any other ordered request then goes to the
-next one, and at last to any node.
+Invariant: no other replica decides while the primary is only slow.  A decision waits
+until there is a primary that this node reaches, or its time is up.  Any other ordered
+request leaves the order when the primary is silent: it goes to the next replica, and at
+last to any node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 
-import msgspec
+from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, join
 from twisted_kvs.core.errors import (
+    KVSError,
     NotServing,
     Overloaded,
     PeerError,
     PeerUnreachable,
-    SlowDisk,
     Unanswered,
+    ValueDamaged,
 )
-from twisted_kvs.core.messages import NOT_DECIDING, Refused
+from twisted_kvs.core.messages import DAMAGED_VALUE, NOT_DECIDING, Refused
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.results import (
-    Changed,
-    Result,
-)
+from twisted_kvs.core.results import Changed, Result
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.group import Group
+from twisted_kvs.replication.probes import Probes
+from twisted_kvs.replication.takeover import Takeover
 
 from .forwarding import Forwarder, unanswered
 from .request import KeyRequest
+from .running import Running
 
 LOOK_S = 0.002
 """How often to look whether a granted write has arrived here."""
+NO_PRIMARY = "this node reaches no primary, so nothing was written; try again"
 
 
+@dataclass(eq=False, repr=False)
 class Deciding:
-    """Asks the replica that decides."""
+    """Routes requests to the primary."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        group: Group,
-        *,
-        deciders: Deciders,
-        forwarder: Forwarder,
-    ) -> None:
-        self._runtime = runtime
-        self._members = members
-        self._group = group
-        self._deciders = deciders
-        self._forwarder = forwarder
+    runtime: Runtime
+    members: Members
+    group: Group
+    _: KW_ONLY
+    deciders: Deciders
+    takeover: Takeover
+    probes: Probes
+    forwarder: Forwarder
+    running: Running
 
     async def ask(self, request: KeyRequest) -> Result | KeyRequest:
         """
-        Return the answer of the replica that decides.
+        Return the answer of the primary.
 
-        :returns: the request, if this node has to decide it, or if an ordered one has
-            to go on as a plain one.
-        :raises Unanswered: if that replica got the request and did not answer.
-        :raises NotServing: if the replicas do not agree in time which one decides.
+        :returns: the request, if this node must execute it as the primary, or if it is
+            not ordered any more and goes on as a plain one.
+        :raises Unanswered: if a replica may have executed it.
+        :raises NotServing: if no primary was reached in time.
         """
-        replica = self._group.replica
-        # What a client has seen here is fresh there, too, even without a payload.
+        runtime, request = self.runtime, self._after_all_seen(request)
+        if request.waits:
+            request = self.forwarder.with_id(request)
+        began, error = runtime.now(), KVSError()
+        while True:
+            primary = self._find_primary()
+            if primary == self.members.me:
+                return self.forwarder.with_time(request)
+            sent_at, error = runtime.now(), NotServing(NO_PRIMARY)
+            try:
+                if primary is not None and self._may_send(primary, request):
+                    return await self._send(primary, request)
+            except Unanswered as silence:
+                assert primary is not None
+                request = self.forwarder.to_repeat(request, silence, primary, sent_at)
+            except NotServing:
+                if runtime.now() - sent_at > runtime.settings.write_try_s[0]:
+                    began = runtime.now()  # It has waited at a busy replica.
+            except (Overloaded, ValueDamaged) as refusal:
+                if isinstance(refusal, ValueDamaged) and not request.conditional:
+                    return await self._leave_order(request, primary)
+                if isinstance(refusal, ValueDamaged) or not request.waits:
+                    raise request.worded(refusal) from None
+                began, error = runtime.now(), refusal
+            if not self._goes_on_waiting(request, primary, began):
+                break
+            await deferLater(runtime.clock, runtime.settings.busy_wait_s)
+            if request.client_left is not None and request.client_left():
+                raise request.worded(Overloaded("the client no longer waits"))
+        if isinstance(error, Overloaded):
+            raise request.worded(error)
+        if not request.conditional:
+            is_silent = primary is not None and self.members.peer(primary).silent
+            return await self._leave_order(request, primary if is_silent else None)
+        if self.group.committer.full:
+            return request  # It gets the error of the disk.
+        raise request.worded(error)
+
+    def _after_all_seen(self, request: KeyRequest) -> KeyRequest:
+        """What a client has seen here is fresh there, too, even without a payload."""
+        replica = self.group.replica
         here = replica.durable.closed
         if not request.operation.reads and not (here and request.options.steps):
             # This loads the values, so steps do without it if they can.
             here = replica.has(request.keys)
-        seen = join(request.payload.vector, here)
-        request = msgspec.structs.replace(
-            request, payload=Payload(seen, request.payload.lamport)
-        )
-        while True:
-            answer, request = await self._ask_all(request)
-            if answer is not None and not isinstance(answer, Refused):
-                await self._receive(request, answer)
-                return answer
-            if answer is None or not request.conditional:
-                return request.with_options(ordered=False)
-            if self._forwarder.left(request) <= 0:
-                raise NotServing(f"{answer.message}; try again")
-            await deferLater(self._runtime.clock, self._runtime.settings.busy_wait_s)
+        vector, lamport = request.payload
+        return replace(request, payload=Payload(join(vector, here), lamport))
 
-    async def _ask_all(
-        self, request: KeyRequest
-    ) -> tuple[Result | Refused | None, KeyRequest]:
+    def _find_primary(self) -> Name | None:
+        """Return the primary, or a member that reaches it; None if there is neither."""
+        deciders, me = self.deciders, self.members.me
+        self.takeover.advance()
+        if deciders.leads:
+            return me
+        queue = deciders.queue()
+        if queue and queue[0] != me:
+            return queue[0]
+        if not queue:
+            # A replica may have begun to serve since its last message.
+            for name in self.members.replicas():
+                if name != me:
+                    self.probes.start(name)
+        return self.takeover.objector if queue and deciders.unreachable() else None
+
+    def _may_send(self, primary: Name, request: KeyRequest) -> bool:
+        """Return whether to send a request now; else probe the primary."""
+        peer = self.members.peer(primary)
+        # If it gets no answer, the result of such a request may stay unknown.
+        if peer.silent or (request.once and peer.failed_since is not None):
+            self.probes.start(primary)
+            return False
+        return True
+
+    async def _send(self, name: Name, request: KeyRequest) -> Result:
         """
-        Ask one replica after the other, until one decides.
+        Send a request to the primary, once.
 
-        :returns: its answer; a refusal if one says that another one decides; None if
-            this node does.  And the request, which names those that cannot decide.
+        :raises Unanswered: if it may have been executed.
+        :raises KVSError: if it was not.
         """
-        await self._deciders.settled()
-        elsewhere: Refused | None = None
-        limits = list(self._runtime.settings.write_try_s)
-        for name, queued in self._order(request):
-            options = request.options
-            if name == self._members.me:
-                if elsewhere is None:
-                    return None, request
-                continue
-            limit_s = self._forwarder.left(request)
-            if not request.conditional:
-                # A replica that has no queue answers as well as any other one.
-                if not (queued or elsewhere) and self._members.is_replica:
-                    break
-                if not limits or limit_s <= 0:
-                    break
-                if self._members.skipped(name):
-                    request = request.with_options(skipped=(*options.skipped, name))
-                    continue
-            if not request.once:
-                limit_s = min(limit_s, limits[0])
-            try:
-                answer = await self._try(name, request, limit_s)
-            except Unanswered:
-                if request.once:
-                    raise
-                answer, limits = None, limits[1:]
-            if isinstance(answer, Result):
-                return answer, request
-            if answer is not None and answer.status == NOT_DECIDING:
-                elsewhere = answer
-            else:
-                request = request.with_options(tried=(*options.tried, name))
-        return elsewhere, request
-
-    def _order(self, request: KeyRequest) -> Iterator[tuple[Name, bool]]:
-        """List the replicas in the queue, and then those whose place is unknown."""
-        tried = request.options.tried
-        queue = self._deciders.queue(tried)
-        for name in queue:
-            yield name, True
-        for name in self._members.replicas():
-            if name not in queue and name not in tried and name != self._members.me:
-                yield name, False
+        # A replica passes it on if it still reaches one of these.
+        result = await self._try(name, request, self.deciders.unreachable())
+        await self._receive(request, result)
+        return result
 
     async def _try(
-        self, name: Name, request: KeyRequest, limit_s: float
-    ) -> Result | Refused | None:
-        """
-        Ask one replica.
-
-        :returns: None if it cannot be connected to.
-        :raises Unanswered: if it may have executed the request.
-        """
+        self, name: Name, request: KeyRequest, tried: tuple[Name, ...]
+    ) -> Result:
+        if tried or request.options.tried:
+            request = request.with_options(tried=tried)
         try:
-            answer = await self._forwarder.try_one(name, request, max(limit_s, 0.001))
+            answer = await self.forwarder.try_patiently(name, request)
         except PeerUnreachable:
-            return None
+            self.probes.start(name)
+            raise NotServing(NO_PRIMARY) from None
         except PeerError:
             raise unanswered(request) from None
-        if isinstance(answer, Refused):
-            # Another one must not decide because this one is busy.
-            if answer.status == Overloaded.status:
-                raise Overloaded(answer.message)
-            if answer.status == SlowDisk.status:
-                raise SlowDisk(answer.message)
-        return answer
+        if not isinstance(answer, Refused):
+            return answer
+        if answer.status == Overloaded.status:
+            raise Overloaded(answer.message)
+        if answer.message.endswith(DAMAGED_VALUE):
+            raise ValueDamaged(answer.message)
+        if answer.status in (Unanswered.status, KVSError.status):
+            raise Unanswered(answer.message)
+        # The two nodes disagree about the queue, until they exchange their headers.
+        self.probes.start(name)
+        raise NotServing(answer.message)
+
+    def _goes_on_waiting(
+        self, request: KeyRequest, primary: Name | None, began: float
+    ) -> bool:
+        """Return whether a request waits for a primary that it has not reached yet."""
+        settings, now = self.runtime.settings, self.runtime.now()
+        if primary is not None:
+            peer = self.members.peer(primary)
+            if now - max(began, peer.answered_at) >= settings.write_try_s[0]:
+                peer.silent = True
+            if peer.silent and not request.conditional:
+                return False
+        elif self.group.committer.full and not self.deciders.queue():
+            return False
+        wait_s = settings.failover_s if request.conditional else settings.handover_s
+        reserve_s = settings.answer_reserve_s + settings.busy_wait_s
+        return (
+            max(now - began, self.takeover.vacant_s) < wait_s
+            and now < request.limit - reserve_s
+            and not self.running.stopping
+        )
+
+    async def _leave_order(
+        self, request: KeyRequest, failed: Name | None
+    ) -> Result | KeyRequest:
+        """
+        Send a request to the next replica in the queue, as a plain one.
+
+        All nodes choose the same one, so their clients still see each other's writes.
+
+        :param failed: the primary, if it is silent or cannot run the request.
+        :returns: the request, if that replica is this node or does not answer either.
+        """
+        members, forwarder = self.members, self.forwarder
+        queue = self.deciders.queue()
+        skipped = [n for n in queue if n == failed or members.peer(n).silent]
+        request = self.forwarder.with_time(request).with_options(
+            ordered=False, skipped=(*skipped, *self.deciders.unreachable())
+        )
+        left_out = (*skipped, *request.options.tried)
+        name = next((name for name in queue if name not in left_out), members.me)
+        if name == members.me or members.skipped(name):
+            return request
+        if not request.operation.reads:
+            answer = await forwarder.write(request, [name])
+            if not isinstance(answer, KeyRequest):
+                await self._receive(request, answer)
+            return answer
+        return await forwarder.forward(request, [name]) or request
+
+    async def pass_on(self, request: KeyRequest, sender: Name) -> Result | Refused:
+        """
+        Answer a forwarded request for the primary at a node that is not the primary.
+
+        It is passed on if its sender has lost contact with the primary; else refused.
+        """
+        primary = self._find_primary()
+        if primary in request.options.tried and primary != sender:
+            assert primary is not None
+            if self._may_send(primary, request):
+                with suppress(NotServing):
+                    return await self._try(primary, request, ())
+        elif primary not in (None, self.members.me):
+            assert primary is not None
+            self.probes.start(primary)
+        return Refused(NOT_DECIDING, f"{self.members.me} is not the primary")
 
     async def _receive(self, request: KeyRequest, answer: Result) -> None:
         """Wait until this node has the write, so that its next reader finds it."""
-        runtime, replica = self._runtime, self._group.replica
+        runtime, replica = self.runtime, self.group.replica
         until = runtime.now() + runtime.settings.push_ack_s
         while (
             isinstance(answer, Changed)

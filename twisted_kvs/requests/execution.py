@@ -23,17 +23,20 @@ from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.core.causality import EMPTY, VersionVector, actor_name, join, leq
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import (
+    MAYBE_EXECUTED,
     BadRequest,
     ConditionFailed,
     DiskFull,
     IdempotencyMismatch,
     KVSError,
+    NotPrimary,
     NotServing,
     Overloaded,
     SlowDisk,
     StorageFull,
+    Unanswered,
 )
-from twisted_kvs.core.executed import is_forwarding_id
+from twisted_kvs.core.executed import FORWARDED_S, is_forwarding_id
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.recent import Recent
 from twisted_kvs.core.requests import (
@@ -50,6 +53,7 @@ from twisted_kvs.core.results import (
 )
 from twisted_kvs.core.retiring import has_marker
 from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.standing import OwnStanding
 
@@ -62,6 +66,8 @@ Arrived: TypeAlias = tuple[KeyRequest, Deferred[Result]]
 _Verdict: TypeAlias = tuple[Executed | KVSError | None, list[bytes]]
 """Why a request writes nothing, and the replies of its steps."""
 UNWRITTEN_BYTES_MAX = 2**20
+ON_THE_WAY_S = 0.5
+"""Allowed for the transfer of a forwarded request."""
 _VERDICT_BYTES, _REPLY_BYTES = 500, 50
 """About what these take in memory, beside the text of replies."""
 
@@ -76,12 +82,15 @@ class Execution:
         group: Group,
         *,
         standing: OwnStanding,
+        deciders: Deciders,
         reads: ReadRequests,
         confirmations: Confirmations,
         minting: Minting,
         lua: Lua,
     ) -> None:
         self._lua = lua
+        self._deciders = deciders
+        self._began_at = runtime.now()
         self._runtime = runtime
         self._members = members
         self._group = group
@@ -123,7 +132,7 @@ class Execution:
 
     def _execute(self, request: KeyRequest, result: Deferred[Result]) -> None:
         left, options = request.asker_left, request.options
-        if left is not None and (self._runtime.now() >= request.deadline or left()):
+        if left is not None and (self._runtime.now() >= request.limit or left()):
             # The sender has asked another replica by now, or has written itself.  If
             # this node executed the write, too, it could overwrite a newer one.
             raise Overloaded("the sender no longer waits for this write")
@@ -146,8 +155,9 @@ class Execution:
             found = IdempotencyMismatch(
                 "this Idempotency-Key belongs to another request; use a new one"
             )
-        elif found is None and request.conditional:
-            found = self._check_conditions(request)
+        elif found is None and request.needs_primary:
+            self._check_primary(request)
+            found = self._check_conditions(request) if request.conditional else None
         if found is None:
             accepted = Accepted(request, result, digest, [])
             if (self._run_steps if options.steps else self._write)(accepted):
@@ -162,6 +172,26 @@ class Execution:
         # This may start a commit, and that may find the disk full.
         self._close()
         self._settle(request, found, replies or []).chainDeferred(result)
+
+    def _check_primary(self, request: KeyRequest) -> None:
+        """
+        Check, in the turn that executes a request, that this node may decide it.
+
+        :raises NotPrimary: if it has stepped down while the request waited (R38).
+        :raises Unanswered: if its store may have the result of an earlier try, whose id
+            a restart or the time has made it forget (R33).
+        """
+        # With a full disk it writes nothing, and the client should hear of the disk.
+        if not (self._deciders.leads or self._group.committer.full):
+            raise NotPrimary(f"{self._members.me} is not the primary any more")
+        if request.unanswered_at is not None and request.conditional:
+            forgotten_at = max(
+                self._began_at,
+                self._members.last_restart,
+                self._runtime.now() - FORWARDED_S + ON_THE_WAY_S,
+            )
+            if forgotten_at > request.unanswered_at - ON_THE_WAY_S:
+                raise Unanswered(MAYBE_EXECUTED)
 
     def _begin(self, request: KeyRequest) -> OpenBatch:
         if prevented := self._group.committer.prevented:
@@ -269,6 +299,7 @@ class Execution:
             editor,
             self._listed,
             self._runtime.holds,
+            is_repeat=request.unanswered_at is not None,
         )
         accepted.replies, edits = run_steps(request.options.steps, stock)
         accepted.values = [
@@ -363,7 +394,9 @@ class Execution:
         settled: Deferred[Result] = durable.addCallbacks(
             lambda _: ensureDeferred(settle()), self._rolled_back
         )
-        limit_s = self._runtime.settings.request_s
+        limit_s = max(
+            self._runtime.settings.request_s, request.waits_until - self._runtime.now()
+        )
         return settled.addTimeout(limit_s, self._runtime.clock, too_slow)
 
     def _rolled_back(self, failure: Failure) -> Failure:

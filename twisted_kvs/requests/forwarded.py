@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 
@@ -9,9 +10,10 @@ from msgspec.structs import replace
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.errors import DiskFull, NotServing, Removed, ValueDamaged
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import NotServing, Removed, ValueDamaged
 from twisted_kvs.core.forwards import GETS_BYTES_MAX, Forward, Forwarded, ForwardGets
-from twisted_kvs.core.messages import NOT_DECIDING, NOT_SERVING, Refused, Standing
+from twisted_kvs.core.messages import DAMAGED_VALUE, NOT_SERVING, Refused, Standing
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica import Replica
 from twisted_kvs.core.requests import Operation, meets
@@ -20,6 +22,7 @@ from twisted_kvs.core.values import UNREAD, VALUE_BYTES_MAX
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.standing import OwnStanding
 
+from .deciding import Deciding
 from .reads import ReadRequests
 from .request import KeyRequest
 from .writes import WriteRequests
@@ -35,8 +38,13 @@ class ForwardedRequests:
     _: KW_ONLY
     standing: OwnStanding
     deciders: Deciders
+    deciding: Deciding
     reads: ReadRequests
     writes: WriteRequests
+
+    def __post_init__(self) -> None:
+        self._unanswered: Counter[str] = Counter()
+        """By id; a request may arrive again while its first copy waits."""
 
     def answer_gets(self, message: ForwardGets) -> Forwarded:
         """Answer those GETs for which this node need not wait."""
@@ -55,40 +63,64 @@ class ForwardedRequests:
                     results[place] = read
         return Forwarded(self.replica.applied.lamport, results)
 
+    def works_on(self, ids: list[str]) -> list[str]:
+        """Return the ids of those forwarded requests that have no answer yet."""
+        return [one for one in ids if one in self._unanswered]
+
     async def answer(
-        self, forward: Forward, asker_left: Callable[[], bool]
+        self, sender: Name, forward: Forward, asker_left: Callable[[], bool]
     ) -> Forwarded | Refused:
         """
         Answer a request, or refuse it so that another replica is asked.
 
         :param asker_left: returns whether the sender has closed its connection.
         """
-        limit_s = min(forward.budget_ms / 1000, self.runtime.settings.request_s)
+        settings, now = self.runtime.settings, self.runtime.now()
+        options, budget_s = forward.options, forward.budget_ms / 1000
+        waits, since_s = budget_s > settings.request_s, options.repeats_after_s
         request = KeyRequest(
             operation=forward.operation,
             writes=forward.writes,
-            options=forward.options,
+            options=options,
             payload=Payload(forward.vector, forward.lamport),
-            deadline=self.runtime.now() + limit_s,
+            deadline=now + min(budget_s, settings.request_s),
+            waits_until=now + min(budget_s, settings.redis_wait_s) if waits else 0.0,
+            unanswered_at=None if since_s is None else now - since_s,
             upto=forward.upto,
             asker_left=asker_left,
         )
-        if refusal := await self._refusal(request):
-            return refusal
+        if waits and not request.once:
+            # Its client waits for a busy node, but not long for missing writes.
+            request = replace(request, deadline=now + settings.write_try_s[0])
+        self._unanswered[options.id] += 1
         try:
-            if request.operation.reads:
-                result = await self.reads.read(request)
-            else:
-                result = await self.writes.execute(request)
-        except ValueDamaged:
-            # Not its text, which may have a key: both nodes log refusals.
-            me = self.members.me
-            return Refused(ValueDamaged.status, f"{me} has a damaged value")
-        except NotServing as error:
-            return Refused(NOT_SERVING, str(error))
+            result = await self._refusal(request) or await self._run(request, sender)
+        finally:
+            self._unanswered[options.id] -= 1
+            if not self._unanswered[options.id]:
+                del self._unanswered[options.id]
+        if isinstance(result, Refused):
+            return result
         if isinstance(result, Read):
             result = _light(result, request.options.unless)
         return Forwarded(self.replica.applied.lamport, [result])
+
+    async def _run(self, request: KeyRequest, sender: Name) -> Result | Refused:
+        try:
+            if request.needs_primary:
+                if not self.deciders.leads:
+                    return await self.deciding.pass_on(request, sender)
+                if request.options.tried:
+                    # The takeover has fetched the last writes of these replicas.
+                    request = request.with_options(tried=())
+            if request.operation.reads:
+                return await self.reads.read(request)
+            return await self.writes.execute(request)
+        except ValueDamaged:
+            # Not its text, which may have a key: both nodes log refusals.
+            return Refused(ValueDamaged.status, f"{self.members.me} {DAMAGED_VALUE}")
+        except NotServing as error:
+            return Refused(NOT_SERVING, str(error))
 
     async def _refusal(self, request: KeyRequest) -> Refused | None:
         """Return why another replica should answer; None if this one does."""
@@ -106,14 +138,6 @@ class ForwardedRequests:
         needs_all = request.conditional or request.operation is Operation.WATCH
         if needs_all and not self.standing.serves:
             return Refused(NOT_SERVING, f"{me} may lack writes")
-        options = request.options
-        if (request.conditional or options.ordered) and not self.deciders.leads:
-            await self.deciders.settled()
-            queue = self.deciders.queue((*options.tried, *options.skipped))
-            if me not in queue and request.conditional:
-                return Refused(DiskFull.status, f"{me} cannot write now")
-            if queue and me != queue[0]:
-                return Refused(NOT_DECIDING, f"{queue[0]} decides about conditions")
         return None
 
 

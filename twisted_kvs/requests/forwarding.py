@@ -2,25 +2,30 @@
 Forwards clients' requests to replicas, in turn and within the time budget (R13).
 
 A request is forwarded at most once; the receiving replica answers it or refuses.  The
-only exception is a read that needs writes which that replica cannot get (R14).
+exceptions are a read that needs writes which that replica cannot get (R14), and a
+request for a primary that its sender cannot reach (R23).
 
 * Reads are hedged: a second replica is asked if the first one is slow.
 * A write that gets no answer is sent to a second replica.  If that does not answer
   either, this node writes itself.  All of them get the same id, so that a replica which
   has heard of the write does not execute it again (R22).  A change of a merging
-  value is not sent again (R33).
+  value is sent again only for a Redis client, and only runs if it cannot count twice
+  (R33).
 * A replica that cannot be connected to does not count as a try.
 """
 
 from __future__ import annotations
 
 import msgspec
+from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.errors import (
+    MAYBE_EXECUTED,
     PeerError,
+    PeerTimedOut,
     PeerUnreachable,
     SlowDisk,
     Unanswered,
@@ -28,6 +33,7 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.executed import forwarding_id
 from twisted_kvs.core.forwards import Forward, Forwarded
 from twisted_kvs.core.messages import PeerAnswer, PeerRequest, Refused, Standing
+from twisted_kvs.core.protocol import REPEATS_PROTOCOL
 from twisted_kvs.core.results import (
     Changed,
     Result,
@@ -37,16 +43,17 @@ from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.standing import OwnStanding
 
 from .hedging import HedgedRead, raise_if_overloaded
+from .keepalive import KeepAlive
 from .request import KeyRequest
 
 
 def unanswered(request: KeyRequest) -> Unanswered:
     """Return the error for a write that a replica has got and not answered."""
-    advice = "read the key"
-    if not request.options.steps:
-        advice += ", or repeat the request with the same Idempotency-Key"
+    if request.options.steps:
+        return Unanswered(MAYBE_EXECUTED)
     return Unanswered(
-        f"a replica did not answer, and may have written the value: {advice}"
+        "a replica did not answer, and may have written the value: read the key, or "
+        "repeat the request with the same Idempotency-Key"
     )
 
 
@@ -61,7 +68,9 @@ class Forwarder:
         *,
         standing: OwnStanding,
         messenger: Messenger,
+        keepalive: KeepAlive,
     ) -> None:
+        self._keepalive = keepalive
         self.runtime = runtime
         self._members = members
         self._group = group
@@ -90,16 +99,6 @@ class Forwarder:
         """
         self._members.check_member()
         await self._standing.search_ended()
-
-    async def answer_elsewhere(self, request: KeyRequest) -> Result | None:
-        """
-        Forward a request that this node should not answer itself (R13, R15).
-
-        :returns: None if this node must answer, because it serves or no other does.
-        """
-        stays = bool(request.options.steps)
-        targets = self.others(writing=not request.operation.reads, stays=stays)
-        return await self.forward(request, targets) if targets else None
 
     def others(self, *, writing: bool, stays: bool = False) -> list[Name]:
         """
@@ -150,13 +149,11 @@ class Forwarder:
 
     async def forward(self, request: KeyRequest, targets: list[Name]) -> Result | None:
         """
-        Let a replica answer a request.
+        Let a replica answer a read.
 
         :returns: its result; None if no replica has answered in time.
         :raises Overloaded: if all replicas refused because of overload.
         """
-        if not request.operation.reads:
-            return await self._write(request, targets)
         return await HedgedRead[Result](
             self.runtime,
             lambda name, limit_s: self.try_one(name, request, limit_s),
@@ -164,39 +161,70 @@ class Forwarder:
             within_s=self.left(request),
         ).answer()
 
-    async def _write(self, request: KeyRequest, targets: list[Name]) -> Result | None:
+    async def write(
+        self, request: KeyRequest, targets: list[Name]
+    ) -> Result | KeyRequest:
+        """
+        Let a replica execute a write; return the request if none has done so in time.
+
+        :raises Overloaded: if all replicas refused because of overload.
+        :raises Unanswered: if one may have executed it, and it must not be repeated.
+        """
         limits = iter(self.runtime.settings.write_try_s)
         limit, refusals, asked = next(limits, None), [], 0
         request = self.with_id(request)
         for name in targets:
-            left = self.left(request)
+            left, sent_at = self.left(request), self.runtime.now()
             if limit is None or left <= 0:
                 break
-            if request.options.once:
-                limit = left
             try:
-                answer = await self.try_one(name, request, min(limit, left))
+                if request.once:
+                    answer = await self.try_patiently(name, request)
+                else:
+                    answer = await self.try_one(name, request, min(limit, left))
             except PeerUnreachable:
                 continue
             except PeerError:
-                if request.options.once:
-                    raise unanswered(request) from None
-                limit = next(limits, None)
-                asked += 1
-                request = request.with_options(tried=(*request.options.tried, name))
-                continue
-            if not isinstance(answer, Refused):
-                return answer
-            if answer.status == SlowDisk.status:
+                silence = unanswered(request)
+            else:
+                if not isinstance(answer, Refused):
+                    return answer
+                if answer.status != SlowDisk.status:
+                    refusals.append(answer)
+                    asked += 1
+                    continue
                 # The write may or may not be kept, as if there was no answer.
-                if request.options.once:
-                    raise SlowDisk(answer.message)
-                limit = next(limits, None)
-                request = request.with_options(tried=(*request.options.tried, name))
-            refusals.append(answer)
-            asked += 1
-        raise_if_overloaded(refusals, asked)
-        return None
+                silence = SlowDisk(answer.message)
+            request = self.to_repeat(request, silence, name, sent_at)
+            limit, asked = next(limits, None), asked + 1
+        if request.unanswered_at is None:
+            raise_if_overloaded(refusals, asked)
+        return request
+
+    def to_repeat(
+        self, request: KeyRequest, silence: Unanswered, name: Name, sent_at: float
+    ) -> KeyRequest:
+        """
+        Return a request that a replica may have executed, for another try (R22, R33).
+
+        :raises Unanswered: ``silence``, if the request must not be sent again.
+        """
+        if request.once:
+            if not request.waits or self._messenger.version < REPEATS_PROTOCOL:
+                raise silence
+            first = sent_at if request.unanswered_at is None else request.unanswered_at
+            request = self.with_time(request)
+            request = msgspec.structs.replace(request, unanswered_at=first)
+        if name in request.options.tried:
+            return request
+        return request.with_options(tried=(*request.options.tried, name))
+
+    def with_time(self, request: KeyRequest) -> KeyRequest:
+        """Give a Redis request that has waited the time for one more try."""
+        least = self.runtime.now() + self.runtime.settings.read_try_s
+        if request.waits and request.deadline < least:
+            return msgspec.structs.replace(request, deadline=least)
+        return request
 
     def with_id(self, request: KeyRequest) -> KeyRequest:
         """Return a request to write with an id, its own or a new one (R22)."""
@@ -227,6 +255,26 @@ class Forwarder:
             self._members.skip(name)
             raise
 
+    async def try_patiently(self, name: Name, request: KeyRequest) -> Result | Refused:
+        """
+        Send a request to one replica, and wait for as long as its client does.
+
+        :raises PeerError: as ``send``; also if the replica falls silent.
+        """
+        settings = self.runtime.settings
+        silence_s = settings.dead_after_s if request.once else settings.write_try_s[0]
+        if not request.waits:
+            return await self.try_one(name, request, min(self.left(request), silence_s))
+        limit_s = request.limit - self.runtime.now()
+        trying = ensureDeferred(self.try_one(name, request, limit_s))
+        try:
+            return await self._keepalive.wait(
+                trying, name, request.options.id, silence_s=silence_s
+            )
+        except PeerTimedOut:
+            self._members.skip(name)
+            raise
+
     async def try_one(
         self, name: Name, request: KeyRequest, limit_s: float
     ) -> Result | Refused:
@@ -235,7 +283,10 @@ class Forwarder:
 
         :raises PeerError: as ``send``.
         """
-        replica = self._group.replica
+        replica, limit_s = self._group.replica, max(limit_s, 0.001)
+        if request.unanswered_at is not None:
+            since_s = self.runtime.now() - request.unanswered_at
+            request = request.with_options(repeats_after_s=since_s)
         covered = request.operation.reads or leq(
             replica.durable.vv, request.payload.vector
         )
@@ -246,7 +297,7 @@ class Forwarder:
             vector=dict(request.payload.vector),
             lamport=request.payload.lamport,
             upto={} if covered else dict(replica.has(request.keys)),
-            budget_ms=max(1, int(limit_s * 1000)),
+            budget_ms=int(limit_s * 1000),
         )
         asked_at = self.runtime.moment()
         answer = await self.send(name, message, limit_s)

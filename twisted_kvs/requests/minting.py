@@ -87,6 +87,8 @@ class OpenBatch:
                 return False
         return (
             request.options.id not in self._ids
+            # They wait for the disk together, and so for the same time.
+            and request.waits == self.accepted[0].request.waits
             and len(self.values) + len(request.writes) <= WRITES_MAX
             and self.size < SHARED_BYTES_MAX
         )
@@ -151,7 +153,7 @@ class Minting:
         if first.options.steps and not leq(batch.vector, last.payload.vector):
             # It names missing writes, which these must not replace.
             batch.unread = join(batch.unread, batch.vector)
-        self.confirmations.confirmed(last).addCallbacks(
+        self.confirmations.confirmed(last, waits=first.waits).addCallbacks(
             self._answer, fail_all, (batch, done, last), errbackArgs=(batch,)
         )
 

@@ -138,17 +138,19 @@ class ReadRequests:
         options: RequestOptions,
         *,
         deadline: float | None = None,
+        waits: bool = False,
     ) -> Deferred[Result]:
         """
         Answer a client's request to read.
 
         :param operation: GET, VERSIONS, or KEYS (R24) with an empty key.
         :param deadline: if the client has waited before.
+        :param waits: whether the client waits for a busy primary, as Redis clients do.
         """
         request = self._begin(
             operation, (Write(key),) if key else (), payload, options, deadline
         )
-        return self._running.run(self._answer(request))
+        return self._running.run(self._answer(self._waiting(request, waits)))
 
     def query(
         self,
@@ -157,10 +159,17 @@ class ReadRequests:
         options: RequestOptions,
         *,
         deadline: float,
+        waits: bool = False,
     ) -> Deferred[Result]:
         """Run the steps of clients that only read these keys (R30)."""
         request = self._begin(Operation.QUERY, keys, payload, options, deadline)
-        return self._running.run(self._query(request))
+        return self._running.run(self._query(self._waiting(request, waits)))
+
+    def _waiting(self, request: KeyRequest, waits: bool) -> KeyRequest:
+        if not waits:
+            return request
+        until = self._runtime.now() + self._runtime.settings.redis_wait_s
+        return msgspec.structs.replace(request, waits_until=until)
 
     async def _query(self, request: KeyRequest) -> Result:
         result = await self._answer(request)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from twisted_kvs.core.causality import EMPTY, VersionVector
+from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Unanswered
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
 
@@ -23,6 +24,11 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     payload: Payload
     deadline: float
     """Monotonic seconds; includes the time that this node needs for its answer."""
+    waits_until: float = 0.0
+    """Of a Redis client: until when it waits for a busy primary and for the disk.
+    ``deadline`` then limits only what may be left out, such as fetching writes."""
+    unanswered_at: float | None = None
+    """When a replica got the request and did not answer, if it may count only once."""
     upto: VersionVector = EMPTY
     """Covers what the node that forwarded it has of these keys (R13)."""
     asker_left: Callable[[], bool] | None = None
@@ -60,8 +66,29 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         return self.options.decided
 
     @property
+    def needs_primary(self) -> bool:
+        """Whether only the primary may execute it."""
+        return self.options.ordered or self.conditional
+
+    @property
+    def waits(self) -> bool:
+        """Whether its client prefers a late answer to an error."""
+        return self.waits_until > 0
+
+    @property
+    def limit(self) -> float:
+        """When its client gets an error at the latest, monotonic seconds."""
+        return max(self.deadline, self.waits_until)
+
+    def worded(self, refusal: KVSError) -> KVSError:
+        """Return an error that does not deny what an unanswered try may have done."""
+        if self.unanswered_at is None:
+            return refusal
+        return Unanswered(MAYBE_EXECUTED)
+
+    @property
     def once(self) -> bool:
-        """Whether a replica that got it and does not answer is the last one to try."""
+        """Whether it could do harm to execute it at a second replica, too."""
         return self.options.once or self.conditional
 
     @property

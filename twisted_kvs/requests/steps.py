@@ -77,7 +77,7 @@ class StepRequests:
         keys = tuple(map(Write, dict.fromkeys([k for one in plans for k in one.keys])))
         if len(keys) == 1 and any(one.uses_others for one in plans):
             keys = ()  # Else the replica would wait only for the writes of this key.
-        result = await self._send(keys, way, payload, options, until=until)
+        result = await self._send(keys, way, payload, options, until=until, waits=True)
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | Changed), result
@@ -112,15 +112,20 @@ class StepRequests:
         options: RequestOptions,
         *,
         until: float,
+        waits: bool = False,
     ) -> Deferred[Result]:
+        reads = way.needs is Needs.READS
         options = replace(
             options,
             decided=way.needs is Needs.DECISION,
             once=way.needs is Needs.MERGES,
-            ordered=way.ordered and not self._deciders.leads,
+            # A read that the primary has begun is in the order, however late it ends.
+            ordered=way.ordered and not (reads and self._deciders.leads),
         )
-        if way.needs is Needs.READS:
-            return self._reads.query(keys, payload, options, deadline=until)
+        if reads:
+            return self._reads.query(
+                keys, payload, options, deadline=until, waits=waits
+            )
         return self._writes.change(
-            Operation.STEPS, keys, payload, options, deadline=until
+            Operation.STEPS, keys, payload, options, deadline=until, waits=waits
         )

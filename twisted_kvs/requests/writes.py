@@ -14,7 +14,8 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import (
-    NotServing,
+    KVSError,
+    NotPrimary,
     StorageFull,
     Unanswered,
 )
@@ -82,6 +83,7 @@ class WriteRequests:
         options: RequestOptions = NO_OPTIONS,
         *,
         deadline: float | None = None,
+        waits: bool = False,
         client_left: Callable[[], bool] | None = None,
     ) -> Deferred[Result]:
         """
@@ -93,28 +95,31 @@ class WriteRequests:
         :param writes: one, or those of a batch, each of a different key.  All are
             written or none (R21).
         :param deadline: if the client has waited before.
+        :param waits: whether the client waits for a busy primary and a slow disk, as
+            Redis clients do.
         :param client_left: returns whether the client may have given up.
         """
         self._running.check()
+        now, settings = self._runtime.now(), self._runtime.settings
         request = KeyRequest(
             operation=operation,
             writes=writes,
             options=options,
             payload=self._group.replica.durable.expand(payload),
-            deadline=deadline or self._runtime.now() + self._runtime.settings.request_s,
+            deadline=deadline or now + settings.request_s,
+            waits_until=now + settings.redis_wait_s if waits else 0.0,
             client_left=client_left,
         )
         if (
             self._forwarder.answers_alone
             and self._group.committer.prevented is None
-            and (deadline is None or self._has_just_begun(deadline))
+            and (deadline is None or waits or self._has_just_begun(deadline))
             and options.id not in self._under_way
-            and not options.ordered
             and options.max_staleness_s is None
             and not self._execution.lacks(request)
-            and not (request.conditional and self._must_ask(request))
+            and not (request.needs_primary and self._must_ask(request))
         ):
-            return self.gathering.execute(request).addErrback(self._found_full, request)
+            return self.gathering.execute(request).addErrback(self._reroute, request)
         return self._running.run(self._answer_once(request))
 
     def _has_just_begun(self, deadline: float) -> bool:
@@ -123,12 +128,12 @@ class WriteRequests:
         return deadline - self._runtime.now() > settings.request_s - settings.push_ack_s
 
     def _must_ask(self, request: KeyRequest) -> bool:
-        """Whether other nodes are asked before this one judges conditions (R23)."""
+        """Whether other nodes are asked before this one acts as the primary (R23)."""
         return not self._deciders.leads or self._execution.names_unknown(request)
 
-    def _found_full(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
-        """Forward a write that was the first to find the disk full."""
-        failure.trap(StorageFull)
+    def _reroute(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
+        """Forward a write that has found the disk full, or this node stepped down."""
+        failure.trap(StorageFull, NotPrimary)
         return self._running.run(self._answer_once(request))
 
     async def _answer_once(self, request: KeyRequest) -> Result:
@@ -163,20 +168,22 @@ class WriteRequests:
         was_full = self._group.committer.full
         try:
             return await self.execute(request)
-        except StorageFull:
-            if was_full:
-                raise
-            # Nothing of it is stored, so another replica can take it.
-            return await self._answer(request)
+        except KVSError as error:
+            found_full = isinstance(error, StorageFull) and not was_full
+            if not (found_full or isinstance(error, NotPrimary)):
+                raise request.worded(error) from None
+        # Nothing of it is stored, so another replica can take it.
+        return await self._answer(request)
 
     async def _ask_others(self, request: KeyRequest) -> Result | KeyRequest:
         """Return the result of another replica; the request if this node must act."""
-        if request.conditional or request.options.ordered:
+        if request.needs_primary:
             answer = await self._deciding.ask(request)
-            if not isinstance(answer, KeyRequest) or request.conditional:
+            if not isinstance(answer, KeyRequest) or answer.needs_primary:
                 return answer
             request = answer
-        return await self._forwarder.answer_elsewhere(request) or request
+        others = self._forwarder.others(writing=True, stays=bool(request.options.steps))
+        return await self._forwarder.write(request, others) if others else request
 
     async def execute(self, request: KeyRequest) -> Result:
         """Execute a request here, after waiting for what its payload names."""
@@ -189,11 +196,8 @@ class WriteRequests:
                 request = replace(request, payload=payload)
             if request.conditional and self._execution.names_unknown(request):
                 await self._recency.pull_from(self._group.serving_peers(), request)
-            if request.conditional and self._running.stopping:
-                # It has refused those of other nodes, so the next replica decides.
-                raise NotServing("this node is stopping; try again at another one")
         executing = self.gathering.execute(request)
         # The request has waited before, or its sender does not wait as long.
-        left_s = max(request.deadline - self._runtime.now(), 0)
+        left_s = max(request.limit - self._runtime.now(), 0)
         limit_s = left_s + self._runtime.settings.push_ack_s
         return await executing.addTimeout(limit_s, self._runtime.clock, too_slow)

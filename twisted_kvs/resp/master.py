@@ -11,13 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from twisted.internet.defer import Deferred, ensureDeferred
-from twisted.logger import Logger
+from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.commands.replies import Pushed
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import PeerError
-from twisted_kvs.core.messages import Hello, HelloAnswer, RedisAddress
+from twisted_kvs.core.messages import RedisAddress
 from twisted_kvs.core.names import is_name, split_name
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
@@ -49,15 +47,12 @@ class Destination(NamedTuple):
 class Master:
     """The answers of one node to clients that ask for the master."""
 
-    _log = Logger()
-
     def __init__(
         self, node: Node, state: PortState, channels: Channels, own: RedisAddress
     ) -> None:
         """Announce ``own`` as the Redis address of this node, until it drains."""
         self._node, self._state, self._channels = node, state, channels
         self.own = own
-        self._probes: dict[Name, list[Deferred[bool]]] = {}
         self._probed: dict[Name, tuple[float, bool]] = {}
         """Until when the last probe of each replica counts, and whether it answered."""
         self._checks = False
@@ -119,7 +114,7 @@ class Master:
         now = self._node.runtime.now
         until, answered = self._probed.get(peer, (0.0, False))
         if now() >= until:
-            answered = await self._answers(peer, QUESTION_S)
+            answered = await self._node.probes.answers(peer, QUESTION_S)
             self._probed = {n: x for n, x in self._probed.items() if x[0] > now()}
             kept_s = PROBE_KEPT_S if answered else SILENCE_KEPT_S
             self._probed[peer] = now() + kept_s, answered
@@ -173,37 +168,8 @@ class Master:
 
         A node is believed dead only after seconds; its clients ask at once.
         """
-        answered = await self._answers(decider.name, limit_s)
+        answered = await self._node.probes.answers(decider.name, limit_s)
         return decider if answered and decider == self._decider() else None
-
-    def _answers(self, peer: Name, limit_s: float) -> Deferred[bool]:
-        """Return whether a peer answers a probe in time."""
-        answered: Deferred[bool] = Deferred()
-        answered.addTimeout(limit_s, self._node.runtime.clock, lambda *_: False)
-        waiting = self._probes.setdefault(peer, [])
-        waiting.append(answered)
-        if len(waiting) == 1:
-            ensureDeferred(self._probe(peer))
-        return answered
-
-    async def _probe(self, peer: Name) -> None:
-        """Ask a peer for its header, once for all that wait."""
-        messenger, settings = self._node.messenger, self._node.settings
-        answer = None
-        try:
-            answer = await messenger.ask(
-                peer,
-                Hello(messenger.header()),
-                connect_s=settings.gossip_connect_s,
-                total_s=settings.probe_after_s,
-            )
-        except PeerError:
-            pass
-        except Exception:
-            self._log.failure("internal error while probing {peer}", peer=peer)
-        for answered in self._probes.pop(peer):
-            if not answered.called:
-                answered.callback(isinstance(answer, HelloAnswer))
 
     def check(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
         """

@@ -25,6 +25,7 @@ from twisted_kvs.core.errors import KVSError, ValueDamaged
 from twisted_kvs.core.outcomes import Frontier
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.requests import (
+    NO_OPTIONS,
     WRITES_MAX,
     Needs,
     Operation,
@@ -45,6 +46,7 @@ LONG_REPLY_BYTES = 128 * 1024
 """Longer replies are encoded in a turn of their own."""
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
+_ORDERED = RequestOptions(ordered=True)
 
 
 class Bundle(Struct):
@@ -222,8 +224,9 @@ class RedisSession:
         :raises KVSError: if nothing was written, or maybe nothing.
         """
         operation = _BATCH if len(writes) > 1 else _PUT
+        options = NO_OPTIONS if self._node.settings.redis_local else _ORDERED
         return self._node.writes.change(
-            operation, writes, self.past, client_left=client_left
+            operation, writes, self.past, options, waits=True, client_left=client_left
         ).addCallback(self._written)
 
     def write_and_read(
@@ -263,7 +266,8 @@ class RedisSession:
             ordered=way.ordered and self._node.steps.travel(way),
             max_staleness_s=0.0 if way.recent else None,
         )
-        page = await self._node.reads.look(Operation.KEYS, "", self.past, options)
+        reads = self._node.reads
+        page = await reads.look(Operation.KEYS, "", self.past, options, waits=True)
         self._take(page)
         assert isinstance(page, Listed), page
         return page

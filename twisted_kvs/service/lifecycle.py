@@ -4,9 +4,10 @@ Start and stop the parts of a node in order, and run gossip at its interval.
 The start order is store, port, node, gossip.
 
 A stop begins with a drain: the node reports that it is not ready, but still answers, so
-that load balancers can send clients elsewhere.  Then these parts stop within
-``STOP_S``, so that no part outlives one that it uses: port, connections (each after its
-next answer), gossip, node, connections to peers, store.
+that load balancers can send clients elsewhere.  A primary hands over meanwhile (R38).
+Then these parts stop within ``STOP_S``, so that no part outlives one that it uses: the
+handover, port, connections (each after its next answer), gossip, node, connections to
+peers, store.
 
 Invariants:
 
@@ -49,8 +50,9 @@ from .variables import DRAIN_DEFAULT_S
 
 STOP_S = 3.4
 """Limit for the stop after the drain; the interpreter needs the rest of 5 s to exit."""
-STOP_PORT_S = 0.2
-STOP_CONNECTIONS_S = 1.4
+STOP_HANDOVER_S = 0.5
+STOP_PORT_S = 0.7
+STOP_CONNECTIONS_S = 1.8
 STOP_NODE_S = 2.9
 STOP_TRANSPORT_S = 3.1
 ANSWER_S = 1.0
@@ -71,6 +73,12 @@ class NodeLife(Protocol):
 
     def beat(self) -> None:
         """Start the gossip exchanges that are due, and return at once."""
+
+    def leave(self) -> None:
+        """Let another replica become the primary, and return at once."""
+
+    def hand_over(self) -> Deferred[None]:
+        """Fires when the next primary has this node's writes."""
 
     def stop(self) -> Deferred[None]:
         """Refuse new work; fires when acknowledged writes are safe."""
@@ -139,6 +147,12 @@ class NodeService(Service):
         super().startService()
         log_start(self._log, self._start_lines, self._warnings)
         self._node.start()
+
+    def leave(self) -> None:
+        self._node.leave()
+
+    def hand_over(self) -> Deferred[None]:
+        return self._node.hand_over()
 
     def stopService(self) -> Deferred[None]:
         """Stop the node; fires when its acknowledged writes are safe."""
@@ -231,7 +245,7 @@ class Parts:
     """The parts of a node that need an open store."""
 
     port: IService
-    node: IService
+    node: NodeService
     gossip: IService
     turns: IService
     """Measures the reactor's turns; stops with the port."""
@@ -366,6 +380,7 @@ class KVSService(MultiService):
             return
         try:
             parts.leave()
+            parts.node.leave()
         except Exception:
             self._log.failure(
                 "cannot report that the node is not ready, stopping anyway"
@@ -374,6 +389,7 @@ class KVSService(MultiService):
             await self._drained()
         began = self._clock.seconds()
         stops: tuple[tuple[str, Callable[[], object], float], ...] = (
+            ("handover", parts.node.hand_over, STOP_HANDOVER_S),
             ("port", parts.port.stopService, STOP_PORT_S),
             ("turns", parts.turns.stopService, STOP_PORT_S),
             ("connections", parts.close_connections, STOP_CONNECTIONS_S),

@@ -23,15 +23,18 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.state import Commit
+from twisted_kvs.core.state import Commit, ReplicaState
 from twisted_kvs.groups.layout import first_view
 from twisted_kvs.node import Node
+from twisted_kvs.service.lifecycle import STOP_S, KVSService, Parts
+from twisted_kvs.service.variables import DRAIN_DEFAULT_S
 from twisted_kvs.slots import Share
 from twisted_kvs.storage.api import START
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
 from .disk import SimulatedDisk
+from .life import SimulatedGossip, SimulatedPorts, assemble
 from .network import Network
 from .pausing import ProcessClock, SimulatedClock
 from .placement import GroupPayloads, Placement
@@ -39,6 +42,8 @@ from .placement import GroupPayloads, Placement
 _T = TypeVar("_T")
 STEP_S = 0.001
 EPOCH_US = 1_700_000_000_000_000
+STOPPED_S = DRAIN_DEFAULT_S + STOP_S
+"""A process that is told to stop ends within this time."""
 SECRETS = Secrets((DEFAULT_SECRET,))
 
 
@@ -55,8 +60,9 @@ class Process:
     node: Node
     clock: ProcessClock
     disk: SimulatedDisk
-    beat: float
-    """When its next round of gossip is due."""
+    service: KVSService
+    ports: SimulatedPorts
+    gossip: SimulatedGossip
     foreign: frozenset[str]
     """The keys of the other groups of its machine."""
     paused_at: float | None = None
@@ -245,24 +251,34 @@ class SimulatedCluster:
         )
         self.network.keys[boot_id] = SECRETS.labelled(share.label).peer_keys
         transport = self.network.transport(name, boot_id, clock)
-        payloads = GroupPayloads(share, SECRETS)
-        node = Node(
-            runtime,
-            storage=disk,
-            stored=disk.open(),
-            transport=transport,
-            payloads=payloads,
-            first_view=first_view(view, share, k),
-            replica_count=k,
-            fatal=fatal,
-            seeds=Seeds(self.seeds.get(name, ())),
-            on_minted=lambda batch, before: self.minted(process, batch, before),
+        gossip = SimulatedGossip()
+        opened: list[SimulatedPorts] = []
+
+        def make_parts(stored: ReplicaState | None) -> Parts:
+            node = Node(
+                runtime,
+                storage=disk,
+                stored=stored,
+                transport=transport,
+                payloads=GroupPayloads(share, SECRETS),
+                first_view=first_view(view, share, k),
+                replica_count=k,
+                fatal=fatal,
+                seeds=Seeds(self.seeds.get(name, ())),
+                on_minted=lambda batch, before: self.minted(process, batch, before),
+            )
+            opened.append(SimulatedPorts(node, self.network, beside=beside))
+            return assemble(opened[0], gossip, transport)
+
+        service = KVSService(
+            disk, make_parts, directory_given="", drain_s=DRAIN_DEFAULT_S, clock=clock
         )
-        answer = node.answer_peer
-        self.network.listen(name, boot_id, answer, speaks=runtime.speaks, beside=beside)
-        node.start()
-        beat = self.clock.seconds() + self.rng.random() * 0.5
-        process = Process(name, boot_id, node, clock, disk, beat, foreign)
+        service.startService()
+        gossip.due_at = self.clock.seconds() + self.rng.random() * 0.5
+        [ports] = opened
+        process = Process(
+            name, boot_id, ports.node, clock, disk, service, ports, gossip, foreign
+        )
         self.processes.append(process)
         self.started(process)
         return process
@@ -309,6 +325,16 @@ class SimulatedCluster:
         if not keep_disk:
             del self.disks[name]
 
+    def stop(self, process: Process, *, drains: bool = True) -> Deferred[None]:
+        """
+        Tell a process to stop, as by SIGTERM; ``kill`` it when this fires.
+
+        :param drains: False: as with ``KVS_DRAIN_S=0``.
+        """
+        if not drains:
+            process.service.end_drain()
+        return process.service.stopService()
+
     def kill_twin(self, name: Name) -> None:
         """End a second process, and its machine with it."""
         self._end(self.twins.pop(name), keep_disk=False)
@@ -348,9 +374,9 @@ class SimulatedCluster:
         if process.frozen:
             passed_s = self.clock.seconds() - process.paused_at
             process.clock.has_stood(passed_s)
-            process.beat += passed_s
+            process.gossip.due_at += passed_s
         process.paused_at = None
-        missed = process.clock.due() or process.beat <= self.clock.seconds()
+        missed = process.clock.due() or process.gossip.due_at <= self.clock.seconds()
         before = self.network.traffic.trace
         # An event loop may see messages or timers first.
         if self.rng.random() < 0.5:
@@ -380,7 +406,7 @@ class SimulatedCluster:
                     calls, behind_s = process.clock.calls, process.clock.behind_s
                     if calls and calls[0].time + behind_s <= now:
                         process.clock.run_due()
-                    if process.beat <= now:
+                    if process.gossip.due_at <= now:
                         self._beat(process, now)
             if self.deaths:
                 raise self.deaths[0]
@@ -391,7 +417,7 @@ class SimulatedCluster:
 
     def _beat(self, process: Process, now: float) -> None:
         jitter = self.rng.uniform(0.8, 1.2)
-        process.beat = now + self.settings.gossip_interval_s * jitter
+        process.gossip.due_at = now + self.settings.gossip_interval_s * jitter
         process.node.beat()
 
     def _step_s(self, end: float) -> float:
@@ -406,8 +432,8 @@ class SimulatedCluster:
                 calls, behind_s = process.clock.calls, process.clock.behind_s
                 if calls and calls[0].time + behind_s < coming:
                     coming = calls[0].time + behind_s
-                if process.beat < coming:
-                    coming = process.beat
+                if process.gossip.due_at < coming:
+                    coming = process.gossip.due_at
         return max(STEP_S, coming - self.clock.rightNow)
 
     @overload

@@ -36,6 +36,7 @@ from .redis_client import RedisLine, RefusedCommand, encode_command
 from .scene import Scene, operation
 from .scripts import renews
 from .violation import Violation, checking
+from .waiting import BUSY_S, reply_limit_s
 
 FORMS = {
     COUNTER: (*["INCRBY key power"] * 4, "SET key number"),
@@ -154,7 +155,7 @@ class Counting:
     def finish(self) -> None:
         """Wait for all replies."""
         if self._busy:
-            self._cluster.advance(10 * ANSWER_S, until=lambda: not self._busy)
+            self._cluster.advance(2 * BUSY_S, until=lambda: not self._busy)
 
     def _fill(self, form: str, key: str, rng: Random | None = None) -> Words:
         """Return a command in which no number is like that of another one."""
@@ -228,7 +229,9 @@ class Counting:
             return False
         if not one.awaited:
             self._idle[process].append(one)
-        elif now - one.since > ANSWER_S + SLACK_S:
+        elif now - one.since > ANSWER_S and now - one.since > SLACK_S + reply_limit_s(
+            self._scene.timeline, one.since, plain=False
+        ):
             raise Violation("answers", f"{process.name} is late with {one.awaited[0]}")
         return bool(one.awaited)
 

@@ -20,7 +20,12 @@ from twisted.internet.task import Clock
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.codec import Codec
-from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut, PeerUnreachable
+from twisted_kvs.core.errors import (
+    BadPeerMessage,
+    PeerRefused,
+    PeerTimedOut,
+    PeerUnreachable,
+)
 from twisted_kvs.core.forwards import Forward, ForwardGets
 from twisted_kvs.core.messages import PeerAnswer, PeerRequest, Refused
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
@@ -131,6 +136,9 @@ class Network:
         """Number of requests that each node has forwarded."""
         self.keys: dict[int, tuple[bytes, ...]] = {}
         """By boot id: the keys of its messages.  A process refuses other ones."""
+        self.answering: dict[int, dict[_Asking, None]] = {}
+        """By boot id: the requests that a process has got and not answered."""
+        self._closed: dict[int, float] = {}
         self._ports: dict[Name, list[_Port]] = {}
         self._unplugged: set[tuple[Name, int]] = set()
         self._held: dict[int, list[Callable[[], None]]] = {}
@@ -157,14 +165,26 @@ class Network:
 
     def silence(self, name: Name, boot_id: int) -> None:
         """Let a process answer no more.  If none is left, connections are refused."""
+        self._closed.pop(boot_id, None)
         left = [p for p in self._ports.get(name, ()) if p.boot_id != boot_id]
         self._ports[name] = left
         self._held.pop(boot_id, None)
+        for asking in self.answering.pop(boot_id, ()):
+            if (name, boot_id) not in self._unplugged:
+                asking.reset()
+
+    def close_port(self, boot_id: int) -> None:
+        """Let a process refuse connections, and still answer the requests it has."""
+        self._closed[boot_id] = self.clock.seconds()
+
+    def closed_at(self, port: _Port) -> float | None:
+        """Return when a process has closed its port; None if it listens."""
+        return self._closed.get(port.boot_id)
 
     def unplug(self, name: Name, boot_id: int) -> None:
         """Silence a process, and lose what it has sent and has not arrived yet."""
-        self.silence(name, boot_id)
         self._unplugged.add((name, boot_id))
+        self.silence(name, boot_id)
 
     def pause(self, boot_id: int) -> None:
         """Suspend a process: messages for it wait."""
@@ -321,6 +341,7 @@ class _Asking:
         self._me, self._boot_id = transport.source
         self._peer = peer
         self._timer: IDelayedCall | None = None
+        self._sent_at = 0.0
         self.result: Deferred[Reply] = Deferred(lambda _: self._end())
 
     def fail(self, error: Exception) -> None:
@@ -334,7 +355,9 @@ class _Asking:
         packed = network.codec.encode(request)
         network.count(link, packed, type(request).__name__)
         dark = link in network.faults.cuts
-        limit = min(connect_s, total_s) if dark else min(total_s, PROGRESS_S)
+        self._sent_at = network.clock.seconds()
+        silence_s = total_s if isinstance(request, Forward) else PROGRESS_S
+        limit = min(connect_s if dark else silence_s, total_s)
         error = PeerUnreachable if dark else PeerTimedOut
         self._timer = self._transport.clock.callLater(
             limit, self.fail, error(f"{self._peer} did not answer in {limit} s")
@@ -354,7 +377,13 @@ class _Asking:
             return
         port = network.port(self._peer)
         if port is None:
-            self._refuse(PeerUnreachable(f"{self._peer} refused the connection"))
+            self._refuse(PeerRefused(f"{self._peer} refused the connection"))
+            return
+        if (closed_at := network.closed_at(port)) is not None:
+            if self._sent_at < closed_at:
+                self.reset()  # It was sent over a connection that was idle.
+            else:
+                self._refuse(PeerRefused(f"{self._peer} refused the connection"))
             return
         if network.held_up(port.boot_id, lambda: self._late(packed, port)):
             return
@@ -389,8 +418,13 @@ class _Asking:
             self._refuse(BadPeerMessage(older))
             return
         network.heard.add(port.boot_id)
+        network.answering.setdefault(port.boot_id, {})[self] = None
         answering = port.answer(self._me, self._boot_id, request, version=self._version)
         answering.addCallback(self._back, port)
+
+    def reset(self) -> None:
+        """Let the request fail, because its receiver has closed the connection."""
+        self._refuse(PeerTimedOut(f"{self._peer} closed the connection"))
 
     def _refuse(self, error: Exception) -> None:
         """Let the request fail, without a sign of life of the peer."""
@@ -401,6 +435,7 @@ class _Asking:
         network = self._network
         if not network.listens(self._peer, port):
             return  # The process died before it could answer.
+        network.answering.get(port.boot_id, {}).pop(self, None)
         packed = network.codec.encode(answer)
         network.count((self._peer, self._me), packed, type(answer).__name__)
         if network.carries(self._peer, self._me):

@@ -14,8 +14,6 @@ from itertools import count, dropwhile
 from random import Random
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.limits.admission import PortState
-from twisted_kvs.resp.port import RedisPort
 
 from .checkers import ANSWER_S, SLACK_S
 from .clients import EXCUSED_S, Clients
@@ -26,12 +24,13 @@ from .redis_client import RedisLine, RefusedCommand
 from .scene import Scene, operation
 from .scripts import Racer, Scripts, is_plain, only_reads, renews
 from .violation import Violation, checking
+from .waiting import reply_limit_s
 
 ORDER_S = 0.4
 """The order ends if the replica that decides takes longer for an answer."""
 PIPELINES, POLLS = 4, 20
 """Of each client in a race, and of the one that only reads."""
-RACE_S = 60.0
+RACE_S = 600.0
 """Limit for a race; each reply has a limit of its own."""
 OWN_KEYS = ("r0", "r1")
 """No HTTP client writes these."""
@@ -56,8 +55,6 @@ class Racing:
         self._scene, self._clients = scene, clients
         self._cluster, self._witness = scene.cluster, scene.witness
         self._tick = count().__next__
-        self._ports: dict[int, RedisPort] = {}
-        """By boot id."""
         self._stages: deque[list[tuple[Name, Racer]]] = deque()
         """Clients that begin when those before them are done, each with its node."""
         self._connected: list[_Connected] = []
@@ -155,10 +152,7 @@ class Racing:
 
     def line(self, process: Process) -> RedisLine:
         """Return a new connection to a process."""
-        if process.boot_id not in self._ports:
-            state = PortState(self._cluster.settings, process.clock)
-            self._ports[process.boot_id] = RedisPort(process.node, state=state)
-        return RedisLine(self._cluster, self._ports[process.boot_id])
+        return RedisLine(self._cluster, process.ports.redis)
 
     def _connect(self, name: Name, racer: Racer) -> None:
         process = self._scene.main(name)
@@ -196,7 +190,11 @@ class Racing:
         runs = process in self._cluster.processes and not has_paused
         if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
             call = next(filter(None, racer.awaited))
-            raise Violation("answers", f"{process.name} took {waited:.3f} s: {call}")
+            plain = all(map(is_plain, racer.sent))
+            limit_s = reply_limit_s(self._scene.timeline, one.since, plain=plain)
+            if waited > limit_s + SLACK_S:
+                late = f"{process.name} took {waited:.3f} s: {call}"
+                raise Violation("answers", late)
         if runs and not one.line.closed and (racer.awaited or racer.pipelines):
             return True
         if runs:

@@ -15,16 +15,14 @@ from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 
-from .checkers import ANSWER_S, SLACK_S
+from .checkers import SLACK_S
 from .clients import Clients
 from .cluster import Process
 from .racing import Racing
 from .redis_client import RedisLine, RefusedCommand
 from .scene import Scene, operation
 from .violation import checking
-
-REPLY_S = ANSWER_S + SLACK_S
-"""A command is answered after this, also the first one of a connection."""
+from .waiting import reply_limit_s
 
 
 class Reconnecting:
@@ -69,7 +67,9 @@ class Reconnecting:
             line.send(*words)
         for process, line in lines:
             with checking("answers"):
-                reply = line.answer(limit_s=sent + REPLY_S - now())
+                reply = line.answer(
+                    limit_s=sent + SLACK_S + self._limit_s(sent) - now()
+                )
                 if isinstance(reply, RefusedCommand) and process not in removed:
                     excused = self._racing.may_refuse(process, sent)
                     assert excused and not self._clients.healthy, f"refused: {reply}"
@@ -83,6 +83,9 @@ class Reconnecting:
             return None
         state = PortState(self._cluster.settings, process.clock)
         return process, RedisLine(self._cluster, RedisPort(process.node, state=state))
+
+    def _limit_s(self, sent: float) -> float:
+        return reply_limit_s(self._scene.timeline, sent, plain=True)
 
     def _dots(self, value: bytes) -> list[Dot]:
         """Return the writes of a value; more than one if a node has repeated it."""

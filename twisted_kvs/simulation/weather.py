@@ -17,7 +17,7 @@ from twisted_kvs.requests.view import Regrouped
 
 from .checkers import ANSWER_S, SLACK_S
 from .clients import Clients
-from .cluster import Process
+from .cluster import STOPPED_S, Process
 from .disk import SimulatedDisk
 from .faults import RECRUITS_MAX
 from .scene import DISK_S, Scene, operation
@@ -241,13 +241,13 @@ class Weather:
         self.cluster.advance(DEMOTED_S)
 
     @operation
-    def stop(self, node: int) -> None:
+    def stop(self, node: int, drains: bool = False) -> None:
         """A process is stopped in order: it answers all requests that it has taken."""
         process = self.scene.main(self.at(node))
         if process is None or process.paused_at is not None:
             return
         self.scene.timeline.stops(process)
-        self.cluster.wait(process.node.stop(), limit_s=2.0)
+        self.cluster.wait(self.cluster.stop(process, drains=drains), limit_s=STOPPED_S)
         assert not self.clients.is_asked(process), (
             "a node that stops answers what it took"
         )

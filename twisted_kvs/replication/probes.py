@@ -1,0 +1,68 @@
+"""
+Probes of peers: a single ``Hello``, which exchanges the headers of two nodes.
+
+So both learn each other's place in the queue of replicas (R23), and the asker learns
+whether it reaches the peer.
+"""
+
+from __future__ import annotations
+
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import PeerError
+from twisted_kvs.core.messages import Hello, HelloAnswer
+
+from .messenger import Messenger
+
+
+class Probes:
+    """Probes peers on demand; callers share the probe that is under way to a peer."""
+
+    _log = Logger()
+
+    def __init__(self, runtime: Runtime, messenger: Messenger) -> None:
+        self._runtime = runtime
+        self._messenger = messenger
+        self._waiting: dict[Name, list[Deferred[bool]]] = {}
+
+    def answers(self, peer: Name, limit_s: float) -> Deferred[bool]:
+        """Return whether a peer answers a probe in time; the probe may take longer."""
+        answered: Deferred[bool] = Deferred()
+        answered.addTimeout(limit_s, self._runtime.clock, lambda *_: False)
+        self.start(peer, answered)
+        return answered
+
+    def start(self, peer: Name, *answered: Deferred[bool]) -> None:
+        """Probe a peer; ``answered`` fires with whether it has answered."""
+        if peer in self._waiting:
+            self._waiting[peer] += answered
+        else:
+            self._waiting[peer] = list(answered)
+            ensureDeferred(self._probe(peer))
+
+    async def _probe(self, peer: Name) -> None:
+        answer = None
+        try:
+            answer = await self.ask(peer, Hello(self._messenger.header()))
+        except Exception:
+            self._log.failure("internal error while probing {peer}", peer=peer)
+        for answered in self._waiting.pop(peer):
+            if not answered.called:
+                answered.callback(answer is not None)
+
+    async def ask(self, peer: Name, hello: Hello) -> HelloAnswer | None:
+        """Send a probe that is not shared; return None if there is no proper answer."""
+        settings = self._runtime.settings
+        try:
+            answer = await self._messenger.ask(
+                peer,
+                hello,
+                connect_s=settings.gossip_connect_s,
+                total_s=settings.gossip_progress_s,
+            )
+        except PeerError:
+            return None
+        return answer if isinstance(answer, HelloAnswer) else None

@@ -1,0 +1,205 @@
+"""
+Changes of the primary: the takeover by the next replica, and the handover of one that
+stops (R38).
+
+Invariant: while all nodes reach each other, at most one is the primary, and it has all
+writes of its predecessors.  A replica takes over only when no live member objects, and
+after it has fetched what these have.  A member that is the primary, or wants to be,
+objects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    ensureDeferred,
+    gatherResults,
+)
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.errors import DiskFull
+from twisted_kvs.core.messages import Hello
+
+from .deciders import Deciders
+from .deltas import Pulls
+from .exchange import Exchanges
+from .group import Group
+from .messenger import Messenger
+from .probes import Probes
+
+
+@dataclass(eq=False, repr=False)
+class Takeover:
+    """Makes this node the primary when its turn comes, and hands over when it stops."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    members: Members
+    group: Group
+    _: KW_ONLY
+    deciders: Deciders
+    messenger: Messenger
+    probes: Probes
+    pulls: Pulls
+    exchanges: Exchanges
+
+    def __post_init__(self) -> None:
+        self._asking: dict[Name, Deferred[bool]] | None = None
+        """The members that the takeover under way has asked; None: there is none."""
+        self._next_at = 0.0
+        """No takeover begins earlier."""
+        self.objector: Name | None = None
+        """A member that has objected to the last takeover."""
+        self._vacant_since: float | None = None
+
+    @property
+    def vacant_s(self) -> float:
+        """For how long this node has known of no primary."""
+        since = self._vacant_since
+        return 0.0 if since is None else self.runtime.now() - since
+
+    def advance(self) -> None:
+        """Begin a takeover if it is due, or stop waiting for members that are gone."""
+        first = next(iter(self.deciders.queue()), self.members.me)
+        if self.deciders.leads or first != self.members.me:
+            self._vacant_since = self.objector = None
+            return
+        if self._vacant_since is None or self.objector is not None:
+            self._vacant_since = self.runtime.now()
+        if self._asking is not None:
+            for name, asking in list(self._asking.items()):
+                if not self._must_ask(name):
+                    asking.cancel()
+        elif self.deciders.decides() and self.runtime.now() >= self._next_at:
+            ensureDeferred(self._take_over()).addErrback(
+                lambda failure: self._log.failure(
+                    "internal error while taking over as the primary; trying again",
+                    failure,
+                )
+            )
+
+    def _must_ask(self, name: Name) -> bool:
+        """Whether a node may be the primary, or may have its last writes."""
+        members = self.members
+        if name == members.me or members.peer(name).unreachable:
+            return False
+        if name in members.peers:
+            return name in members.alive()
+        # A primary that was removed goes on until it hears of that.
+        return bool(self.group.of(name).place) and name in members.leaving()
+
+    async def _take_over(self) -> None:
+        term, settings = self.deciders.term, self.runtime.settings
+        # A member that answers but never sends its writes must not block all decisions.
+        until = self.runtime.now() + 2 * settings.dead_after_s
+        names = sorted(filter(self._must_ask, self.members.view.entries))
+        self._asking = asking = {}
+        try:
+            for name in names:
+                asking[name] = ensureDeferred(self._consents(name, until))
+            consents = await gatherResults(list(asking.values()), consumeErrors=True)
+        finally:
+            self._asking = None
+            self._next_at = self.runtime.now() + settings.busy_wait_s
+        objectors = [n for n, one in zip(names, consents, strict=True) if not one]
+        self.objector = objectors[0] if objectors else None
+        if not objectors:
+            self.deciders.take_over(term)
+        if self.deciders.leads:
+            self._vacant_since = None
+        if self.deciders.leads and names:
+            self._log.info("{me} is now the primary", me=self.members.me)
+
+    async def _consents(self, peer: Name, until: float) -> bool:
+        """Ask a member, and fetch its writes; return False if it objects."""
+        runtime, settings = self.runtime, self.runtime.settings
+        with suppress(CancelledError):
+            while self._must_ask(peer) and runtime.now() < until:
+                hello = Hello(self.messenger.header(), takes_over=True)
+                answer = await self.probes.ask(peer, hello)
+                if answer is not None:
+                    if answer.objects:
+                        return False
+                    # No vectors: both nodes have the same writes.
+                    if not answer.vectors or await self._fetch(peer, answer.vectors.vv):
+                        break
+                elif not self._must_ask(peer):
+                    break
+                await deferLater(runtime.clock, settings.busy_wait_s)
+        return True
+
+    async def _fetch(self, peer: Name, vv: VersionVector) -> bool:
+        """Pull from a peer; return whether this node then covers ``vv``."""
+        if not leq(vv, self.group.replica.durable.vv):
+            connect_s = self.runtime.settings.gossip_connect_s
+            await self.pulls.pull(peer, connect_s=connect_s)
+        return leq(vv, self.group.replica.durable.vv)
+
+    async def objects(self, asker: Name) -> bool:
+        """Return whether another replica must not take over yet."""
+        deciders = self.deciders
+        before = self._before(asker)
+        if before is not None and before != self.members.me:
+            # The asker has lost contact with that replica.  This node may have, too.
+            await self.probes.answers(before, self.runtime.settings.probe_s)
+            before = self._before(asker)
+        if deciders.decides() or before is not None:
+            return True
+        replica = self.group.replica
+        return replica.durable_commit < min(deciders.last_decision, replica.last_commit)
+
+    def _before(self, asker: Name) -> Name | None:
+        """Return the first replica in the queue, if it precedes the asker there."""
+        queue = self.deciders.queue()
+        return queue[0] if asker in queue[1:] else None
+
+    def leave(self) -> None:
+        """Begin the handover, unless no other replica could take over."""
+        if any(name != self.members.me for name in self.deciders.queue()):
+            self._within(self.runtime.settings.dead_after_s, self._hand_over)
+
+    def hand_over(self) -> Deferred[None]:
+        """Leave the queue; fires when the successor has all writes, or time is up."""
+        return self._within(self.runtime.settings.probe_s, self._hand_over)
+
+    def _within(
+        self, limit_s: float, work: Callable[[float], Awaitable[None]]
+    ) -> Deferred[None]:
+        async def quietly() -> None:
+            with suppress(CancelledError, DiskFull):
+                await work(self.runtime.now() + limit_s)
+
+        return ensureDeferred(quietly()).addTimeout(limit_s, self.runtime.clock)
+
+    async def _hand_over(self, until: float) -> None:
+        members, group, runtime = self.members, self.group, self.runtime
+        if members.alone:
+            return
+        self.deciders.resign()
+        hello = Hello(self.messenger.header())
+        told = [
+            ensureDeferred(self.probes.ask(name, hello))
+            for name in sorted(filter(self._must_ask, members.peers))
+        ]
+        await group.committer.durable(group.replica.last_commit)
+        written = group.replica.durable.vv
+        while runtime.now() < until:
+            successor = next(iter(self.deciders.queue()), None)
+            if successor is None or leq(written, group.of(successor).vv):
+                break
+            await self.exchanges.start(successor)
+            if not leq(written, group.of(successor).vv):
+                await deferLater(runtime.clock, runtime.settings.busy_wait_s)
+        # A member that has not heard would send its next request to a closed port.
+        for answered in told:
+            await answered
