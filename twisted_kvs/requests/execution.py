@@ -156,8 +156,11 @@ class Execution:
                 "this Idempotency-Key belongs to another request; use a new one"
             )
         elif found is None and request.needs_primary:
-            self._check_primary(request)
-            found = self._check_conditions(request) if request.conditional else None
+            # With a full disk it writes nothing, and the client hears of the disk.
+            if not (self._deciders.leads or self._group.committer.full):
+                raise NotPrimary(f"{self._members.me} is not the primary any more")
+            if request.conditional:
+                found = self._check_repeat(request) or self._check_conditions(request)
         if found is None:
             accepted = Accepted(request, result, digest, [])
             if (self._run_steps if options.steps else self._write)(accepted):
@@ -173,25 +176,21 @@ class Execution:
         self._close()
         self._settle(request, found, replies or []).chainDeferred(result)
 
-    def _check_primary(self, request: KeyRequest) -> None:
+    def _check_repeat(self, request: KeyRequest) -> Unanswered | None:
         """
-        Check, in the turn that executes a request, that this node may decide it.
+        Return an error if this store may have the result of an earlier try (R33).
 
-        :raises NotPrimary: if it has stepped down while the request waited (R38).
-        :raises Unanswered: if its store may have the result of an earlier try, whose id
-            a restart or the time has made it forget (R33).
+        Its id would show that, but a restart of any node, or time, loses ids.
         """
-        # With a full disk it writes nothing, and the client should hear of the disk.
-        if not (self._deciders.leads or self._group.committer.full):
-            raise NotPrimary(f"{self._members.me} is not the primary any more")
-        if request.unanswered_at is not None and request.conditional:
-            forgotten_at = max(
-                self._began_at,
-                self._members.last_restart,
-                self._runtime.now() - FORWARDED_S + ON_THE_WAY_S,
-            )
-            if forgotten_at > request.unanswered_at - ON_THE_WAY_S:
-                raise Unanswered(MAYBE_EXECUTED)
+        if request.unanswered_at is None:
+            return None
+        forgotten_at = max(
+            self._began_at,
+            self._members.last_restart,
+            self._runtime.now() - FORWARDED_S + ON_THE_WAY_S,
+        )
+        is_known = forgotten_at <= request.unanswered_at - ON_THE_WAY_S
+        return None if is_known else Unanswered(MAYBE_EXECUTED)
 
     def _begin(self, request: KeyRequest) -> OpenBatch:
         if prevented := self._group.committer.prevented:

@@ -221,8 +221,9 @@ class Forwarder:
 
     def with_time(self, request: KeyRequest) -> KeyRequest:
         """Give a Redis request that has waited the time for one more try."""
-        least = self.runtime.now() + self.runtime.settings.read_try_s
-        if request.waits and request.deadline < least:
+        more_s = self.runtime.settings.read_try_s
+        least = min(self.runtime.now() + more_s, request.waits_until)
+        if request.deadline < least:
             return msgspec.structs.replace(request, deadline=least)
         return request
 

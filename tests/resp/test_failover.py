@@ -1,0 +1,225 @@
+"""Redis commands while the primary changes, is slow or is silent (R30, R33, R38)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted.internet.defer import Deferred
+
+from tests.resp.test_order import NODES, OrderCase
+from twisted_kvs.simulation.cluster import STOPPED_S, Process
+from twisted_kvs.simulation.redis_client import RedisLine, encode_command
+
+
+class FailoverCase(OrderCase):
+    """Three replicas and a proxy, with a client at each."""
+
+    def process(self, at: int) -> Process:
+        process = self.cluster.process(self.node(at))
+        assert process is not None
+        return process
+
+    def primaries(self) -> list[int]:
+        """List the running nodes that act as the primary."""
+        running = [at for at in NODES if self.names[at] in self.cluster.nodes]
+        return [at for at in running if self.node(at).deciders.leads]
+
+    def hold_pushes(self, at: int) -> None:
+        """Let a node keep its writes to itself, until others ask for them."""
+        self.patch(self.node(at).pushes, "_kick", lambda *_: None)
+
+    def count_during(self, change: Callable[[], object], *, without: int) -> None:
+        """Check that clients of the other nodes get each number once, and no error."""
+        lines = [self.lines[at] for at in NODES if at != without]
+        numbers: list[object] = []
+        waiting: set[RedisLine] = set()
+
+        def count(again: bool) -> bool:
+            self.assertLessEqual(len(self.primaries()), 1)
+            for line in lines:
+                if replies := line.received():
+                    numbers.extend(replies)
+                    waiting.remove(line)
+                if again and line not in waiting:
+                    waiting.add(line)
+                    line.send("INCR", f"n{without}")
+            return not waiting
+
+        self.cluster.advance(0.02, until=lambda: count(again=True))
+        change()
+        self.cluster.advance(0.3, until=lambda: count(again=True))
+        self.cluster.advance(1, until=lambda: count(again=False))
+        self.assertCountEqual(numbers, range(1, len(numbers) + 1))
+        self.assertGreater(len(numbers), 20)
+
+
+class HandoverTests(FailoverCase):
+    """In a whole network there is one primary, and it has all earlier writes."""
+
+    def stop(self, at: int, *, drains: bool = False) -> Deferred[None]:
+        self.storm.scene.timeline.stops(self.process(at))
+        return self.cluster.stop(self.process(at), drains=drains)
+
+    def test_a_stop(self) -> None:
+        """No increment is lost, doubled or refused while the primary stops."""
+        self.count_during(lambda: self.stop(self.first), without=self.first)
+        self.assertNotIn(self.first, self.primaries())
+
+    def test_a_removal(self) -> None:
+        """The same while an operator removes it, at another node."""
+        change_view, name = (
+            self.storm.scene.timeline.change_view,
+            self.names[self.first],
+        )
+        self.count_during(
+            lambda: change_view(self.node(3), "remove", name), without=self.first
+        )
+        self.assertNotIn(self.first, self.primaries())
+
+    def test_a_move(self) -> None:
+        """The same while it becomes a proxy; its own clients go on, too."""
+        change_view, name = (
+            self.storm.scene.timeline.change_view,
+            self.names[self.first],
+        )
+        self.count_during(lambda: change_view(self.node(3), "last", name), without=-1)
+        self.assertNotIn(self.first, self.primaries())
+
+    def test_writes_that_no_push_has_brought(self) -> None:
+        """The port stays open until the successor has the last writes."""
+        self.hold_pushes(self.first)
+        self.assertEqual(self.lines[self.first].ask("SETNX", "lock", "one"), 1)
+        self.cluster.wait(self.stop(self.first), limit_s=STOPPED_S)
+        self.storm.weather.end(self.first)
+        self.assertEqual(self.lines[3].ask("SETNX", "lock", "two"), 0)
+
+    def test_the_drain(self) -> None:
+        """A node that drains has stepped down, and still serves its clients."""
+        self.stop(self.first, drains=True)
+        self.cluster.advance(0.1)
+        self.assertEqual(self.lines[self.first].ask("SETNX", "lock", "one"), 1)
+        [primary] = self.primaries()
+        self.assertNotEqual(primary, self.first)
+
+    def test_the_only_replica_drains(self) -> None:
+        """It stays the primary until its port closes."""
+        self.begin(k=1)
+        self.stop(0, drains=True)
+        self.cluster.advance(0.8)
+        self.assertEqual(self.lines[3].ask("SETNX", "lock", "one", limit_s=0.1), 1)
+
+    def test_one_link_is_cut(self) -> None:
+        """A node that cannot reach the primary goes through a replica that does."""
+        successor = self.names.index(self.node(3).deciders.queue()[1])
+        for at in successor, 3:
+            self.cluster.network.cut(self.names[self.first], self.names[at])
+        self.cluster.advance(8)
+        self.count_during(lambda: None, without=-1)
+        self.assertEqual(self.primaries(), [self.first])
+
+    def test_no_member_reaches_the_primary(self) -> None:
+        """Its own messages still arrive, so it is not believed dead."""
+        for at in set(NODES) - {self.first}:
+            self.storm.weather.mute(at, self.first)
+        self.assertEqual(self.lines[3].ask("SETNX", "lock", "one", limit_s=7), 1)
+
+
+class SlownessTests(FailoverCase):
+    """A Redis client waits for a slow node; an HTTP client does not."""
+
+    def test_a_slow_disk_of_the_primary(self) -> None:
+        """Commands of all kinds and at all nodes get their replies, in one order."""
+        self.cluster.disks[self.names[self.first]].delay_s = 2.5, 2.5
+        for at, line in enumerate(self.lines):
+            commands = ("SET", at, "v"), ("INCR", "n"), ("SETNX", "lock", at)
+            line.write(b"".join([encode_command(*one) for one in commands]))
+        self.cluster.advance(2)
+        self.assertEqual([line.received() for line in self.lines], [[]] * 4)
+        self.cluster.advance(15)
+        sets, counts, locks = zip(
+            *[line.received() for line in self.lines], strict=True
+        )
+        self.assertEqual(sets, ("OK",) * 4)
+        self.assertCountEqual(counts, (1, 2, 3, 4))
+        self.assertCountEqual(locks, (1, 0, 0, 0))
+        writers = {
+            a.partition("#")[0] for a in self.node(self.other).replica.durable.vv
+        }
+        self.assertEqual(writers, {self.names[self.first]})
+
+    def test_a_disk_that_hangs(self) -> None:
+        """The wait has a limit."""
+        self.begin(redis_wait_s=3.0)
+        self.cluster.disks[self.names[self.first]].delay_s = 100, 100
+        for at in self.first, 3:
+            reply = self.lines[at].ask("SETNX", at, "v", limit_s=3.2)
+            self.assert_refused(reply, "UNKNOWN")
+            self.assertNotIn("Idempotency", str(reply))
+
+    def test_a_short_pause(self) -> None:
+        """No other replica decides meanwhile."""
+        self.storm.weather.pause(self.first, 900)
+        self.assertEqual(self.lines[3].ask("INCR", "n"), 1)
+        self.assertEqual(self.primaries(), [self.first])
+
+
+class RepeatTests(FailoverCase):
+    """The primary dies with a command that it has not answered."""
+
+    def die_with(self, *commands: str, is_pushed: bool = False) -> RedisLine:
+        """Kill the primary when it has stored commands of the proxy's client."""
+        line, replica = self.lines[3], self.node(self.first).replica
+        before = replica.durable.vv
+        if is_pushed:
+            replica = self.node(self.other).replica
+        else:
+            self.hold_pushes(self.first)
+        self.patch(self.node(self.first).pushes, "acknowledged", lambda _: Deferred())
+        line.write(b"".join([encode_command(*one.split()) for one in commands]))
+        self.cluster.advance(0.1, until=lambda: replica.durable.vv != before)
+        self.storm.weather.kill(self.first)
+        return line
+
+    def test_what_cannot_count_twice(self) -> None:
+        """The next primary runs it."""
+        line = self.die_with("SETNX lock me", "SADD set a", "HSET hash f v")
+        self.cluster.advance(0.5)
+        self.assertEqual(line.received(), [1, 1, 1])
+
+    def test_what_can(self) -> None:
+        """Only these get UNKNOWN, and they count once when the primary returns."""
+        self.lines[3].ask("SADD", "set", "a", "b")
+        self.cluster.advance(0.1)
+        line = self.die_with("INCR n", "SPOP set", "ZADD z INCR 1 a", "SETNX lock me")
+        self.cluster.advance(0.5)
+        *counting, lock = line.received()
+        self.assertEqual((len(counting), lock), (3, 1))
+        for reply in counting:
+            self.assert_refused(reply, "UNKNOWN")
+        self.storm.weather.start(self.first)
+        self.cluster.advance(3)
+        replies = self.pipeline(line, "GET n", "SCARD set", "ZSCORE z a")
+        self.assertEqual(replies, [b"1", 1, b"1"])
+
+    def test_a_write_that_the_next_primary_has(self) -> None:
+        """It knows the reply, even of an increment."""
+        line = self.die_with("INCR n", "SETNX lock me", is_pushed=True)
+        self.cluster.advance(0.5)
+        self.assertEqual(line.received(), [1, 1])
+        self.assertEqual(line.ask("GET", "n"), b"1")
+
+    def test_a_restart_forgets_the_first_try(self) -> None:
+        """The client must not hear that another one holds its own lock."""
+        line = self.die_with("SETNX lock me")
+        self.cluster.pause(self.process(3))
+        self.storm.weather.start(self.first)
+        self.cluster.advance(0.9)
+        self.cluster.resume(self.process(3))
+        self.assert_refused(line.answer(), "UNKNOWN")
+
+    def test_a_silent_death(self) -> None:
+        """The command runs at the next primary when the first one is believed dead."""
+        self.lines[3].send("SETNX", "lock", "me")
+        self.cluster.advance(0.1, until=lambda: not self.node(self.first).replica.idle)
+        self.storm.weather.partition(1 << self.first)
+        self.assertEqual(self.lines[3].answer(limit_s=5), 1)
