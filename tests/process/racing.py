@@ -287,5 +287,7 @@ def demand_one_redis(*races: Races) -> None:
     unordered = [report for one in races for report in one.unordered()]
     errors = [error for one in races for error in one.errors]
     total = sum(len(one.histories) for one in races)
+    # One example of each error; they end with what the server has said.
+    kinds = [*{error.rpartition(": ")[2][-40:]: error for error in errors}.values()]
     head = f"{len(unordered)} of {total} histories have no order; {len(errors)} errors"
-    assert not (unordered or errors), "\n\n".join([head, *unordered[:2], *errors[:10]])
+    assert not (unordered or errors), "\n\n".join([head, *unordered[:2], *kinds[:10]])

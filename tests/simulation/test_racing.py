@@ -8,7 +8,7 @@ from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.simulation.histories import SMALL, SPREAD
-from twisted_kvs.simulation.one_redis import RaceCall, demand_order
+from twisted_kvs.simulation.one_redis import SUMS_FROM, RaceCall, demand_order
 from twisted_kvs.simulation.storm import Storm
 
 RACES = 5
@@ -98,14 +98,15 @@ class SearchTests(SynchronousTestCase):
     def test_a_call_without_a_reply(self) -> None:
         """It takes effect once, however late, or never; but not before it is sent."""
         lost = _call("EVAL add 1 k", None, 2, math.inf)
-        for seen in ((None, None), (None, b"1"), (b"1", b"1")):
+        once, twice = (b"%d" % (SUMS_FROM + n) for n in (1, 2))
+        for seen in ((None, None), (None, once), (once, once)):
             reads = [
                 _call("GET k", v, 3 + 2 * n, 4 + 2 * n) for n, v in enumerate(seen)
             ]
             demand_order([[lost], reads])
-        self.assert_no_order([lost], [_call("GET k", b"2", 3, 4)])
-        self.assert_no_order([lost], [_call("GET k", b"1", 0, 1)])
-        undone = [_call("GET k", b"1", 3, 4), _call("GET k", None, 5, 6)]
+        self.assert_no_order([lost], [_call("GET k", twice, 3, 4)])
+        self.assert_no_order([lost], [_call("GET k", once, 0, 1)])
+        undone = [_call("GET k", once, 3, 4), _call("GET k", None, 5, 6)]
         self.assert_no_order([lost], undone)
 
     def test_crossed_pipelines(self) -> None:

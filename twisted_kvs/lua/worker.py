@@ -13,6 +13,7 @@ import signal
 import struct
 import sys
 import time
+from collections.abc import Callable
 
 HEADER = struct.Struct("<If")
 """The length of a message, and CPU seconds: what is left, or what was taken."""
@@ -49,9 +50,8 @@ def _refuse(*_: object) -> str:
     raise AttributeError("scripts cannot use objects of Python")
 
 
-def main(packages: str) -> None:
-    """Run scripts until the node closes the connection."""
-    sys.path.append(packages)
+def load_sandbox() -> Callable[..., object]:
+    """Return the function that ``sandbox.lua`` returns, in a new interpreter."""
     import lupa.lua51 as lupa  # type: ignore[import-untyped] # it brings no types
 
     lua = lupa.LuaRuntime(
@@ -66,7 +66,16 @@ def main(packages: str) -> None:
     for name in _MODULES:
         with open(f"{os.path.dirname(__file__)}/{name}.lua", "rb") as file:
             modules[name.encode()] = lua.execute(file.read(), modules, name="=sandbox")
-    seed = int.from_bytes(os.urandom(3))
+    sandbox: Callable[..., object] = modules[b"sandbox"]
+    return sandbox
+
+
+def main(packages: str) -> None:
+    """Run scripts until the node closes the connection."""
+    sys.path.append(packages)
+    from lupa.lua51 import LuaMemoryError
+
+    sandbox, seed = load_sandbox(), int.from_bytes(os.urandom(3))
     # The node may have been started with the signal ignored or blocked.
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
@@ -75,8 +84,8 @@ def main(packages: str) -> None:
         resource.setrlimit(getattr(resource, f"RLIMIT_{limit}"), (0, 0))
     line = _Line()
     try:
-        modules[b"sandbox"](line.receive, line.send, seed, OUT_OF_MEMORY)
-    except lupa.LuaMemoryError:
+        sandbox(line.receive, line.send, seed, OUT_OF_MEMORY)
+    except LuaMemoryError:
         os._exit(OUT_OF_MEMORY)
 
 

@@ -38,6 +38,7 @@ from .life import SimulatedGossip, SimulatedPorts, assemble
 from .network import Network
 from .pausing import ProcessClock, SimulatedClock
 from .placement import GroupPayloads, Placement
+from .sandbox import SimulatedLua
 
 _T = TypeVar("_T")
 STEP_S = 0.001
@@ -69,6 +70,8 @@ class Process:
     """Since when it is suspended; None if it runs."""
     frozen: bool = False
     """Whether its clock stands still meanwhile."""
+    busy_until: float = 0.0
+    """When its turn ends; 0 if no work holds it."""
 
     @property
     def share(self) -> Share:
@@ -244,7 +247,7 @@ class SimulatedCluster:
             settings=self.settings,
             clock=clock,
             wall_us=lambda: self.wall_us(name),
-            cpu_s=lambda: 0.0,
+            cpu_s=lambda: clock.worked_s,
             rng=random.Random(self.rng.getrandbits(64)),
             speaks=self.speaks.get(name, PROTOCOL_VERSION),
             holds=holds,
@@ -266,6 +269,10 @@ class SimulatedCluster:
                 fatal=fatal,
                 seeds=Seeds(self.seeds.get(name, ())),
                 on_minted=lambda batch, before: self.minted(process, batch, before),
+                lua=SimulatedLua(
+                    lambda seconds: self.work(process, seconds),
+                    enabled=self.settings.redis_scripts,
+                ),
             )
             opened.append(SimulatedPorts(node, self.network, beside=beside))
             return assemble(opened[0], gossip, transport)
@@ -354,6 +361,13 @@ class SimulatedCluster:
         # Let all timeouts of the dead process expire, so that its operations end.
         process.clock.run_out()
 
+    def work(self, process: Process, seconds: float) -> None:
+        """Hold a process in its turn: timers and messages wait, other nodes go on."""
+        process.clock.work(seconds)
+        process.busy_until = self.clock.seconds() + process.clock.lead_s
+        self.network.busy_until[process.name] = process.busy_until
+        self.network.pause(process.boot_id)
+
     def pause(self, process: Process, *, frozen: bool = False) -> None:
         """
         Suspend a process: no timer fires, no message arrives, no commit ends.
@@ -402,7 +416,10 @@ class SimulatedCluster:
             self.clock.advance(self._step_s(end))
             now = self.clock.rightNow
             for process in tuple(self.processes):
-                if process.paused_at is None:
+                if process.paused_at is None and process.busy_until <= now:
+                    if process.busy_until:
+                        process.busy_until = 0.0
+                        self.network.resume(process.boot_id)
                     calls, behind_s = process.clock.calls, process.clock.behind_s
                     if calls and calls[0].time + behind_s <= now:
                         process.clock.run_due()
@@ -428,7 +445,9 @@ class SimulatedCluster:
         if self.clock.calls:
             coming = min(coming, self.clock.calls[0].time)
         for process in self.processes:
-            if process.paused_at is None:
+            if process.paused_at is None and process.busy_until:
+                coming = min(coming, process.busy_until)
+            elif process.paused_at is None:
                 calls, behind_s = process.clock.calls, process.clock.behind_s
                 if calls and calls[0].time + behind_s < coming:
                     coming = calls[0].time + behind_s

@@ -139,6 +139,8 @@ class Network:
         self.answering: dict[int, dict[_Asking, None]] = {}
         """By boot id: the requests that a process has got and not answered."""
         self._closed: dict[int, float] = {}
+        self.busy_until: dict[Name, float] = {}
+        """What a node sends leaves when it has done its work."""
         self._ports: dict[Name, list[_Port]] = {}
         self._unplugged: set[tuple[Name, int]] = set()
         self._held: dict[int, list[Callable[[], None]]] = {}
@@ -262,6 +264,8 @@ class Network:
         held_up = self.faults.reorder and self.rng.random() < self.faults.reorder
         if held_up:
             delay += self.rng.uniform(0, REORDER_S)
+        if link[0] in self.busy_until:
+            delay += max(0.0, self.busy_until[link[0]] - self.clock.seconds())
         order = self._orders.get(link)
         if order is None:
             order = self._orders[link] = _Order()

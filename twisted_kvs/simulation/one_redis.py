@@ -21,13 +21,15 @@ STATES_MAX = 500_000
 """Limit for a search; each call without a reply may double its states."""
 NO_SUCH_KEY = "ERR no such key"
 """The only error that the model gives."""
+SUMS_FROM = 1_000_000
+"""Values that scripts make or copy lie above those that are written only once."""
 LUA = {
     "release": (
         "if redis.call('GET', KEYS[1]) == ARGV[1] then "
         "return redis.call('DEL', KEYS[1]) end return 0"
     ),
     "add": (
-        "local sum = (redis.call('GET', KEYS[1]) or 0) + 1 "
+        f"local sum = (redis.call('GET', KEYS[1]) or {SUMS_FROM}) + 1 "
         "redis.call('SET', KEYS[1], sum) return sum"
     ),
     "shift": (
@@ -35,8 +37,12 @@ LUA = {
         "if old then redis.call('SET', KEYS[2], old) end "
         "redis.call('SET', KEYS[1], ARGV[1]) return old"
     ),
+    "announce": (
+        "redis.call('SET', KEYS[1], ARGV[1]) "
+        "return redis.call('PUBLISH', ARGV[2], ARGV[1])"
+    ),
 }
-"""The scripts that the model knows; calls have the name in place of the source."""
+"""Calls have these names in place of the sources.  The model lacks ``announce``."""
 
 Words: TypeAlias = tuple[str, ...]
 Value: TypeAlias = bytes | frozenset[bytes]
@@ -142,8 +148,9 @@ class _Keys:
         if name == "release":
             return self.run(("DEL", key)) if old == arguments[1].encode() else 0
         if name == "add":
-            self._put(key, b"%d" % (int(old or 0) + 1), FOREVER)
-            return int(old or 0) + 1
+            total = int(old or SUMS_FROM) + 1
+            self._put(key, b"%d" % total, FOREVER)
+            return total
         assert name == "shift", f"no model of the script {name}"
         if old is not None:
             self._put(arguments[1], old, FOREVER)

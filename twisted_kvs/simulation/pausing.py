@@ -4,6 +4,7 @@ Virtual time, and the clock of a process, which can be suspended.
 Invariant: the clock of a process shows the common time.  Calls that became due while
 the process was suspended run when it is resumed: late, as after SIGSTOP and SIGCONT.
 Only after a pause of its virtual machine the clock is behind, and no call is late.
+Work takes a process ahead of the common time, and it is busy until that has caught up.
 """
 
 from __future__ import annotations
@@ -44,8 +45,9 @@ class SimulatedClock(Clock):
     def advance(self, amount: float) -> None:
         """Let time pass, and run the calls that are due then."""
         self.rightNow += amount
-        calls = self.calls
-        while calls and calls[0].time <= self.seconds():
+        # As in a reactor, what is scheduled after some work waits for the next turn.
+        calls, now = self.calls, self.seconds()
+        while calls and calls[0].time <= now:
             call = calls.pop(0)
             call.called = 1
             call.func(*call.args, **call.kw)
@@ -63,6 +65,9 @@ class ProcessClock(SimulatedClock):
 
     behind_s = 0.0
     """How long it has stood still."""
+    worked_s = 0.0
+    """The CPU time that its process has used."""
+    _busy_until = -math.inf
 
     def __init__(self, time: Clock) -> None:
         super().__init__()
@@ -88,7 +93,18 @@ class ProcessClock(SimulatedClock):
         return stood_s
 
     def seconds(self) -> float:
-        return float(self._time.rightNow) - self.behind_s
+        now = float(self._time.rightNow) - self.behind_s
+        return now if now >= self._busy_until else self._busy_until
+
+    def work(self, seconds: float) -> None:
+        """Let time pass for this process alone, within one turn."""
+        self.worked_s += seconds
+        self._busy_until = self.seconds() + seconds
+
+    @property
+    def lead_s(self) -> float:
+        """How long the process is still busy, by the common time."""
+        return self.seconds() - (float(self._time.rightNow) - self.behind_s)
 
     def next_at(self) -> float:
         """Return the common time of the next call; infinity if there is none."""
@@ -99,7 +115,7 @@ class ProcessClock(SimulatedClock):
 
     def run_out(self) -> None:
         """Run all calls of a dead process, each at its own time."""
-        self._time, self.behind_s = Clock(), 0.0
+        self._time, self.behind_s, self._busy_until = Clock(), 0.0, -math.inf
         ran = set()
         for _ in range(CALLS_MAX):
             # Some come again for ever, such as the check of a port's connections.

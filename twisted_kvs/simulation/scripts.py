@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
 
-from .one_redis import LIFE_S, NO_SUCH_KEY, QUERIES, RaceCall, Words
+from .one_redis import LIFE_S, NO_SUCH_KEY, QUERIES, SUMS_FROM, RaceCall, Words
 from .redis_client import RefusedCommand, encode_command
 
 READS = ("GET key", "TTL key", "MGET keys")
@@ -66,7 +66,7 @@ class Scripts:
         :param sets: whether the keys hold sets, and nothing else.
         """
         self._rng, self._keys, self._serial = rng, keys, serial
-        self._locks, self._sets = scripts and not sets, sets
+        self._scripts, self._sets = scripts and not sets, sets
         forms = SETS if sets else _COMMANDS + (SCRIPTS * 2 + ACROSS) * scripts
         self._forms = [one for one in forms if len(keys) > 1 or "both" not in one]
         # An even mixture would overwrite most renewals at once.
@@ -106,9 +106,9 @@ class Scripts:
                 pipelines.append([self.call(rng.choice(("WATCH key", "WATCH keys")))])
             if chance < 0.22:
                 pipelines.append([RaceCall(self._commands(rng.randint(1, 3)), True)])
-            elif chance > 0.85 and self._locks:
+            elif chance > 0.85 and self._scripts:
                 pipelines += self._lock()
-            elif chance > 0.75 and self._locks and len(self._keys) > 1:
+            elif chance > 0.75 and self._scripts and len(self._keys) > 1:
                 pipelines.append(self._flag())
             else:
                 size = rng.choice((1, 1, 1, 2, 4))
@@ -135,6 +135,9 @@ class Scripts:
         forms = self._rng.choices(self._forms, self._weights, k=count)
         return tuple(map(self._fill, forms))
 
+    def _value(self) -> str:
+        return str(self._serial() + SUMS_FROM * self._scripts)
+
     def _fill(self, form: str) -> Words:
         words: list[str] = []
         for word in form.split():
@@ -148,12 +151,12 @@ class Scripts:
                 case "member":
                     words.append(self._rng.choice("abcd"))
                 case "value":
-                    words.append(str(self._serial()))
+                    words.append(self._value())
                 case "life":
                     words.append(str(self._serial() * LIFE_S))
                 case "pairs":
                     for key in self._keys:
-                        words += key, str(self._serial())
+                        words += key, self._value()
                 case _:
                     words.append(word)
         return tuple(words)

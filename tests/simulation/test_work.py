@@ -1,0 +1,58 @@
+"""Simulated nodes run scripts in the real sandbox, and work takes them virtual time."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.simulation.cluster import SimulatedCluster
+from twisted_kvs.simulation.one_redis import LUA, SUMS_FROM
+from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.scene import Scene
+
+
+class WorkTests(SynchronousTestCase):
+    """Three replicas; the first one is the primary."""
+
+    def setUp(self) -> None:
+        scene = Scene(None, seed=0, nodes=3, k=3)
+        self.cluster: SimulatedCluster = scene.cluster
+        self.cluster.start(scene.names)
+        self.cluster.advance(2)
+        self.primary, self.second, self.third = self.cluster.processes
+        self.line = RedisLine(self.cluster, self.second.ports.redis)
+
+    def test_a_script_needs_no_process(self) -> None:
+        """It gets results and errors of commands, and uses no real time of its own."""
+        self.assertEqual(self.line.ask("EVAL", LUA["add"], 1, "n"), SUMS_FROM + 1)
+        self.assertEqual(self.line.ask("EVAL", LUA["add"], 1, "n"), SUMS_FROM + 2)
+        self.line.ask("SADD", "set", "member")
+        self.assertIn("WRONGTYPE", str(self.line.ask("EVAL", LUA["add"], 1, "set")))
+        self.assertEqual(self.primary.node.lua.spent_s, 0)
+
+    def test_a_limit_ends_a_script(self) -> None:
+        """Its writes are dropped, and the next script runs."""
+        self.line.ask("SET", "from", "old")
+        refused = self.line.ask("EVAL", LUA["shift"], 2, "from", "k" * 5000, "new")
+        self.assertIsInstance(refused, Exception)
+        moved = self.line.ask("EVAL", LUA["shift"], 2, "from", "to", "new")
+        self.assertEqual(moved, b"old")
+
+    def test_a_script_takes_its_time(self) -> None:
+        """The reply to a client of another node is so much later."""
+        began = self.cluster.clock.seconds()
+        self.assertEqual(self.line.ask("EVAL", LUA["add"], 1, "n", 200), SUMS_FROM + 1)
+        self.assertApproximates(self.cluster.clock.seconds() - began, 0.21, 0.01)
+        self.assertEqual(self.primary.node.runtime.cpu_s(), 0.2)
+
+    def test_a_busy_node_is_late_alone(self) -> None:
+        """Its timers and messages wait, while other nodes go on."""
+        fired: list[str] = []
+        for process in (self.primary, self.second):
+            process.clock.callLater(0.01, fired.append, process.name)
+        self.cluster.work(self.primary, 0.1)
+        self.line.send("GET", "key")
+        self.cluster.advance(0.09)
+        self.assertEqual((fired, self.line.received()), ([self.second.name], []))
+        self.cluster.advance(0.02)
+        self.assertEqual(fired, [self.second.name, self.primary.name])
+        self.assertEqual(self.line.received(), [None])
