@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from pathlib import Path
 
@@ -22,10 +23,13 @@ GREEN = "grün".encode()
 class ExportTests(SynchronousTestCase):
     """What ``kvs import`` finds in them."""
 
+    def setUp(self) -> None:
+        self.warnings: list[str] = []
+
     def read(self, content: bytes) -> tuple[dict[bytes, bytes], list[str]]:
         """Return the values, and what is left out."""
         self.assertTrue(is_export(in_utf_8(content)))
-        found = list(read_export("file", [content]))
+        found = list(read_export("file", [content], self.warnings.append))
         return (
             {x.name: from_stored(x.value) for x in found if isinstance(x, Moved)},
             [x.what for x in found if isinstance(x, LeftOut)],
@@ -53,6 +57,15 @@ class ExportTests(SynchronousTestCase):
         text = b'[{"LockIndex":0,"Key":"a/","Flags":0,"Value":null,"ModifyIndex":9}]'
         self.assertEqual(self.read(text), ({b"a/": b""}, []))
 
+    def test_written_by_a_script(self) -> None:
+        """As for Consul, flags may be missing, and base64 may have line breaks."""
+        value = bytes(range(256))
+        lines = base64.encodebytes(value).decode()
+        for text in (lines, lines.replace("\n", "\r\n")):
+            saved = json.dumps([{"key": "a/"}, {"key": "a/b", "value": text}]).encode()
+            self.assertEqual(self.read(saved), ({b"a/": b"", b"a/b": value}, []))
+            self.assertIn("values are base64", self.warnings.pop())
+
     def test_empty_stores(self) -> None:
         """Their exports are complete."""
         for text in (b"[]\n", b'{"header":{"revision":1}}\n'):
@@ -62,10 +75,12 @@ class ExportTests(SynchronousTestCase):
         """Nothing is imported, and the message says why."""
         for text, words in (
             (CONSUL[:-9], "no complete export of Consul"),
-            (CONSUL.replace("AP8=", "grün"), r"base64.*\[2\].value"),
+            (CONSUL.replace("AP8=", "grün"), "'app/größe' is not base64"),
+            ('[{"key": "colour", "value": "light green"}]', "not base64.*convert it"),
+            ('[{"key": "colour", "val": "green"}]', "it has no values"),
             (ETCD + ETCD, "no complete export of etcd"),
             (ETCD.replace('"count"', '"more":true,"count"'), "--limit"),
             ('{"header":{},"kvs":[{"key":"YQ=="}]}', "--keys-only"),
         ):
             with self.assertRaisesRegex(BadRequest, words):
-                read_export("file", [text.encode()])
+                read_export("file", [text.encode()], self.fail)

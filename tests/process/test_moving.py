@@ -7,6 +7,7 @@ import os
 import socket
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ from twisted_kvs.client import Client
 from .commands import CommandCase
 from .demo import free_port
 from .harness import MIB, clean_environment, free_names, wait_until
-from .redis_servers import REPLY_S, RedisServersCase
+from .redis_servers import REPLY_S, RedisServersCase, converse
 
 PROGRAM = os.environ.get("KVS_REDIS_SERVER", "redis-server")
 DATABASES = (0, 1, 15)
@@ -47,6 +48,11 @@ def content(host: str, port: int) -> dict[object, object]:
                 kind, ttl_s = client.type(key), client.ttl(key)
                 found[db, key] = kind, read[kind](key), ttl_s > 0 and ttl_s // 1000
     return found
+
+
+def is_cluster_up(at: tuple[str, int]) -> bool:
+    """Return whether a node of Redis Cluster knows a master for every slot."""
+    return b"state:ok" in converse(at, [["CLUSTER", "INFO"]])
 
 
 class MovingTests(CommandCase, RedisServersCase):
@@ -141,6 +147,57 @@ class MovingTests(CommandCase, RedisServersCase):
             self.assertIn(words, said)
         self.assertEqual(list(content(*self.ours)), [(0, b"kept")])
         self.assertEqual(self.kvs("import", f"{url}/1"), b"0 keys written\n")
+        self.assertEqual(self.said, "kvs: the source has no keys\n")
+
+    def test_full_redis_and_key_prefix(self) -> None:
+        """A user gets its keys, also at maxmemory; what is left out is summed up."""
+        self.begin()
+        user = "--user", "ann", "on", ">pw", "~ann:*", "+@read", "+info"
+        host, port = self.server(*user)
+        with connect(host, port) as client:
+            client.mset({f"bob:{n}": n for n in range(20)})
+            client.set("ann:1", "v", ex=5900)
+            client.config_set("maxmemory", 1)
+        url = f"redis://ann:pw@{host}:{port}"
+        said = self.fails(url, status=5).splitlines()
+        self.assertEqual(len(said), 7)
+        self.assertIn("left out 20 in all: this user may not read it", said[5])
+        self.assertEqual(content(*self.ours), {(0, b"ann:1"): (b"string", b"v", 5)})
+        self.assertEqual(self.fails("--verbose", url, status=5).count("'bob:"), 20)
+
+    def test_replica(self) -> None:
+        """It is refused until it has reached its master, and incomplete without it."""
+        self.begin()
+        master = self.server("--repl-diskless-sync-delay", "0")
+        replica = self.server("--replicaof", "127.0.0.1", str(free_port(1)))
+        url = "redis://{}:{}".format(*replica)
+        self.assertIn("has not reached its master", self.fails(url, status=2))
+        with connect(*master) as first, connect(*replica) as second:
+
+            def link_is(state: str) -> None:
+                wait_until(
+                    state, lambda: second.info()["master_link_status"] == state, REPLY_S
+                )
+
+            first.set("k", "v")
+            second.replicaof(*master)
+            link_is("up")
+            self.assertEqual(self.kvs("import", url), b"1 keys written\n")
+            first.shutdown(nosave=True)
+            link_is("down")
+        self.assertIn("the last writes of the master", self.fails(url, status=5))
+
+    def test_node_of_this_store(self) -> None:
+        """It is read like a Redis Cluster if it has groups."""
+        old, self.name = free_names(2)
+        [source] = self.prepare_nodes([old])
+        self.nodes[0].settings["KVS_GROUPS"] = "2"
+        [self.ours] = self.start_nodes([self.name])
+        self.environ = {"KVS_NODE": self.name}
+        lines = b'{"key": "a", "value": 1}\n{"key": "b", "db": 15, "value": 1}\n'
+        self.kvs("import", "--node", old, "-", text=lines)
+        self.kvs("import", "redis://{}:{}".format(*source))
+        self.assertEqual(list(content(*self.ours)), [(0, b"a"), (15, b"b")])
 
     def test_passwords_and_tls(self) -> None:
         """A user who may only read is enough; a refusal names its cause."""
@@ -152,7 +209,7 @@ class MovingTests(CommandCase, RedisServersCase):
             *("--tls-cert-file", files["KVS_TLS_CERT"], "--tls-auth-clients", "no"),
             *("--tls-key-file", files["KVS_TLS_KEY"]),
             *("--user", "ann", "on", ">a/b", "~*"),
-            *("+@read", "+select", "+info", "+multi", "+exec"),
+            *("+@read", "+select", "+info"),
         )
         with connect(host, plain, 1, password="secret") as client:
             client.set("k", "v")
@@ -168,12 +225,67 @@ class MovingTests(CommandCase, RedisServersCase):
         ):
             self.assertIn(words, self.fails(bad, status=status))
 
-    def test_cluster_node(self) -> None:
-        """It is refused, because it has only some keys."""
-        self.environ = {}
-        bus = "--cluster-port", str(free_port(1))
-        url = "redis://{}:{}".format(*self.server("--cluster-enabled", "yes", *bus))
-        self.assertIn("Redis Cluster", self.fails(url, status=2))
+    def test_client_certificate_and_other_name(self) -> None:
+        """Redis asks for one by default, and its own often lacks the host's name."""
+        self.begin()
+        files = write_certificate(Path(self.directory), trustme.CA(), "redis.example")
+        cert, key, ca = (files[f"KVS_TLS_{name}"] for name in ("CERT", "KEY", "CA"))
+        port = str(free_port(1))
+        host, plain = self.server(
+            *("--tls-port", port, "--tls-cert-file", cert),
+            *("--tls-key-file", key, "--tls-ca-cert-file", ca),
+        )
+        with connect(host, plain) as client:
+            client.set("k", "v")
+        url, trust = f"rediss://{host}:{port}", ("--redis-ca", ca, "--redis-any-name")
+        own = "--redis-cert", cert, "--redis-key", key
+        self.assertEqual(self.kvs("import", *trust, *own, url), b"1 keys written\n")
+        for options, status, words in (
+            (trust, 3, "client certificate"),
+            ((*trust[:2], *own), 3, "--redis-any-name"),
+            ((trust[2], *own), 2, "needs --redis-ca"),
+            ((*trust, *own[:2]), 2, "a certificate and its key"),
+        ):
+            self.assertIn(words, self.fails(*options, url, status=status))
+
+    def test_redis_cluster(self) -> None:
+        """One node is named, and the keys of all masters are copied."""
+        self.begin()
+        servers = {}
+        for number in range(2):
+            bus, file = str(free_port(1)), f"nodes-{number}.conf"
+            options = "--cluster-port", bus, "--cluster-config-file", file
+            servers[bus] = self.server("--cluster-enabled", "yes", *options)
+        one, two = servers.values()
+        url = "redis://{}:{}".format(*one)
+        with connect(*one) as first, connect(*two) as second:
+            first.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 8191)
+            self.assertIn("8192 slots", self.fails(url, status=2))
+            second.execute_command("CLUSTER", "ADDSLOTSRANGE", 8192, 16383)
+            first.execute_command("CLUSTER", "MEET", *two, bus)
+            for at in (one, two):
+                wait_until("the cluster is up", partial(is_cluster_up, at), REPLY_S)
+            # Each has keys of two slots.
+            for client, keys in ((first, "bc"), (second, "ad")):
+                for key in keys:
+                    client.set(key, key)
+        self.assertEqual(self.kvs("import", url), b"4 keys written\n")
+        with connect(*self.ours) as client:
+            self.assertEqual(client.mget(*"abcd"), [b"a", b"b", b"c", b"d"])
+
+    def test_pipe_that_ends_early(self) -> None:
+        """A command that has failed before it or halfway is no success."""
+        self.begin()
+        self.kvs("put", "k", "v")
+        whole = self.kvs("export")
+        for text, words in (
+            (b"", "is empty"),
+            (b"\xef\xbb\xbf\r\n", "is empty"),
+            (b"".join(whole.splitlines(keepends=True)[:2]), "before the backup did"),
+        ):
+            self.kvs("import", "-", text=text, status=2)
+            self.assertIn(words, self.said)
+        self.kvs("import", "-", text=whole)
 
     def test_consul_and_etcd(self) -> None:
         """From a file, or from a pipe."""

@@ -10,9 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli import redis_connection
 from twisted_kvs.cli.moving import Move, Moved
-from twisted_kvs.cli.redis_connection import RedisLink, parse_url
+from twisted_kvs.cli.redis_connection import RedisTls, parse_url
 from twisted_kvs.cli.redis_source import read_redis
-from twisted_kvs.core.errors import BadRequest, KVSError
+from twisted_kvs.core.errors import BadRequest
 
 
 def bulk(content: bytes) -> bytes:
@@ -20,31 +20,35 @@ def bulk(content: bytes) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(content), content)
 
 
+INFO = bulk(b"# Keyspace\r\ndb0:keys=2\r\n")
 UNTIL_VALUES = (
-    bulk(b"# Keyspace\r\ndb0:keys=2\r\n")
-    + b"+OK\r\n*2\r\n%b*2\r\n%b%b" % (bulk(b"0"), bulk(b"a"), bulk(b"b"))
-    + b"+set\r\n+string\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:2\r\n:1\r\n"
-    + b"+OK\r\n%b*4\r\n" % (b"+QUEUED\r\n" * 4)
+    INFO
+    + b"*2\r\n%b*2\r\n%b%b" % (bulk(b"0"), bulk(b"a"), bulk(b"b"))
+    + b"+set\r\n+string\r\n:2\r\n:1\r\n"
 )
-SET = b":-1\r\n*2\r\n%b%b" % (bulk(b"x"), bulk(b"y"))
-STRING = b":-1\r\n" + bulk(b"v")
+SET = b"*2\r\n%b%b:-1\r\n" % (bulk(b"x"), bulk(b"y"))
+STRING = bulk(b"v") + b":-1\r\n"
 
 
 class SourceTests(SynchronousTestCase):
     """A server sends these bytes, whatever it is asked."""
 
-    def run_with(self, replies: bytes, *, stalls: bool = False) -> tuple[int, str]:
+    def run_with(self, *connections: bytes, stalls: bool = False) -> tuple[int, str]:
         """Return how many keys would be written, and all messages."""
         listener = socket.create_server(("127.0.0.1", 0))
+        listener.settimeout(60)
         self.addCleanup(listener.close)
 
+        port = b"%d" % listener.getsockname()[1]
+
         def serve() -> None:
-            with listener.accept()[0] as client, contextlib.suppress(OSError):
-                client.sendall(replies)
-                if not stalls:
-                    client.shutdown(socket.SHUT_WR)
-                while client.recv(4096):
-                    pass
+            for replies in connections:
+                with listener.accept()[0] as client, contextlib.suppress(OSError):
+                    client.sendall(replies.replace(b"PORT", port))
+                    if not stalls:
+                        client.shutdown(socket.SHUT_WR)
+                    while client.recv(4096):
+                        pass
 
         server = Thread(target=serve)
         server.start()
@@ -52,11 +56,7 @@ class SourceTests(SynchronousTestCase):
         url = parse_url(f"redis://127.0.0.1:{listener.getsockname()[1]}")
         said: list[str] = []
         move = Move(said.append)
-        with contextlib.closing(RedisLink(url, ca=None)) as redis:
-            try:
-                lines = b"".join(map(b"".join, move.loads(read_redis(redis))))
-            except KVSError as error:
-                return 0, str(error)
+        lines = b"".join(map(b"".join, move.loads(read_redis(url, RedisTls()))))
         return len(lines.splitlines()), " ".join([*said, str(move.error or "")])
 
     def test_dies_anywhere(self) -> None:
@@ -81,14 +81,33 @@ class SourceTests(SynchronousTestCase):
 
     def test_changes_meanwhile(self) -> None:
         """A key that is gone is skipped; one of another type is named."""
-        gone = b":-2\r\n*0\r\n:-1\r\n-WRONGTYPE no\r\n"
-        said = "left out 'b' in database 0: WRONGTYPE no "
+        gone = SET.replace(b":-1", b":-2") + b"-WRONGTYPE no\r\n:-1\r\n"
+        said = "left out 'b' in database 0: its type has changed meanwhile "
         self.assertEqual(self.run_with(UNTIL_VALUES + gone), (0, said))
+
+    def test_refusal_of_all_keys(self) -> None:
+        """It ends the import, where one of a single key does not."""
+        said = self.run_with(UNTIL_VALUES + b"-BUSY Redis is busy\r\n")[1]
+        self.assertIn("refuses SMEMBERS: BUSY", said)
+
+    def test_keys_not_counted_yet(self) -> None:
+        """A node of this store is asked for all databases, whatever its INFO says."""
+        info = bulk(b"server_name:twisted-kvs\r\n# Keyspace\r\n")
+        empty = b"*2\r\n%b*0\r\n+OK\r\n" % bulk(b"0")
+        last = UNTIL_VALUES.removeprefix(INFO) + SET + STRING
+        self.assertEqual(self.run_with(info + empty * 15 + last), (2, ""))
+
+    def test_slots_move(self) -> None:
+        """A key may have gone to a master that was read before."""
+        info = bulk(b"cluster_enabled:1\r\n# Keyspace\r\n")
+        slots = b"*1\r\n*3\r\n:0\r\n:16383\r\n*2\r\n$0\r\n\r\n:%b\r\n"
+        said = self.run_with(info + slots % b"PORT", info + slots % b"1")[1]
+        self.assertIn("have moved; import again", said)
 
     def test_huge_reply(self) -> None:
         """It is not kept, and the next key follows."""
         self.patch(redis_connection, "REPLY_BYTES_MAX", 1000)
-        huge = b":-1\r\n*2\r\n%b%b" % (bulk(b"x" * 200_000), bulk(b"y"))
+        huge = b"*2\r\n%b%b:-1\r\n" % (bulk(b"x" * 200_000), bulk(b"y"))
         written, said = self.run_with(UNTIL_VALUES + huge + STRING)
         self.assertEqual(written, 1)
         self.assertIn("'a' in database 0: the value has more than", said)
@@ -100,11 +119,10 @@ class SourceTests(SynchronousTestCase):
             (b"J\0\0\0\x0a8.0.36", "is no Redis"),
             (b"+OK POP3 ready\r\n", "is no Redis"),
             (b"*1\r\n" * 5000, "is no Redis"),
-            (bulk(b"cluster_enabled:1"), "Redis Cluster"),
             (bulk(b"redis_mode:sentinel"), "is a Sentinel"),
             (bulk(b"loading:1"), "is loading"),
             (bulk(b"master_1_sync_in_progress:1"), "is loading"),
-            (bulk(b"# Keyspace\ndb0:keys=1") + b"+OK\r\n:1\r\n", "not answer as Redis"),
+            (bulk(b"# Keyspace\ndb0:keys=1") + b":1\r\n", "not answer as Redis"),
         ):
             self.assertIn(words, self.run_with(replies, stalls=True)[1])
 
@@ -112,9 +130,17 @@ class SourceTests(SynchronousTestCase):
         """They are those of redis-cli; no error shows the password."""
         self.assertEqual(
             parse_url("rediss://ann:a%2Fb@[::1]:7/3"),
-            ("::1", 7, True, [b"ann", b"a/b"], 3),
+            ("::1", 7, True, (b"ann", b"a/b"), 3),
         )
-        self.assertEqual(parse_url("redis://:pw@h/"), ("h", 6379, False, [b"pw"], None))
-        for bad in ("redis://:secret/x@h", "redis://", "http://h", "redis://h/?db=1"):
+        self.assertEqual(
+            parse_url("redis://:pw@h/"), ("h", 6379, False, (b"pw",), None)
+        )
+        for bad in (
+            "redis://:secret/x@h",
+            "redis://",
+            "http://h",
+            "redis://a?secret@h",
+        ):
             error = self.assertRaises(BadRequest, parse_url, bad)
             self.assertNotIn("secret", str(error))
+        self.assertIn("has a query", str(error))

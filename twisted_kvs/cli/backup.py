@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from io import BufferedReader
-from itertools import chain
-from typing import TypeAlias, cast
+from itertools import chain, islice
+from typing import Any, TypeAlias, cast
 
 import click
 
@@ -23,8 +23,10 @@ from .asking import Incomplete, asks
 from .backup_files import (
     PIECE_BYTES,
     Backup,
+    begins_backup,
     choose,
     content_of,
+    has_live_checkpoint,
     head_of,
     in_utf_8,
     pieces_of,
@@ -36,11 +38,13 @@ from .foreign_exports import read_export
 from .foreign_files import HEAD_BYTES, describe, is_export
 from .moving import Move, Outcome
 from .progress import Progress
-from .redis_connection import RedisLink, parse_url
+from .redis_connection import RedisTls, parse_url
 from .redis_format import as_commands
 from .redis_source import read_redis
 from .terminal import echo, is_terminal
 
+CHECKPOINT_BYTES_MAX = 2**20
+"""So much of an unfinished line is kept, since it may be the checkpoint."""
 _Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
 
 
@@ -135,19 +139,39 @@ def export(
 @click.command("import")
 @click.argument("files", metavar="FILE...|URL", nargs=-1, required=True)
 @click.option("--keep", is_flag=True, help="Leave keys alone that have a value.")
+@click.option("--verbose", is_flag=True, help="Name every key that is left out.")
 @click.option(
     "--redis-ca",
     metavar="FILE",
     type=click.Path(exists=True, dir_okay=False),
     help="Certificates to trust for rediss:// instead of the system's.",
 )
+@click.option(
+    "--redis-any-name",
+    is_flag=True,
+    help="Accept a certificate from --redis-ca that does not name the host.",
+)
+@click.option(
+    "--redis-cert",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False),
+    help="A client certificate for rediss://.",
+)
+@click.option(
+    "--redis-key",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False),
+    help="Its key, if that is not in the same file.",
+)
 @asks
 def import_(
     client: Client,
     files: Sequence[str],
+    *,
     keep: bool,
-    redis_ca: str | None,
+    verbose: bool,
     as_json: bool,
+    **redis: Any,
 ) -> None:
     """
     Write what is in backups, or in another store.
@@ -160,7 +184,7 @@ def import_(
     kvs watch --json | kvs import --node HOST:PORT -
 
     FILE may also be the JSON of "consul kv export" or "etcdctl get -w json".  A URL
-    names a running Redis, Valkey or KeyDB:
+    names a running Redis, Valkey or KeyDB, or any node of a Redis Cluster:
     redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS.
     """
     # Not over lines that are being typed.
@@ -172,23 +196,23 @@ def import_(
             counted = progress.counted(pieces, total)
             return backup.load(client, counted, only_new=keep, warn=progress.warn)
 
-    move = partial(_move, load, warn=progress.warn, as_json=as_json)
+    move = partial(_move, load, Move(progress.warn, names_all=verbose), as_json=as_json)
     first, is_url = files[0], any("://" in source for source in files)
     if len(files) > 1 and (is_url or "-" in files):
         raise click.UsageError("standard input or a URL cannot be combined with files")
     if is_url:
-        with closing(RedisLink(parse_url(first), ca=redis_ca)) as redis:
-            move(read_redis(redis))
+        url = parse_url(first)
+        move(read_redis(url, _tls_options(redis, is_used=url.tls)))
     elif first == "-":
         pieces = arriving(cast(BufferedReader, sys.stdin.buffer))
         head = _first_lines(pieces)
         pieces = chain([head], pieces)
         if is_export(in_utf_8(head)):
-            move(read_export("standard input", pieces))
+            move(read_export("standard input", pieces, progress.warn))
         else:
-            _print(_restore(load, pieces, head=head), as_json=as_json)
+            _print(_restore_input(load, head, pieces), as_json=as_json)
     elif len(files) == 1 and is_export(head_of(_file(first))):
-        move(read_export(first, content_of(first)))
+        move(read_export(first, content_of(first), progress.warn))
     else:
         backups = choose([read_backup(_file(path)) for path in files])
         if not backups[0].lines_before:
@@ -198,10 +222,47 @@ def import_(
         _print(loaded, as_json=as_json)
 
 
+def _tls_options(options: dict[str, Any], *, is_used: bool) -> RedisTls:
+    """Return the options that begin with ``--redis``; raise if they do not fit."""
+    tls = RedisTls(**{name.removeprefix("redis_"): x for name, x in options.items()})
+    if tls.any_name and not tls.ca:
+        # Anyone can get a certificate for some name from a public CA.
+        raise click.UsageError("--redis-any-name needs --redis-ca")
+    if tls.key and not tls.cert:
+        raise click.UsageError("--redis-key needs --redis-cert")
+    if (tls.cert or tls.any_name) and not is_used:
+        raise click.UsageError("the options for TLS need a URL with rediss://")
+    return tls
+
+
 def _file(path: str) -> str:
     """Return a path; raise a usage error unless it names a file that can be read."""
     click.Path(exists=True, dir_okay=False)(path, ctx=click.get_current_context())
     return path
+
+
+def _restore_input(load: _Load, head: bytes, pieces: Iterable[bytes]) -> Loaded:
+    """Load standard input; a shell does not report that its writer has failed."""
+    if not in_utf_8(head).decode(errors="replace").strip("\ufeff \t\r\n"):
+        raise BadRequest("standard input is empty; has the command before it failed?")
+    lacks_end = begins_backup(head)
+
+    def watched() -> Iterator[bytes]:
+        nonlocal lacks_end
+        text = b""
+        for piece in pieces:
+            if lacks_end:
+                text = text.rpartition(b"\n")[2][-CHECKPOINT_BYTES_MAX:] + piece
+                lacks_end = not has_live_checkpoint(text)
+            yield piece
+
+    loaded = _restore(load, watched(), head=head)
+    if lacks_end:
+        raise BadRequest(
+            f"standard input has ended before the backup did; {loaded.written} keys "
+            "were written or deleted"
+        )
+    return loaded
 
 
 def _restore(
@@ -227,14 +288,13 @@ def _restore(
 
 
 def _move(
-    load: _Load,
-    outcomes: Iterable[Outcome],
-    *,
-    warn: Callable[[str], None],
-    as_json: bool,
+    load: _Load, move: Move, outcomes: Iterable[Outcome], *, as_json: bool
 ) -> None:
     """Load the keys of another store."""
-    move, written = Move(warn), 0
+    written = 0
+    # So the errors of a source that refuses come before any of the cluster.
+    outcomes = iter(outcomes)
+    outcomes = chain(list(islice(outcomes, 1)), outcomes)
     try:
         for pieces in move.loads(outcomes):
             written += load(pieces).written
@@ -242,6 +302,7 @@ def _move(
         if error.at is None and not written:
             raise
         raise type(error)(f"the import has ended early: {_reason(error)}") from None
+    move.sum_up()
     if move.error:
         raise type(move.error)(
             f"{move.error}; the import has ended after {written} keys"

@@ -12,6 +12,7 @@ import gzip
 import json
 import re
 import zlib
+from codecs import BOM_UTF8
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from io import BufferedReader, TextIOWrapper
@@ -65,6 +66,19 @@ def read_backup(path: str) -> Backup:
     """
     with _unpacking(path):
         return _examine(path)
+
+
+def begins_backup(head: bytes) -> bool:
+    """Return whether a text begins as ``kvs export`` and ``kvs watch --json`` do."""
+    first = head.removeprefix(BOM_UTF8).lstrip().partition(b"\n")[0]
+    checkpoint, _ = _checkpoint(first)
+    return bool(_RESET.fullmatch(first) or checkpoint)
+
+
+def has_live_checkpoint(text: bytes) -> bool:
+    """Return whether a part of a backup has the line that makes it complete."""
+    lines = text.splitlines() if _LOOKS_LIVE.search(text) else []
+    return any(_checkpoint(line)[1] for line in lines)
 
 
 def content_of(path: str) -> Iterator[bytes]:
@@ -180,7 +194,7 @@ def _checkpoint(line: bytes) -> tuple[str, bool]:
         fields = json.loads(line)
         if fields["type"] == "checkpoint":
             return str(fields["checkpoint"]), fields["live"] is True
-    except (ValueError, KeyError, TypeError):
+    except (ValueError, KeyError, TypeError, RecursionError):
         pass
     return "", False
 

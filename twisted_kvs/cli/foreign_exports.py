@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import re
+from base64 import b64decode
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -11,6 +13,7 @@ from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
 
 from .backup_files import encoding_of
+from .foreign_files import EXPECTED
 from .moving import LeftOut, Moved, Outcome
 
 FILE_BYTES_MAX = 2**30
@@ -21,8 +24,8 @@ _T = TypeVar("_T")
 
 class _ConsulKey(msgspec.Struct):
     key: str
-    value: bytes | None
-    flags: int
+    value: str | None = None
+    flags: int | None = None
     namespace: str = ""
     partition: str = ""
 
@@ -31,8 +34,8 @@ class _ConsulAnswer(_ConsulKey, rename="pascal"):
     """The same as ``GET /v1/kv/?recurse`` of Consul has it."""
 
     key: str
-    value: bytes | None
-    flags: int
+    value: str | None = None
+    flags: int | None = None
 
 
 class _EtcdKey(msgspec.Struct):
@@ -49,7 +52,9 @@ class _EtcdAnswer(msgspec.Struct):
     more: bool = False
 
 
-def read_export(name: str, pieces: Iterable[bytes]) -> Iterator[Outcome]:
+def read_export(
+    name: str, pieces: Iterable[bytes], warn: Callable[[str], object]
+) -> Iterator[Outcome]:
     """
     Check a whole export, and return an iterator over its keys.
 
@@ -73,8 +78,16 @@ def read_export(name: str, pieces: Iterable[bytes]) -> Iterator[Outcome]:
         ) from None
     if text.startswith("{"):
         return _of_etcd(name, _decode(name, "etcd", text, _EtcdAnswer))
-    keys = list[_ConsulAnswer] if '"Flags":' in text[:4096] else list[_ConsulKey]
-    return _of_consul(_decode(name, "Consul", text, keys))
+    is_answer = re.search(r'"Key"\s*:', text[:4096])
+    form = list[_ConsulAnswer] if is_answer else list[_ConsulKey]
+    keys = _decode(name, "Consul", text, form)
+    values = _consul_values(name, keys)
+    # Scripts that write such files for Consul leave the flags out.
+    if keys and all(one.flags is None for one in keys):
+        if not any(values):
+            raise BadRequest(f"{name} is no export of Consul: it has no values")
+        warn(f"{name} is taken for an export of Consul, whose values are base64")
+    return _of_consul(keys, values)
 
 
 def _decode(name: str, store: str, text: str, form: type[_T]) -> _T:
@@ -84,15 +97,31 @@ def _decode(name: str, store: str, text: str, form: type[_T]) -> _T:
         raise BadRequest(f"{name} is no complete export of {store}: {error}") from None
 
 
-def _of_consul(keys: Iterable[_ConsulKey]) -> Iterator[Outcome]:
+def _consul_values(name: str, keys: Sequence[_ConsulKey]) -> list[bytes]:
+    values = []
     for one in keys:
+        try:
+            # The program base64 breaks its lines, and Consul reads that.
+            values.append(
+                b64decode(re.sub("[\r\n]", "", one.value or ""), validate=True)
+            )
+        except ValueError:
+            raise BadRequest(
+                f"{name} is no export of Consul: the value of {one.key[:200]!r} is not "
+                f"base64; {EXPECTED}"
+            ) from None
+    return values
+
+
+def _of_consul(keys: Sequence[_ConsulKey], values: list[bytes]) -> Iterator[Outcome]:
+    for one, value in zip(keys, values, strict=True):
         name = one.key.encode()
         if {one.namespace, one.partition} - {"", "default"}:
             yield LeftOut.key(0, name, "it is in a namespace or partition of its own")
             continue
         if one.flags:
             yield LeftOut(f"the flags of {one.key!r}", f"they are {one.flags}", 0)
-        yield _moved(name, one.value)
+        yield _moved(name, value)
 
 
 def _of_etcd(name: str, answer: _EtcdAnswer) -> Iterator[Outcome]:

@@ -23,7 +23,7 @@ _PACKED = (
     (rb".{257}ustar", "tar"),
 )
 _EXPORT = re.compile(
-    rb'\{\s*"(header|count|kvs)"\s*:|\[\s*(\]\s*\Z|\{.*"(?i:flags)"\s*:)', re.DOTALL
+    rb'\{\s*"(header|count|kvs)"\s*:|\[\s*(\]\s*\Z|\{.*"(?i:flags|key)"\s*:)', re.DOTALL
 )
 _START_REDIS = "start a Redis with it, and run: kvs import redis://HOST"
 _OF_STORES = (

@@ -6,6 +6,8 @@ Invariant: a key is one line, so it is written completely or not at all.
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import NamedTuple, TypeAlias
@@ -19,6 +21,8 @@ from twisted_kvs.web.bodies import KeyLine, state_of, to_json
 
 from .backup_files import PIECE_BYTES
 
+NAMED_MAX = 5
+"""So many things are named that are left out for one reason; the rest is counted."""
 _SHOWN_BYTES = 200
 """Of a name that is too long."""
 _OUTCOMES_MAX = 500
@@ -60,14 +64,32 @@ Outcome: TypeAlias = Moved | LeftOut
 class Move:
     """One import; its attributes are complete when ``loads`` has ended."""
 
-    def __init__(self, warn: Callable[[str], object]) -> None:
+    def __init__(
+        self, warn: Callable[[str], object], *, names_all: bool = False
+    ) -> None:
+        """:param names_all: whether more than ``NAMED_MAX`` are named for a reason."""
         self._warn = warn
-        self.complete = True
-        """Whether nothing was left out."""
+        self._names_all = names_all
+        self._reasons: Counter[str] = Counter()
+        self._has_found = False
         self.left_out = 0
         """Keys."""
         self.error: KVSError | None = None
         """Why the source has ended early."""
+
+    @property
+    def complete(self) -> bool:
+        """Whether nothing was left out."""
+        return not self._reasons
+
+    def sum_up(self) -> None:
+        """Say how much was left out for each reason, if not all of it was named."""
+        for why, count in self._reasons.most_common():
+            if count > NAMED_MAX:
+                rest = "" if self._names_all else "; --verbose names all"
+                self._warn(f"left out {count} in all: {why}{rest}")
+        if not (self._has_found or self.error):
+            self._warn("the source has no keys")
 
     def loads(self, outcomes: Iterable[Outcome]) -> Iterator[Iterable[bytes]]:
         """
@@ -92,6 +114,7 @@ class Move:
         yield bytes(piece)
 
     def _line(self, outcome: Outcome) -> bytes:
+        self._has_found = True
         if isinstance(outcome, Moved):
             database, name, value, expires = outcome
             try:
@@ -101,7 +124,10 @@ class Move:
             # With an ETag, as in a backup: KVS_VALUE_BYTES_MAX does not end the load.
             entry = Entry(key, value, min(expires, COUNTER_MAX), "moved")
             return to_json(state_of(entry, KeyLine))
-        self._warn(f"left out {outcome.what}: {outcome.why}")
-        self.complete = False
+        # Values that are too large have one reason, whatever their sizes.
+        why = re.sub("(?<=has )[0-9]+|(?<=they are )[0-9]+", "N", outcome.why)
+        self._reasons[why] += 1
+        if self._names_all or self._reasons[why] <= NAMED_MAX:
+            self._warn(f"left out {outcome.what}: {outcome.why}")
         self.left_out += outcome.keys
         return b""

@@ -14,11 +14,14 @@ import socket
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from io import BufferedReader
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from urllib.parse import unquote_to_bytes, urlsplit
 
-from twisted_kvs.client.pool import reason
+from twisted_kvs.client.pool import OTHER_NAME, UNTRUSTED, reason
 from twisted_kvs.core.errors import BadRequest, TooLarge, Unanswered
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
 
 SILENT_S = 5.0
 """Redis itself calls a script busy after this time."""
@@ -27,8 +30,15 @@ REPLY_BYTES_MAX = 32 * 2**20
 _ITEM_BYTES = 50
 """About what an item of a reply takes in memory, beside its content."""
 _LINE_BYTES_MAX = _PIECE_BYTES = 2**16
-_DEPTH_MAX = 2
+_DEPTH_MAX = 4
+"""The reply to ``CLUSTER SLOTS`` is nested so deeply."""
 _FORM = "expected redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://"
+_TLS_ADVICE = {
+    UNTRUSTED: "name its CA with --redis-ca",
+    OTHER_NAME: "use a name in its certificate, or --redis-ca with --redis-any-name",
+    "alert": "it needs a client certificate that it trusts: --redis-cert, --redis-key",
+}
+"""By a part of the message."""
 
 
 class Refusal(NamedTuple):
@@ -69,7 +79,13 @@ def parse_url(text: str) -> RedisUrl:
     except ValueError:
         host = ""
     path = host and re.fullmatch("/?|/([0-9]{1,9})", url.path)
-    if not path or url.query or url.fragment or not re.match("rediss?$", url.scheme):
+    if path and url.query:
+        # Not its text, which may be a part of the password.
+        raise BadRequest(
+            "the URL has a query, which is not read; for TLS, see the options of: kvs "
+            "import --help; in a password, write ? as %3F"
+        )
+    if not path or url.fragment or not re.match("rediss?$", url.scheme):
         raise BadRequest(
             f"the URL is invalid, {_FORM}; in a password, write / ? # % as %2F %3F %23 "
             "%25"
@@ -79,9 +95,41 @@ def parse_url(text: str) -> RedisUrl:
         for part in (url.username, url.password)
     )
     password = password or os.environb.get(b"REDISCLI_AUTH", b"")
-    credentials = [word for word in (user, password) if word]
+    credentials = tuple(filter(None, (user, password)))
     database = int(path[1]) if path[1] else None
     return RedisUrl(host, port, url.scheme == "rediss", credentials, database)
+
+
+class RedisTls(NamedTuple):
+    """The options for ``rediss://``."""
+
+    ca: str | None = None
+    """A file with certificates to trust; None: those of the system."""
+    cert: str | None = None
+    key: str | None = None
+    """Files of the client; ``cert`` may have the key, too."""
+    any_name: bool = False
+    """Whether the server's certificate need not name its host."""
+
+    def context(self) -> SSLContext:
+        """:raises BadRequest: if a file cannot be used."""
+        from twisted_kvs.client.tls import trust
+
+        try:
+            context = trust(self.ca, shared=False)
+        except OSError as error:
+            raise BadRequest(f"--redis-ca: {error}") from None
+        context.check_hostname = not self.any_name
+        try:
+            if self.cert:
+                # Without a password, OpenSSL would ask for one on the terminal.
+                context.load_cert_chain(self.cert, self.key, password="")
+        except OSError:
+            raise BadRequest(
+                "--redis-cert and --redis-key: expected a certificate and its key, as "
+                "PEM and not encrypted"
+            ) from None
+        return context
 
 
 def encode_command(words: Words) -> bytes:
@@ -93,19 +141,17 @@ def encode_command(words: Words) -> bytes:
 class RedisLink:
     """All methods raise ``Unanswered`` if the server fails, or is no Redis."""
 
-    def __init__(self, url: RedisUrl, *, ca: str | None) -> None:
-        """:param ca: a file with certificates to trust; None: those of the system."""
+    def __init__(self, url: RedisUrl, tls: RedisTls) -> None:
+        """Connect; ``tls`` matters only for ``rediss://``."""
+        context = tls.context() if url.tls else None
         self.url = url
         self._answered = False
         self._room = 0
         """How many more bytes of the reply that is being read are kept."""
         with self._failing():
             self._socket = socket.create_connection((url.host, url.port), SILENT_S)
-            if url.tls:
-                from twisted_kvs.client.tls import trust
-
+            if context:
                 with self._socket as plain:
-                    context = trust(ca)
                     self._socket = context.wrap_socket(plain, server_hostname=url.host)
         self._replies = BufferedReader(self._socket.makefile("rb", 0), _PIECE_BYTES)
 
@@ -113,29 +159,20 @@ class RedisLink:
         self._replies.close()
         self._socket.close()
 
-    def ask(self, commands: Sequence[Words]) -> list[Reply]:
+    def ask(self, *words: bytes) -> Reply:
         """
-        Send commands at once, and return their replies, which must be short.
+        Send a command, and return its reply, which must be short.
 
-        :raises BadRequest: if the server refuses one.
+        :raises BadRequest: if the server refuses it.
         """
+        [reply] = self.pipeline([words])
+        if isinstance(reply, Refusal):
+            raise self.refused(words[0], reply)
+        return reply
+
+    def pipeline(self, commands: Sequence[Words]) -> Iterator[Reply]:
+        """Send commands at once, and yield each reply when it has arrived."""
         self._send(commands)
-        return [self._accepted(words) for words in commands]
-
-    def ask_together(self, commands: Sequence[Words]) -> Iterator[Reply]:
-        """
-        Run commands as a transaction, and yield each reply when it has arrived.
-
-        :raises BadRequest: if the server refuses to run one.
-        """
-        queued = [[b"MULTI"], *commands]
-        self._send([*queued, [b"EXEC"]])
-        for words in queued:
-            self._accepted(words)
-        with self._failing():
-            head = self._line()
-        if head != b"*%d" % len(commands):
-            raise self._refused(b"EXEC", head[1:].decode(errors="replace"))
         for _ in commands:
             yield self._reply()
 
@@ -143,15 +180,10 @@ class RedisLink:
         with self._failing():
             self._socket.sendall(b"".join(map(encode_command, commands)))
 
-    def _accepted(self, words: Words) -> Reply:
-        reply = self._reply()
-        if isinstance(reply, Refusal):
-            raise self._refused(words[0], reply.message)
-        return reply
-
-    def _refused(self, command: bytes, message: str) -> BadRequest:
+    def refused(self, command: bytes, refusal: Refusal) -> BadRequest:
+        """Return the error for a command that the server has refused."""
         # An error about an unknown command repeats its arguments.
-        message = message.partition(", with args")[0]
+        message = refusal.message.partition(", with args")[0]
         if message.startswith("NOAUTH"):
             message = "it needs a password, in the URL or in REDISCLI_AUTH"
         return BadRequest(f"Redis at {self.url} refuses {command.decode()}: {message}")
@@ -215,11 +247,15 @@ class RedisLink:
         except (EOFError, ConnectionResetError, BrokenPipeError):
             raise self._failed("has closed the connection") from None
         except OSError as error:
-            raise Unanswered(f"Redis at {self.url}: {reason(error)}") from None
+            why = reason(error)
+            if "EOF" in why:
+                raise self._failed("has closed the connection") from None
+            advice = "".join(f"; {y}" for x, y in _TLS_ADVICE.items() if x in why)
+            raise Unanswered(f"Redis at {self.url}: {why}{advice}") from None
         except ValueError:
             raise Unanswered(f"{self.url} answers, but is no Redis") from None
 
     def _failed(self, what: str) -> Unanswered:
-        other = "redis" if self.url.tls else "rediss"
-        hint = "" if self._answered else f"; is it a Redis, or does it need {other}://?"
+        other = "a client certificate, or redis://" if self.url.tls else "rediss://"
+        hint = "" if self._answered else f"; is it a Redis, or does it need {other}?"
         return Unanswered(f"Redis at {self.url} {what}{hint}")

@@ -13,14 +13,15 @@ from twisted_kvs.core.text import repaired_pem
 from .pool import NO_CA
 
 
-def trust(ca: str | None) -> ssl.SSLContext:
+def trust(ca: str | None, *, shared: bool = True) -> ssl.SSLContext:
     """
     Return a context that trusts the certificates in a file; None: those of the system.
 
+    :param shared: False: a new one, which the caller may change.
     :raises OSError: if the file cannot be read, or has no certificate.
     """
     try:
-        return _trust(ca, modified_ns(ca))
+        return (_trust if shared else _trust.__wrapped__)(ca, modified_ns(ca))
     except OSError as error:
         why = "no certificate" if isinstance(error, ssl.SSLError) else error.strerror
         raise OSError(f"{NO_CA} {ca}: {why}") from None
