@@ -30,7 +30,7 @@ STEPS = (
     Mutation(
         "R30",
         "a step does not see the earlier ones of its request",
-        (("Keyspace(stock, edits, step.token)", "Keyspace(stock, {}, step.token)"),),
+        (("Keyspace(stock, edits, ", "Keyspace(stock, {}, "),),
     ),
     Mutation(
         "R30",

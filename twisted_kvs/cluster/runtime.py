@@ -14,6 +14,8 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 
+from .turn_budget import TurnBudget
+
 
 class Moment(NamedTuple):
     """
@@ -60,10 +62,13 @@ class Runtime:
     sends that signs with another of the cluster's secrets."""
     now: Callable[[], float] = field(init=False)
     """Returns monotonic seconds."""
+    turn: TurnBudget = field(init=False)
+    """The time for commands in each turn of the reactor."""
 
     def __post_init__(self) -> None:
         """Every request asks for the time, so this is the clock's own method."""
         object.__setattr__(self, "now", self.clock.seconds)
+        object.__setattr__(self, "turn", TurnBudget(self.clock))
 
     def moment(self, ago_s: float = 0.0) -> Moment:
         """Return the present moment, or an earlier one."""

@@ -35,19 +35,26 @@ from twisted_kvs.core.requests import STEP_WRITES_MAX
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 
-from .args import Quota
+from .args import QUOTA_BYTES, Quota
 from .channel_names import check_speaker
 from .replies import RedisError, Reply
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 EXAMINED_MAX = 5000
 """Limit for the keys that one listing of a script goes through."""
+REPLACED_BYTES_MAX = 8 * 2**20
+"""A divisible step that replaces or deletes more runs in parts.  To remove so many
+members of sorted sets takes about 0.1 s."""
 _ABSENT = "-"
 """Begins the mark of a key without a value."""
 _UNPACKED_SHARE = 4
 """To decode or encode so many items takes as long as to visit one."""
 _COUNTED_VISITS = 12
 """To overwrite an item that was counted takes so many more."""
+
+
+class MustDivide(Exception):
+    """The values of a divisible step are too large for one turn of the reactor."""
 
 
 class Held(NamedTuple):
@@ -125,9 +132,18 @@ class Keyspace:
     """The keys as one step sees them: with its own edits and earlier ones."""
 
     def __init__(
-        self, stock: Stock, earlier: Mapping[str, Edit], token: AccessToken | None
+        self,
+        stock: Stock,
+        earlier: Mapping[str, Edit],
+        token: AccessToken | None,
+        *,
+        divisible: bool = False,
     ) -> None:
-        """:param token: says which keys the client may use; None: all."""
+        """
+        :param token: says which keys the client may use; None: all.
+        :param divisible: whether to raise ``MustDivide`` for large values.
+        """
+        self._divisible = divisible
         self._stock, self._earlier, self._token = stock, earlier, token
         self.wall_us, self.rng = stock.wall_us, stock.rng
         self._edits: dict[str, Edit] = {}
@@ -421,6 +437,12 @@ class Keyspace:
             for version in chain:
                 size += len(version.value or b"")
             self.stored_bytes += size
+            if self._divisible:
+                only_reads = self._stock.editor is None
+                if self.stored_bytes > (
+                    QUOTA_BYTES if only_reads else REPLACED_BYTES_MAX
+                ):
+                    raise MustDivide
         return size
 
     def _chain(self, key: str) -> Antichain:

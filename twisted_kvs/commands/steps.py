@@ -6,7 +6,7 @@ The caller mints what they have written in the same turn, so no step runs twice.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
@@ -16,7 +16,7 @@ from twisted_kvs.core.requests import WRITES_MAX, Needs, Step
 
 from .args import VISITS_MAX, Args
 from .command import RedisCall
-from .keyspace import Edit, Keyspace, Stock
+from .keyspace import Edit, Keyspace, MustDivide, Stock
 from .replies import RedisError, Reply, pack_reply
 from .table import KEY_COMMANDS, UNNAMED
 
@@ -24,8 +24,8 @@ WORK_BYTES_MAX = 4 * 2**20
 """When steps have read and replied so much, the rest of their request does not run."""
 _VISIT_BYTES = 4 * WORK_BYTES_MAX // VISITS_MAX
 """A quarter of the work that one step may do ends a request, too."""
-_SCRIPTS_S = 0.01
-"""So does this much time in scripts."""
+DIVIDE = 0
+"""The outcome of a step that its client's node must run in parts."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
@@ -44,11 +44,16 @@ class StepPlan(Struct, frozen=True):
 
 
 def plan(
-    calls: Sequence[RedisCall], watched: Mapping[str, str], token: AccessToken | None
+    calls: Sequence[RedisCall],
+    watched: Mapping[str, str],
+    token: AccessToken | None,
+    *,
+    divisible: bool = False,
 ) -> StepPlan:
     """
     Return the step for commands that use keys.
 
+    :param divisible: whether the caller can run its one command key by key.
     :raises KVSError: if this store cannot have one of the keys, or the client may not.
     """
     keys, needs = list(watched), {Needs.READS} if watched else set()
@@ -65,27 +70,30 @@ def plan(
         need = needs.pop()
     else:
         need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
-    return StepPlan(Step(commands, limit, dict(watched), token), keys, need, others)
+    divisible = divisible and len(keys) > 1
+    step = Step(commands, limit, dict(watched), token, divisible=divisible)
+    return StepPlan(step, keys, need, others)
 
 
 def run_steps(
-    steps: Iterable[Step], stock: Stock
+    steps: Iterable[Step], stock: Stock, goes_on: Callable[[], bool]
 ) -> tuple[list[bytes], dict[str, Edit]]:
     """
     Run steps in their order, at least the first one.
 
+    :param goes_on: returns whether there is time for another step.
     :returns: the packed outcome of each step that has run, and what they write.
         An outcome is a list with the reply to each command, and then what scripts have
         published; None if a watched key has changed; or an error, and then the step
-        writes nothing.
+        writes nothing.  ``DIVIDE`` is always the only outcome.
     :raises ValueDamaged: if the first step should run at another replica.
     :raises LongRead: if the stock does so for the first step.
     """
     outcomes: list[bytes] = []
     edits: dict[str, Edit] = {}
-    size, until_s = 0, stock.scripts_s + _SCRIPTS_S
+    size = 0
     for step in steps:
-        keyspace = Keyspace(stock, edits, step.token)
+        keyspace = Keyspace(stock, edits, step.token, divisible=step.divisible)
         outcome: Reply
         try:
             outcome = _run(step, keyspace)
@@ -99,12 +107,14 @@ def run_steps(
             if outcomes:
                 break
             raise
+        except MustDivide:
+            return outcomes or [pack_reply(DIVIDE)], edits
         except KVSError as error:
             outcome = error
         outcomes.append(pack_reply(outcome))
         size += len(outcomes[-1]) + keyspace.used.spent + keyspace.stored_bytes
         size += _VISIT_BYTES * keyspace.used.visits
-        if size > WORK_BYTES_MAX or stock.scripts_s > until_s:
+        if size > WORK_BYTES_MAX or not goes_on():
             break
     return outcomes, edits
 

@@ -72,10 +72,11 @@ class Editor:
         found, self._doubted = list(self._doubted), {}
         return found
 
-    def begin(self, chain: Antichain, wall_us: int) -> Draft:
+    def begin(self, chain: Antichain, wall_us: int, *, replaces: bool = False) -> Draft:
         """
         Begin to change a key.
 
+        :param replaces: whether the caller will only replace the whole value.
         :raises ValueDamaged: if this node cannot read it.
         """
         won = winner(chain)
@@ -83,7 +84,8 @@ class Editor:
             return self.resume(State.of(None), wall_us)
         if won.value == DAMAGED:
             raise ValueDamaged("a value is damaged on the disk of this node")
-        state = State.of(won.value, won.ts, won.expires)
+        decode = State.to_clear if replaces else State.of
+        state = decode(won.value, won.ts, won.expires)
         history, kept = state.history, self._known.writers_kept
         if not (won.expires or merges(won.value)):
             # Most likely it never had a time to live, so a concurrent one holds.
@@ -116,7 +118,7 @@ class Editor:
     ) -> tuple[bytes | None, int]:
         """Return a write of a whole value as one that says what it has removed."""
         try:
-            draft = self.begin(chain, wall_us)
+            draft = self.begin(chain, wall_us, replaces=True)
             draft.replace(None if value is None else content_of(value), expires)
             return draft.close(), draft.state.expires
         except (TooLarge, ValueDamaged):

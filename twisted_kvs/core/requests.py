@@ -223,6 +223,9 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the client may do; its node has verified that."""
     whole: bool = False
     """Whether an error of a command ends the step, which then writes nothing."""
+    divisible: bool = False
+    """Whether the client's node can run its one command in parts, if the values of its
+    keys are too large for one turn.  Nodes of protocol version 5 ignore this."""
 
 
 class RequestOptions(

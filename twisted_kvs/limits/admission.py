@@ -5,9 +5,10 @@ Invariant: every counted request is released once, whether it was answered, refu
 lost its connection.  So all counters are zero when no request is in progress.  Peers
 have a lane of their own, so that a cluster converges even if clients overload it.
 
-Requests that wait in sockets cannot be counted.  So ``Turn`` limits how long clients
-are served after one poll of the sockets.  Requests that are read later have waited for
-as long.  They get 503 at once, because an answer would miss the promised second.
+Requests that wait in sockets cannot be counted.  So ``Turn`` limits how long HTTP
+clients are served after one poll of the sockets.  Requests that are read later have
+waited for as long.  They get 503 at once, because an answer would miss the promised
+second.
 """
 
 from __future__ import annotations
@@ -153,11 +154,15 @@ class PortState:
 
     def admit(self, connection: Seated, lane: Lane, body_bytes: int) -> None:
         """Check whether a request of a client may begin, or raise ``Overloaded``."""
+        self.turn.check()
+        self.check_room(connection, lane, body_bytes)
+
+    def check_room(self, connection: Seated, lane: Lane, body_bytes: int) -> None:
+        """Do what ``admit`` does, for a request that may be answered late."""
         if self.seats.surplus:
             self.seats.check(connection)
         if self.answers.used:
             self.answers.check(1)
-        self.turn.check()
         lane.check(body_bytes)
 
     def drain(self) -> None:

@@ -118,17 +118,26 @@ class Execution:
         name = request.options.id
         return self._group.replica.executed.find(name) if name else None
 
-    def execute(self, arrived: Sequence[Arrived]) -> None:
-        """Execute requests in their order, unless that was done before."""
+    def execute(self, arrived: Sequence[Arrived]) -> Sequence[Arrived]:
+        """
+        Execute requests in their order, unless that was done before.
+
+        :returns: those for which this turn has no time; never the first one.
+        """
         keys = [w.key for request, _ in arrived for w in request.writes[:WRITES_MAX]]
         if len(keys) > 1:
             self._group.replica.chains.prepare(keys)
+        done = 0
         for request, result in arrived:
+            if done and not self._runtime.turn.has_time():
+                break
+            done += 1
             try:
                 self._execute(request, result)
             except Exception:
                 result.errback()
         self._close()
+        return arrived[done:]
 
     def _execute(self, request: KeyRequest, result: Deferred[Result]) -> None:
         left, options = request.asker_left, request.options
@@ -300,7 +309,8 @@ class Execution:
             self._runtime.holds,
             is_repeat=request.unanswered_at is not None,
         )
-        accepted.replies, edits = run_steps(request.options.steps, stock)
+        goes_on = self._runtime.turn.piece()
+        accepted.replies, edits = run_steps(request.options.steps, stock, goes_on)
         accepted.values = [
             (key, *edit.held) if edit.held else (key, None, 0)
             for key, edit in edits.items()

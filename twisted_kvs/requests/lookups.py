@@ -6,14 +6,16 @@ import math
 from collections.abc import Iterator
 
 from msgspec.structs import replace
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
 from twisted_kvs.commands.keyspace import Lua, Stock
 from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.databases import in_words
-from twisted_kvs.core.errors import TooLarge, ValueDamaged
+from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
 from twisted_kvs.core.hidden import hidden_versions
 from twisted_kvs.core.listing import find_page, join_upto, read_keys
 from twisted_kvs.core.merging.contents import kind_of
@@ -40,7 +42,7 @@ from twisted_kvs.core.versions import (
 )
 from twisted_kvs.replication.group import Group
 
-from .request import KeyRequest
+from .request import TOO_BUSY, KeyRequest
 
 _KEYS_AHEAD = 10
 """Steps load so many of their keys with one query; few, since values may be large."""
@@ -52,11 +54,27 @@ class Lookups:
     def __init__(
         self, runtime: Runtime, members: Members, group: Group, lua: Lua
     ) -> None:
-        self._lua = lua
+        self._runtime, self._lua = runtime, lua
         self._wall_us, self._rng = runtime.wall_us, runtime.rng
         self._holds = runtime.holds
         self._members = members
         self._group = group
+
+    async def wait_for_turn(self, request: KeyRequest) -> None:
+        """
+        Wait until the budget of a turn has time for a lookup.
+
+        :raises Overloaded: if it could not be answered in time any more.
+        """
+        runtime = self._runtime
+        if runtime.turn.has_time():
+            return
+        # One that has waited for missing writes still gets a moment.
+        limit_s = max(request.starts_by - runtime.now(), 2 * TURN_BUDGET_S)
+        try:
+            await runtime.turn.next_turn().addTimeout(limit_s, runtime.clock)
+        except DeferredTimeoutError:
+            raise Overloaded(TOO_BUSY) from None
 
     def query(self, request: KeyRequest) -> Replied:
         """
@@ -96,7 +114,9 @@ class Lookups:
                 listed=listed,
                 holds=self._holds,
             )
-            replies, _ = run_steps(request.options.steps, stock)
+            replies, _ = run_steps(
+                request.options.steps, stock, self._runtime.turn.piece()
+            )
             upto = join_upto([*looked.values(), *examined])
         except LongRead:
             # Whichever replica runs it then shows at least the state of this one.

@@ -287,6 +287,7 @@ class ReadRequests:
             return await self._watches.page(request)
         if request.operation is Operation.GET:
             return self.show(key, payload, request.options)
+        await self._lookups.wait_for_turn(request)
         if request.operation is Operation.QUERY:
             return self._flagged(self._lookups.query(request))
         began = self._runtime.now()

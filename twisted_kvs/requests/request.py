@@ -12,6 +12,10 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
 
 _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
+TOO_BUSY = "overloaded: this node is too busy to begin the request in time"
+_OWN_RESERVE_S, _FORWARDED_RESERVE_S = 0.3, 0.1
+"""Before its deadline a request needs time for one script that runs, or for the disk.
+A forwarded one has little time in all."""
 
 
 class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,6 +55,12 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     def keys(self) -> list[str]:
         """The keys that it names."""
         return [write.key for write in self.writes]
+
+    @property
+    def starts_by(self) -> float:
+        """When a busy node refuses it, if it has not begun; monotonic seconds."""
+        is_own = self.asker_left is None
+        return self.limit - (_OWN_RESERVE_S if is_own else _FORWARDED_RESERVE_S)
 
     def with_options(self, **options: object) -> KeyRequest:
         """Return the same request with other options."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -59,12 +59,17 @@ class StepRequests:
         return self._deciders.answers
 
     async def run(
-        self, plans: Sequence[StepPlan], way: Way, payload: Payload
+        self,
+        plans: Sequence[StepPlan],
+        way: Way,
+        payload: Payload,
+        client_left: Callable[[], bool] | None = None,
     ) -> Replied | Changed:
         """
         Run steps in their order, at least the first one; see ``run_steps``.
 
         :param plans: unless there is only one, they write at most ``WRITES_MAX`` keys.
+        :param client_left: returns whether one of their clients may have given up.
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
         until = self._runtime.now() + self._runtime.settings.request_s
@@ -77,7 +82,15 @@ class StepRequests:
         keys = tuple(map(Write, dict.fromkeys([k for one in plans for k in one.keys])))
         if len(keys) == 1 and any(one.uses_others for one in plans):
             keys = ()  # Else the replica would wait only for the writes of this key.
-        result = await self._send(keys, way, payload, options, until=until, waits=True)
+        result = await self._send(
+            keys,
+            way,
+            payload,
+            options,
+            until=until,
+            waits=True,
+            client_left=client_left,
+        )
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | Changed), result
@@ -113,6 +126,7 @@ class StepRequests:
         *,
         until: float,
         waits: bool = False,
+        client_left: Callable[[], bool] | None = None,
     ) -> Deferred[Result]:
         reads = way.needs is Needs.READS
         options = replace(
@@ -127,5 +141,11 @@ class StepRequests:
                 keys, payload, options, deadline=until, waits=waits
             )
         return self._writes.change(
-            Operation.STEPS, keys, payload, options, deadline=until, waits=waits
+            Operation.STEPS,
+            keys,
+            payload,
+            options,
+            deadline=until,
+            waits=waits,
+            client_left=client_left,
         )

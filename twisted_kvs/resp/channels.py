@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
+from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.commands.channel_names import check_name, hears_events
 from twisted_kvs.commands.globs import Matcher, matcher
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
@@ -16,7 +17,6 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.node import Node
 
 from .notifications import Notifications
-from .pace import TimeSlice
 from .session import RedisSession
 
 CHANNELS_MAX = 1000
@@ -33,9 +33,9 @@ Deliver = Callable[[Reply], None]
 class Channels:
     """The subscriptions at one node."""
 
-    def __init__(self, node: Node, session: RedisSession, pace: TimeSlice) -> None:
+    def __init__(self, node: Node, session: RedisSession, turn: TurnBudget) -> None:
         """Begin without any, and hear what clients publish at any node."""
-        self._session, self._pace = session, pace
+        self._session, self._turn = session, turn
         self._names: dict[bytes, dict[Deliver, None]] = {}
         self._patterns: dict[bytes, dict[Deliver, None]] = {}
         self._matchers: dict[bytes, Matcher] = {}
@@ -67,7 +67,7 @@ class Channels:
 
         :raises KVSError: if it needs notifications, and the feed cannot be read.
         """
-        await self._pace.keep()
+        await self._turn.keep()
         of_events = hears_events(name, pattern=pattern)
         if of_events:
             await self.notifications.start()
@@ -114,12 +114,12 @@ class Channels:
 
         :param past: covers the writes that they must find afterwards.
         """
-        await self._pace.keep()
+        await self._turn.keep()
         heard = 0
         if listeners := self._names.get(channel):
             heard += await self._tell(listeners, [b"message", channel, text], past)
         for pattern, matches in list(self._matchers.items()):
-            await self._pace.keep()
+            await self._turn.keep()
             if matches(channel) and (listeners := self._patterns.get(pattern)):
                 message: list[Reply] = [b"pmessage", pattern, channel, text]
                 heard += await self._tell(listeners, message, past)
@@ -131,7 +131,7 @@ class Channels:
         self._session.learn(past)
         heard = 0
         for deliver in list(listeners):
-            await self._pace.keep()
+            await self._turn.keep()
             # A client that has unsubscribed would take a message for its next reply.
             if deliver in listeners:
                 deliver(Pushed(message))
@@ -144,7 +144,7 @@ class Channels:
         matches = matcher(question.matching)
         counts, size = {}, 0
         for name in question.names or list(table):
-            await self._pace.keep()
+            await self._turn.keep()
             if name in table and matches(name):
                 counts[name] = len(table[name])
                 size += len(name)

@@ -1,8 +1,9 @@
 """
 Runs commands with any number of keys in parts, so that other clients have their turn.
 
-A command with up to ``WRITES_MAX`` keys is one step, and atomic.  A longer one is not:
-it ends at the first error, and keeps what it has done.
+A command with up to ``WRITES_MAX`` keys is one step, and atomic, unless the replica
+finds their values too large.  A command in parts is not atomic: it ends at the first
+error, and keeps what it has done.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 from twisted_kvs.commands.args import Quota, wrong_count
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.replies import Encoded, Reply
-from twisted_kvs.commands.steps import StepPlan, plan
+from twisted_kvs.commands.steps import DIVIDE, StepPlan, plan
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.requests import WRITES_MAX
 
@@ -37,6 +38,14 @@ def is_long(call: RedisCall) -> bool:
     )
 
 
+async def run_whole_or_in_parts(client: RedisClient, call: RedisCall) -> Reply:
+    """Run a divisible command as one step, if its values allow that."""
+    replies = await _run_some(
+        client, [plan([call], {}, client.token(), divisible=True)]
+    )
+    return replies[0] if replies else await run_in_parts(client, call)
+
+
 async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     """Run a divisible command; nothing is written if an argument is refused."""
     assert call.command.keys is not None
@@ -45,7 +54,7 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
         raise wrong_count(call.command.name)
     # A read that is refused halfway has done no harm.
     for part in _divide(call, WRITES_MAX * width) if call.command.writes else ():
-        await client.shared.pace.keep()
+        await client.shared.turn.keep()
         part.allowed(client.token())
         args = part.args()
         while width > 1 and args:
@@ -54,12 +63,14 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     count, texts, quota = 0, list[bytes](), Quota()
     reply: Reply = 0
     for part in _divide(call, WRITES_MAX * width):
-        steps = _divide(part, STEP_KEYS * width)
-        plans = [plan([step], {}, client.token()) for step in steps]
+        plans = _plan_steps(client, part, STEP_KEYS * width)
         while plans:
-            await client.shared.pace.keep()
+            await client.shared.turn.keep()
             replies = await _run_some(client, plans)
             del plans[: len(replies)]
+            if not replies:
+                [(_, words, _)] = plans[0].step.commands
+                plans[:1] = _plan_steps(client, replace(call, words=words), width)
             for reply in replies:
                 if isinstance(reply, list):
                     texts.append(b"".join([encode(v, client.protocol) for v in reply]))
@@ -75,13 +86,20 @@ def _divide(call: RedisCall, words: int) -> Iterator[RedisCall]:
         yield replace(call, words=call.words[at : at + words])
 
 
+def _plan_steps(client: RedisClient, call: RedisCall, words: int) -> list[StepPlan]:
+    token = client.token()
+    return [plan([step], {}, token, divisible=True) for step in _divide(call, words)]
+
+
 async def _run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:
-    """Return the replies of the first steps, at least one."""
+    """Return the replies of the first steps; none if the first must be divided."""
     bundle, replies = Bundle(), list[Reply]()
     for one in plans:
         if not bundle.add(Bundle.of(one)):
             break
     for outcome in await client.run(bundle):
+        if outcome == DIVIDE:
+            break
         reply = outcome[0] if isinstance(outcome, list) else outcome
         if isinstance(reply, KVSError):
             raise reply

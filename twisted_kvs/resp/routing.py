@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.commands.command import Command, KeyPlaces, RedisCall
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.table import KEY_COMMANDS, ONE_AND_COUNTED, UNNAMED
@@ -18,7 +19,6 @@ from twisted_kvs.core.keys import RESERVED
 from twisted_kvs.slots import Share, slot_of
 
 from .master import Address, Master
-from .pace import TimeSlice
 
 CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
 _KEYS_AT_ONCE = 1000
@@ -42,8 +42,8 @@ def declared_keys(command: Command[Any, Any], words: list[bytes]) -> list[bytes]
 class SlotRouter:
     """Checks the keys of commands at a process that has one of several groups."""
 
-    def __init__(self, share: Share, master: Master, pace: TimeSlice) -> None:
-        self._share, self._master, self._pace = share, master, pace
+    def __init__(self, share: Share, master: Master, turn: TurnBudget) -> None:
+        self._share, self._master, self._turn = share, master, turn
         self._first, self._end = share.slots.start, share.slots.stop
 
     def __contains__(self, key: object) -> bool:
@@ -67,7 +67,7 @@ class SlotRouter:
         """Like ``check``, for a call with so many keys that others need turns."""
         keys = declared_keys(call.command, call.words)
         for at in range(0, len(keys), _KEYS_AT_ONCE):
-            await self._pace.keep()
+            await self._turn.keep()
             _only_slot([keys[0], *keys[at : at + _KEYS_AT_ONCE]])
         self._check(keys[:1], reached)
 

@@ -10,6 +10,7 @@ from twisted_kvs.metrics import Kind
 
 from .client import RedisClient
 from .parts import is_long
+from .reader import DIVISIBLE
 from .session import Bundle
 
 
@@ -22,6 +23,9 @@ class CommandRow:
 
     Or only calls of PUBLISH, which wait for the other nodes together (R36).
     """
+
+    first: RedisCall
+    """The first command that uses keys."""
 
     def __init__(self, client: RedisClient) -> None:
         self._client = client
@@ -51,11 +55,16 @@ class CommandRow:
                 return False
             if shared.router is not None:
                 shared.router.check([call], client.own_address)
-            step = plan([shared.scripts.resolve(call)], {}, client.token())
+            step = plan(
+                [shared.scripts.resolve(call)],
+                {},
+                client.token(),
+                divisible=name in DIVISIBLE,
+            )
         except KVSError:
             return False
         if not plans:
-            self.bundle = Bundle.of(step)
+            self.bundle, self.first = Bundle.of(step), call
         elif not (self._mixes(step) and self.bundle.add(Bundle.of(step))):
             return False
         self.commands.append(args)

@@ -15,13 +15,12 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred, ensureDeferred, fail
-from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twisted_kvs.commands.replies import Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, VersionVector, including, join, leq
-from twisted_kvs.core.errors import KVSError, ValueDamaged
+from twisted_kvs.core.errors import ClientLeft, ValueDamaged
 from twisted_kvs.core.outcomes import Frontier
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.requests import (
@@ -36,14 +35,14 @@ from twisted_kvs.core.requests import (
 from twisted_kvs.core.results import Changed, Listed, Rejected, Result
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.node import Node
-from twisted_kvs.requests.gathering import LONG_TURN_S
+from twisted_kvs.requests.gathering import LONG_WAIT_S
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.steps import Way
 
 SHARED_BYTES_MAX = 256 * 1024
 """Limit for the arguments of steps that share a request."""
 LONG_REPLY_BYTES = 128 * 1024
-"""Longer replies are encoded in a turn of their own."""
+"""Longer replies are encoded in a turn that has time for them."""
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
 _ORDERED = RequestOptions(ordered=True)
@@ -78,15 +77,24 @@ class Bundle(Struct):
         return cls([plan], len(plan.keys), size, plan.needs)
 
 
+class _Waiting(Struct):
+    """The steps of one client."""
+
+    bundle: Bundle
+    has_left: Callable[[], bool]
+    outcomes: Deferred[list[Reply]]
+
+
 @dataclass(slots=True)
 class _Leaving:
-    """Steps that are sent at the end of this turn, and the clients that wait."""
+    """Steps that share a request, and the clients that wait."""
 
     since: float
     bundle: Bundle = field(default_factory=Bundle)
-    waiting: list[tuple[Deferred[list[Reply]], Bundle, Callable[[], None]]] = field(
-        default_factory=list
-    )
+    waiting: list[_Waiting] = field(default_factory=list)
+
+    def any_has_left(self) -> bool:
+        return any(one.has_left() for one in self.waiting)
 
 
 class RedisSession:
@@ -141,29 +149,20 @@ class RedisSession:
             self._covering = None
 
     def run(
-        self,
-        bundle: Bundle,
-        way: Way,
-        check_waits: Callable[[], None],
-        *,
-        alone: bool = False,
+        self, bundle: Bundle, way: Way, has_left: Callable[[], bool]
     ) -> Deferred[list[Reply]]:
         """
         Run the steps of one client in their order, at least the first one.
 
         It is no coroutine, because that would add a tenth to the cost of a step.
 
-        :param check_waits: raises an error if the client may have given up.
-        :param alone: whether they must not share a request.
+        :param has_left: returns whether the client may have given up.
         :returns: the outcome of each one that has run; see ``run_steps``.
         """
         writes = way.needs is not _READS
-        if writes:
-            try:
-                check_waits()
-            except KVSError:
-                return fail()
-        if alone or not (writes or self._node.steps.travel(way)):
+        if writes and has_left():
+            return fail(ClientLeft())
+        if not (writes or self._node.steps.travel(way)):
             return ensureDeferred(self._send(bundle.plans, way))
         leaving = full = self._leaving.get(way)
         if leaving is None or not leaving.bundle.add(bundle):
@@ -172,47 +171,70 @@ class RedisSession:
             if full is None:
                 self._node.runtime.clock.callLater(0, self._end_turn, way)
         outcomes: Deferred[list[Reply]] = Deferred()
-        leaving.waiting.append((outcomes, bundle, check_waits))
+        leaving.waiting.append(_Waiting(bundle, has_left, outcomes))
         if full is not None and full is not leaving:
-            # The port limits its turns, so it must see how long many steps take.
+            # The budget of this turn must see how long many steps take.
             self._leave(way, full)
         return outcomes
 
     def _end_turn(self, way: Way) -> None:
-        self._leave(way, self._leaving.pop(way))
+        leaving = self._leaving.pop(way)
+        if self._node.runtime.now() - leaving.since > LONG_WAIT_S:
+            self._regroup(way, leaving.waiting, len(leaving.waiting))
+        else:
+            self._leave(way, leaving)
+
+    def _regroup(self, way: Way, waiting: list[_Waiting], size: int) -> None:
+        """Send the steps of the clients that still wait, ``size`` clients at a time."""
+        for at in range(0, len(waiting), size):
+            leaving = _Leaving(self._node.runtime.now())
+            for one in waiting[at : at + size]:
+                if way.needs is not _READS and one.has_left():
+                    one.outcomes.errback(ClientLeft())
+                else:
+                    leaving.bundle.add(one.bundle)
+                    leaving.waiting.append(one)
+            if leaving.waiting:
+                self._leave(way, leaving)
 
     def _leave(self, way: Way, leaving: _Leaving) -> None:
+        waiting = leaving.waiting
+
         def answered(outcomes: list[Reply]) -> None:
-            """:param outcomes: empty if the steps of each client must run alone."""
-            end = 0
-            for waiting, bundle, check_waits in leaving.waiting:
-                start, end = end, end + len(bundle.plans)
+            end, served = 0, []
+            for one in waiting:
+                start, end = end, end + len(one.bundle.plans)
                 if own := outcomes[start:end]:
-                    waiting.callback(own)
-                else:
-                    again = self.run(bundle, way, check_waits, alone=not outcomes)
-                    again.chainDeferred(waiting)
+                    served.append((one.outcomes, own))
+            # In requests that a turn has time for, so that all are in the queue of the
+            # primary before the next commands of the served clients.
+            self._regroup(way, waiting[len(served) :], len(served))
+            for deferred, own in served:
+                deferred.callback(own)
 
         def failed(failure: Failure) -> None:
-            if failure.check(ValueDamaged):
-                answered([])  # No step has run, and only the first one is to blame.
+            if len(waiting) > 1 and failure.check(ValueDamaged, ClientLeft):
+                # No step has run, and not all clients are to blame.
+                self._regroup(way, waiting, 1)
                 return
-            for waiting, _, _ in leaving.waiting:
-                waiting.errback(failure)
+            for one in waiting:
+                one.outcomes.errback(failure)
 
-        if self._node.runtime.now() - leaving.since > LONG_TURN_S:
-            answered([])
-        else:
-            sent = ensureDeferred(self._send(leaving.bundle.plans, way))
-            sent.addCallbacks(answered, failed)
+        sending = self._send(leaving.bundle.plans, way, leaving.any_has_left)
+        ensureDeferred(sending).addCallbacks(answered, failed)
 
-    async def _send(self, plans: Sequence[StepPlan], way: Way) -> list[Reply]:
-        result = await self._node.steps.run(plans, way, self.past)
+    async def _send(
+        self,
+        plans: Sequence[StepPlan],
+        way: Way,
+        client_left: Callable[[], bool] | None = None,
+    ) -> list[Reply]:
+        result = await self._node.steps.run(plans, way, self.past, client_left)
         self.learn(result.payload)
         if isinstance(result, Changed) and result.executed:
             self.written = including(self.written, result.executed.last)
         if sum(map(len, result.replies)) > LONG_REPLY_BYTES:
-            await deferLater(self._node.runtime.clock, 0)
+            await self._node.runtime.turn.keep()
         return list(map(unpack_reply, result.replies))
 
     def write(
@@ -240,13 +262,14 @@ class RedisSession:
 
         :param read: see ``KeyRequest.read_first``.
         """
-        node = self._node
+        node, now = self._node, self._node.runtime.now()
         node.running.check()
         request = KeyRequest(
             operation=_BATCH,
             writes=writes,
             payload=self.past,
-            deadline=node.runtime.now() + node.settings.request_s,
+            deadline=now + node.settings.request_s,
+            waits_until=now + node.settings.redis_wait_s,
             client_left=client_left,
             read_first=read,
         )

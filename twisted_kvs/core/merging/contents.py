@@ -51,6 +51,7 @@ class Content(msgspec.Struct, gc=False):
 _BY_HEAD = {kind.head: kind for kind in ValueKind}
 _encode = msgspec.msgpack.Encoder().encode
 _decode_items = msgspec.msgpack.Decoder(tuple[Items, msgspec.Raw]).decode
+_skip_items = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw]).decode
 
 
 def kind_of(value: bytes) -> ValueKind:
@@ -73,6 +74,14 @@ def unpack_content(value: bytes) -> tuple[Content, msgspec.Raw]:
         items, history = _decode_items(memoryview(value)[2:])
         return Content(_BY_HEAD[value[:2]], items), history
     except (msgspec.DecodeError, KeyError):
+        raise ValueDamaged("a value cannot be decoded") from None
+
+
+def packed_history(value: bytes) -> msgspec.Raw:
+    """Do what ``unpack_content`` does, but skip the items."""
+    try:
+        return _skip_items(memoryview(value)[2:])[1]
+    except msgspec.DecodeError:
         raise ValueDamaged("a value cannot be decoded") from None
 
 

@@ -12,6 +12,7 @@ all siblings.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
@@ -30,7 +31,19 @@ from .cells import (
     unpack_cell,
     writer_of_expiry,
 )
-from .contents import ONLY, Content, Items, ValueKind, pack_content, unpack_content
+from .contents import (
+    ONLY,
+    Content,
+    Items,
+    ValueKind,
+    kind_of,
+    pack_content,
+    packed_history,
+    unpack_content,
+)
+
+SMALL_BYTES_MAX = 1024
+"""Smaller values are decoded whole: to try to skip their items would save nothing."""
 
 
 class Lifetime(NamedTuple):
@@ -116,6 +129,22 @@ class State(Content):
         state = cls(content.kind, items, dict.fromkeys(items, tag), history)
         state.measure()
         return state
+
+    @classmethod
+    def to_clear(cls, value: bytes | None, ts: int, expires: int) -> State:
+        """
+        Do what ``of`` does, for a caller that will ``clear`` the state.
+
+        That keeps nothing of items with only a tag.  If a large value has no others,
+        one item stands for them all, which saves most of the time.
+        """
+        if value is not None and len(value) > SMALL_BYTES_MAX and merges(value):
+            with suppress(msgspec.DecodeError):
+                history = _unpack_history(packed_history(value))
+                if history and set(map(len, history.marks)) == {TAG_BYTES}:
+                    marks = {ONLY: history.marks[0]}
+                    return cls(kind_of(value), {ONLY: b""}, marks, history)
+        return cls.of(value, ts, expires)
 
     def pack(self) -> bytes:
         """Return the value as it is stored."""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
+from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.args import SYNTAX, Args, Quota, cursor_of, integer
 from twisted_kvs.commands.globs import Matcher, fixed_bytes, matcher
@@ -83,7 +84,7 @@ async def _matching(
 ) -> list[bytes]:
     found = []
     for name in names:
-        await client.shared.pace.keep()
+        await client.shared.turn.keep()
         if matches(name):
             found.append(name)
     return found
@@ -137,7 +138,7 @@ async def _walk(
     after: str | None = ""
     count = 0
     while after is not None:
-        await client.shared.pace.keep()
+        await client.shared.turn.keep()
         entries, after = await _page(client, prefixes, after)
         count += len(entries)
         await take(_names(entries))
@@ -163,7 +164,7 @@ async def keys(client: RedisClient, args: Args) -> Reply:
     prefixes = _prefixes(client, args.database, fixed_bytes(pattern))
     async with client.shared.searches:
         # Else each search that waits would begin on the stack of the one before.
-        await client.shared.pace.rest()
+        await deferLater(client.shared.node.runtime.clock, 0)
         await _walk(client, prefixes, take)
     return Encoded(b"*%d\r\n%b" % (count, b"".join(found)))
 
@@ -171,7 +172,7 @@ async def keys(client: RedisClient, args: Args) -> Reply:
 async def dbsize(client: RedisClient, args: Args) -> Reply:
     """Return the number of keys."""
     prefixes = _prefixes(client, args.database, b"")
-    return await _walk(client, prefixes, lambda names: client.shared.pace.keep())
+    return await _walk(client, prefixes, lambda names: client.shared.turn.keep())
 
 
 async def randomkey(client: RedisClient, args: Args) -> Reply:

@@ -101,7 +101,7 @@ async def execute(client: RedisClient, args: Args) -> Reply:
             return NoArray()
         of_keys = iter(outcome)
         for call in part:
-            await client.shared.pace.keep()
+            await client.shared.turn.keep()
             reply: Reply = failed
             if call.command.keys is not None:
                 reply = next(of_keys)

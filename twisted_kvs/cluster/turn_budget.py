@@ -1,0 +1,83 @@
+"""
+One time budget for all the work of commands in a turn of the reactor (R30).
+
+Invariant: once the budget of a turn is spent, no piece of work begins until the reactor
+has polled its sockets.  So a busy node still answers gossip, probes and health checks,
+and its peers do not believe it dead.  Work that has to wait begins in its order.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+TURN_BUDGET_S = 0.03
+"""Long enough for a pipeline of 500 commands, which should share one commit."""
+REST_SHARE, REST_MAX_S = 0.1, 0.01
+"""After a turn that has taken twice its budget, work rests for this share of the time.
+An answer to a peer needs several turns, each of which must not wait for a script."""
+
+
+class TurnBudget:
+    """The time that is left in this turn, and the work that waits for a later one."""
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock, self._now = clock, clock.seconds
+        self._began: float | None = None
+        """When the first work of this turn began."""
+        self._queue: deque[Callable[[], object]] = deque()
+
+    def has_time(self) -> bool:
+        """Return whether a piece of work may begin now; if not, call ``enqueue``."""
+        if self._began is not None:
+            return self._now() - self._began <= TURN_BUDGET_S
+        self._began = self._now()
+        self._clock.callLater(0, self._end_turn)
+        return True
+
+    def enqueue(self, work: Callable[[], object]) -> None:
+        """Call a function in a later turn; only after ``has_time`` has said no."""
+        self._queue.append(work)
+
+    def next_turn(self) -> Deferred[None]:
+        """Do what ``enqueue`` does, with a Deferred that may be cancelled."""
+        turn: Deferred[None] = Deferred()
+        self.enqueue(lambda: turn.callback(None))
+        return turn
+
+    async def keep(self) -> None:
+        """Wait for a later turn if this one is spent; call it before each piece."""
+        if not self.has_time():
+            await self.next_turn()
+
+    def piece(self) -> Callable[[], bool]:
+        """
+        Begin a piece of work; return a function that says whether it may go on.
+
+        It gets a whole budget, however late in the turn it begins.  Otherwise a
+        pipeline would need several commits just because others came before it.
+        """
+        now, until = self._now, self._now() + TURN_BUDGET_S
+        return lambda: now() <= until
+
+    def clear(self) -> None:
+        """Drop the work that waits."""
+        self._queue.clear()
+
+    def _end_turn(self) -> None:
+        assert self._began is not None
+        took_s = self._now() - self._began
+        if took_s <= TURN_BUDGET_S and not self._queue:
+            self._began = None
+            return
+        # The reactor polls its sockets before it runs a call that a call has made.
+        rest_s = REST_SHARE * took_s if took_s > 2 * TURN_BUDGET_S else 0
+        self._clock.callLater(min(rest_s, REST_MAX_S), self._resume)
+
+    def _resume(self) -> None:
+        self._began = None
+        while self._queue and self.has_time():
+            self._queue.popleft()()
