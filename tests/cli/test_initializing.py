@@ -242,8 +242,9 @@ class InitTests(SynchronousTestCase):
                 files = self.node(directory).tls
                 assert files is not None
                 self.assertGreater(Certificates(files).expires(), 0)
-            self.assertEqual(len(tls.trust(files.authorities).get_ca_certs()), 1)
-            twisted_tls.trust(files.authorities, "a")
+            ca = str(self.top / "ca.crt")
+            self.assertEqual(len(tls.trust(ca).get_ca_certs()), 1)
+            twisted_tls.trust(ca, "a")
 
     def operator(self) -> bytes:
         """Return the header with the token of ``client.env``."""

@@ -14,7 +14,7 @@ from twisted_kvs.cli.status_table import status_table
 from twisted_kvs.client import Client, Forbidden, Unauthorized
 from twisted_kvs.core.access_tokens import AccessToken, encode_token
 
-from .asking import Answer, ask
+from .asking import Answer, ask, scrape
 from .balancing import is_ready
 from .harness import START_S, ProcessCase, clean_environment, free_names, wait_until
 
@@ -131,13 +131,13 @@ class AccessTests(ProcessCase):
         """The status and the metrics name a node that was forgotten."""
         admin, own = self.issue("--rights", "admin"), self.auth_file.with_name("own")
         own.write_text("\n".join([*self.lines, secrets.token_hex()]))
-        joining = {"KVS_SECRET": "s", "KVS_JOIN": self.names[0]}
+        joining: dict[str, Any] = {"KVS_SECRET": "s", "KVS_JOIN": self.names[0]}
         forgotten, is_open = free_names(2)
         self.node(forgotten, KVS_AUTH_FILE=str(own), **joining).start()
         self.node(is_open, **joining).start()
 
         def status() -> dict[str, Any]:
-            return self.ask(self.names[0], "GET", "/kvs/status", admin).fields
+            return dict(self.ask(self.names[0], "GET", "/kvs/status", admin).fields)
 
         def compared() -> dict[str, str]:
             return {name: one["auth_file"] for name, one in status()["peers"].items()}
@@ -148,8 +148,7 @@ class AccessTests(ProcessCase):
         table = status_table(status())
         self.assertIn(f"{forgotten} HAS OTHER SECRETS IN ITS AUTH FILE", table)
         self.assertIn(f"{is_open} HAS NO AUTH FILE", table)
-        metrics = ask(self.names[0], "GET", "/metrics").body
-        self.assertIn(b"\nkvs_auth_file_mismatches 2.0\n", metrics)
+        self.assertIn("\nkvs_auth_file_mismatches 2.0\n", scrape(self.names[0]))
         own.write_text("\n".join(["# ours", *reversed(self.lines)]))
         wait_until("it is noticed", lambda: compared()[forgotten] == "same")
 

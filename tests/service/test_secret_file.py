@@ -50,11 +50,11 @@ class SecretFileTests(SynchronousTestCase):
 
     def test_heading(self) -> None:
         """It is accepted at one more start, for the members that still sign with it."""
-        self.open_store(Secrets([b"#ours"]))
-        said = self.start(b"#ours\nreal\n#old\n", b"real", b"#ours")
+        self.open_store(Secrets([b"# ours"]))
+        said = self.start(b"# ours\nreal\n#old\n", b"real", b"# ours")
         self.assertRegex(said, "signed with line 1, a comment.*restart it once more")
         self.assertNotIn("ours", said)
-        self.assertEqual(self.start(b"#ours\nreal\n#old\n", b"real"), "")
+        self.assertEqual(self.start(b"# ours\nreal\n#old\n", b"real"), "")
 
     def test_only_a_comment(self) -> None:
         """A new node refuses it; one that depends on it goes on until it is escaped."""
@@ -73,8 +73,8 @@ class SecretFileTests(SynchronousTestCase):
 
     def test_groups(self) -> None:
         """The stores of groups open although the start before ended early."""
-        prepare(self.data, 2, name=ME, secrets=Secrets([b"#ours"])).close()
+        prepare(self.data, 2, name=ME, secrets=Secrets([b"# ours"])).close()
         for _ in range(2):
-            node = self.configure(b"#ours\nreal\n")
+            node = self.configure(b"# ours\nreal\n")
             self.assertEqual(len(node.warnings), 1)
             prepare(self.data, 2, name=ME, secrets=node.secrets).close()

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.text import repaired_pem
+from twisted_kvs.text import repaired_pem
 
 CA_LIFE = timedelta(days=3650)
 NODE_LIFE = timedelta(days=730)

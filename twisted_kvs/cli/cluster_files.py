@@ -40,13 +40,13 @@ from twisted_kvs.core.errors import BadConfiguration, KVSError, Unauthorized
 from twisted_kvs.core.names import PORT_MAX, is_loopback, parse_name, split_name
 from twisted_kvs.core.secret_lines import secret_lines
 from twisted_kvs.core.secrets import parse_secret_file
-from twisted_kvs.core.text import decode
 from twisted_kvs.groups.layout import check_names
 from twisted_kvs.service.addresses import REDIS_PORT
 from twisted_kvs.service.env_file import read_env_file
 from twisted_kvs.service.env_values import unquoted
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.slots import COUNTS, Share
+from twisted_kvs.text import decode
 
 from .authority import NODE_LIFE, Authority, Key, load_key, make_ca, make_key
 

@@ -8,7 +8,7 @@ import ssl
 from functools import lru_cache
 from pathlib import Path
 
-from twisted_kvs.core.text import repaired_pem
+from twisted_kvs.text import repaired_pem
 
 from .pool import NO_CA
 

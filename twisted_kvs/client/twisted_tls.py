@@ -21,7 +21,7 @@ from twisted.internet.ssl import (
 )
 from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 
-from twisted_kvs.core.text import repaired_pem
+from twisted_kvs.text import repaired_pem
 
 from . import tls
 from .pool import NO_TLS, OTHER_NAME, UNTRUSTED, VERIFY_FAILED

@@ -19,7 +19,7 @@ from twisted.logger import Logger
 
 from twisted_kvs.clock import seconds
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.text import repaired_pem
+from twisted_kvs.text import repaired_pem
 
 RETRY_S = 1.0
 """How often the node tries files that it cannot use, if they do not change."""

@@ -53,8 +53,8 @@ _OPEN = (
 
 _FORMER = (
     "the auth file {path} has a comment that was a secret up to release 0.3.0, in line "
-    "{lines}: tokens that it has signed are refused; delete the line, or put a blank "
-    "behind its first character, to end this warning; " + ESCAPE_ADVICE
+    "{lines}: tokens that it has signed are refused; delete the line, or begin it "
+    "with '# ', to end this warning; " + ESCAPE_ADVICE
 )
 
 _Content = AuthSecrets | str

@@ -25,9 +25,9 @@ from twisted_kvs.core.secrets import (
     Secrets,
     parse_secret_file,
 )
-from twisted_kvs.core.text import decode
 from twisted_kvs.slots import COUNTS, Share
 from twisted_kvs.storage.directory import IDENTITY_FILE, Identity
+from twisted_kvs.text import decode
 
 from .text_files import read_bytes
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.settings import MIB
-from twisted_kvs.core.text import decode
+from twisted_kvs.text import decode
 
 FILE_BYTES_MAX = MIB
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 import re
 
-from .errors import BadConfiguration
+from .core.errors import BadConfiguration
 
 _MARKS = {
     # Its mark begins with that of UTF-16.
