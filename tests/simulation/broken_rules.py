@@ -558,7 +558,12 @@ RULES = (
     Mutation(
         "R23",
         "every replica decides about conditions",
-        (("if self.deciders.leads:\n            return me", "if me:\n            return me"),),
+        (
+            (
+                "if self.deciders.leads:\n            return me",
+                "if me:\n            return me",
+            ),
+        ),
     ),
     Mutation(
         "R37",

@@ -76,7 +76,6 @@ class ListedCounterTests(ExcuseCase):
     def setUp(self) -> None:
         """Let a client see an increment that the last replica lacks."""
         self.clients = self.start(3).clients
-        self.clients.healthy = False
 
     def count_and_list(self) -> None:
         self.storm.weather.partition(0b100)
@@ -110,7 +109,7 @@ class PausedMachineTests(ExcuseCase):
 
     def setUp(self) -> None:
         """Start a cluster whose replicas have heard of each other."""
-        self.start(3).clients.healthy = False
+        self.start(3)
         self.cluster.advance(3)
 
     def freeze(self, *, back_s: int = 0) -> None:
@@ -197,7 +196,7 @@ class OutdatedValueTests(ExcuseCase):
 
     def setUp(self) -> None:
         """Start three replicas, each of which runs the commands of its own clients."""
-        self.start(3, redis_local=True).clients.healthy = False
+        self.start(3, redis_local=True)
         self.cluster.advance(1)
         self.weather, self.ask = self.storm.weather, self.storm.counting.ask
 

@@ -114,6 +114,13 @@ _fault_choice = click.Choice(tuple(FAULTS))
     is_flag=True,
     help="Short histories in which machines split into groups, and replicas move.",
 )
+@click.option(
+    "--min-judged",
+    type=click.IntRange(0, 100),
+    default=0,
+    metavar="PERCENT",
+    help="Fail if a checker has judged less of its cases, and excused the rest.",
+)
 @click.option("--faults", "list_faults", is_flag=True, help="List the faults and end.")
 @click.option(
     "--trace",
@@ -137,7 +144,12 @@ def simulate(
     """
     if minutes is not None and math.isnan(minutes):
         raise click.BadParameter("nan is no number", param_hint="--minutes")
-    from twisted_kvs.simulation.report import fault_lines, summary, violation
+    from twisted_kvs.simulation.report import (
+        fault_lines,
+        summary,
+        too_lenient,
+        violation,
+    )
     from twisted_kvs.simulation.runner import INTERRUPTED, Order, explain, run_all
 
     if chosen["list_faults"]:
@@ -175,6 +187,9 @@ def simulate(
         trace_file.unlink()
     if result.interrupted:
         sys.exit(INTERRUPTED)
+    if lenient := too_lenient(result.totals, cast(int, chosen["min_judged"])):
+        click.echo("\n" + "\n".join(lenient))
+        sys.exit(1)
 
 
 def _write(path: Path, text: str) -> None:

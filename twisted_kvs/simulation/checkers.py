@@ -1,7 +1,8 @@
 """
 Checkers of everything that the store promises, by a witness that sees all nodes.
 
-The checkers know nothing of the faults.  Each has a name, which a violation carries:
+A checker excuses only what ``excuses.py`` has recorded, and counts its cases there.
+Each has a name, which a violation carries:
 
 * ``identity``: no dot is minted twice; pasts are closed; a timestamp is the wall clock
   of its node.
@@ -40,7 +41,15 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from twisted_kvs.core.causality import Actor, Dot, Name, actor_name, both_actors, leq
+from twisted_kvs.core.causality import (
+    Actor,
+    Dot,
+    Name,
+    actor_name,
+    both_actors,
+    leq,
+    meet,
+)
 from twisted_kvs.core.payload import Payload, PayloadCodec, before
 from twisted_kvs.core.requests import Operation
 from twisted_kvs.core.retiring import NOBODY, Retired, has_marker
@@ -52,15 +61,20 @@ from twisted_kvs.web.api import Answer
 from .admissions import Admissions
 from .cluster import Process, SimulatedCluster
 from .disk import SimulatedDisk
-from .excuses import Timeline, Verdicts
+from .excuses import Cause, Event, Timeline, Verdicts
 from .executions import Executions
+from .facts import Facts
 from .given_up import GivenUp
 from .hidden import check_hidden, is_hidden
 from .invariants import Invariants, minted
+from .late_writes import LateWrites
 from .merges import Merges
+from .network import Link
 from .oracle import Oracle, Write, covered, joined, shown_of
+from .promises import NO_COPY, SETTLED_S
 from .queues import check_queues
 from .races import Races
+from .refusals import Refusals
 from .renewals import Renewals
 from .repeats import Repeats
 from .separation import Separation
@@ -101,21 +115,6 @@ it."""
 QUEUES_EVERY = 16
 """Steps between two checks of all queues."""
 
-INEXACT = (
-    "disk lost",
-    "recruited",
-    "restored",
-    "twin",
-    "view change asked",
-    "written alone with wrong clocks",
-)
-"""After these events a node may have lost state, others may go on without its reports,
-or a write may seem older than a delete that its node had heard of.  Then seals may
-change outcomes."""
-
-OUTDATED = ("put back", "recruited", "twin", "view change asked")
-"""After these events a cluster may use a protocol version that a node does not know."""
-
 
 class Witness:
     """
@@ -134,14 +133,20 @@ class Witness:
         self.oracle = Oracle()
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
-        self.given_up = GivenUp(cluster, self.oracle, events)
+        self.refusals = Refusals(self.timeline, self.verdicts)
+        self.late = LateWrites(cluster, self.oracle, self.timeline)
+        facts = Facts(
+            cluster=cluster,
+            oracle=self.oracle,
+            timeline=self.timeline,
+            late=self.late,
+            events=events,
+            verdicts=self.verdicts,
+        )
+        self.given_up = GivenUp(facts)
         self.merges = Merges(cluster, self.oracle, events, self.verdicts)
         self.stability = Stability(
-            cluster,
-            self.oracle,
-            self._exists,
-            given_up=self.given_up,
-            merges=self.merges,
+            facts, self._exists, given_up=self.given_up, merges=self.merges
         )
         self.skewed: set[Name] = set()
         """Nodes whose wall clock was set."""
@@ -154,12 +159,10 @@ class Witness:
         self._known_retired: dict[int, Retired] = {}
         """By boot id, as of the end of the last step."""
         self.renewals = Renewals(self.oracle, events, self.verdicts)
-        self.repeats = Repeats(cluster, events, self.oracle.renewals)
+        self.repeats = Repeats(facts)
         self.unseen = UnseenChecks(self.oracle, events)
-        self.reads = ReadChecks(
-            cluster, self.oracle, events, on_disk=self.on_disk, given_up=self.given_up
-        )
-        self.races = Races(cluster, events, self._exists)
+        self.reads = ReadChecks(facts, on_disk=self.on_disk, given_up=self.given_up)
+        self.races = Races(facts, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
         """Of conditional writes, by their values."""
         self.beyond_return: set[Dot] = set()
@@ -173,6 +176,7 @@ class Witness:
         cluster.minted = Executions(
             cluster, self._mint, merges=self.merges, renewals=self.renewals
         ).minted
+        cluster.network.reaches_older = self._reaches_older
 
     def _started(self, process: Process) -> None:
         self.timeline.started(process)
@@ -183,16 +187,12 @@ class Witness:
         """Writes that were only on disks that are gone."""
         return self.reads.lost
 
-    @property
-    def exact(self) -> bool:
-        """Whether seals must not have changed any outcome (R9)."""
-        return not any(map(self.events.get, INEXACT))
-
     def _committing(self, name: Name, commit: Commit) -> None:
         try:
             for version in commit.minted:
                 self._mint(version)
                 if version.is_seal:
+                    self.verdicts.judges("stability: seals")
                     with checking("stability"):
                         self.stability.sealed(name, version)
         except Violation as violation:
@@ -213,6 +213,8 @@ class Witness:
             if _writes_as(process.node, version.actor):
                 retired = self._known_retired.get(process.boot_id, NOBODY)
                 self._could_read[version.dot] = retired
+                if process.name in self.cluster.seeds:
+                    self.verdicts.judges("membership")
                 self.admissions.minted(process.name)
                 self.unseen.minted(process.node, version)
                 self.repeats.minted(process, version)
@@ -222,21 +224,18 @@ class Witness:
                     cuts = self.given_up.cuts_at(process)
                     with checking("renewals"):
                         self.renewals.minted(minted(version), vv, cuts)
-                alone = not process.node.standing.serves
-                self.events["written alone with wrong clocks"] += alone and bool(
-                    self.skewed
-                )
         with checking("identity"):
             assert known is None, f"{version.dot} was minted twice"
             self._versions[version.dot] = version
             groups = self.cluster.groups.get(version.origin, 1)
             self.oracle.mint(minted(version), self.cluster.placement.foreign(groups))
+            self.verdicts.judges("identity")
+            is_copy = self.given_up.is_copy(version)
+            self.late.minted(self.oracle.writes[version.dot], is_copy=is_copy)
             if version.value is not None:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
-            again = (
-                self.given_up.is_copy(version) or version.dot in self.oracle.renewals
-            )
+            again = is_copy or version.dot in self.oracle.renewals
             # Only its commands say whether a merging value is renewed: see ``merges``.
             old = version.is_seal or again or version.key in self.oracle.merging
             old = old or version.dot in self.renewals.raised
@@ -247,11 +246,7 @@ class Witness:
                 self._check_condition(version)
 
     def _check_condition(self, version: Version) -> None:
-        """
-        Check that a condition held at the node of its write (R23).
-
-        Only if that node had no other news of the key in this step.
-        """
+        """Check that a condition held at the node of its write (R23)."""
         assert version.value is not None
         expects = self.conditions[version.value]
         for process in self.cluster.processes:
@@ -265,13 +260,18 @@ class Witness:
                 for write in self.oracle.by_key[key]
                 if covered(write, now) and not covered(write, before)
             ]
+            states = [before]
             if len(news) > 1:
-                continue
+                # The write replaces those of them that had come before it.
+                own = {version.actor: version.counter - 1}
+                states.append(meet(now, {**version.past, **own}))
             cuts = self.given_up.cuts_at(process)
             found = [
                 _etags(live, version.ts)
-                for live in self.oracle.live_under(key, before, cuts)
+                for state in states
+                for live in self.oracle.live_under(key, state, cuts)
             ]
+            self.verdicts.judges("conditions")
             assert expects in found, f"{version.dot} expected {expects}, not {found}"
             self.events["condition held"] += 1
 
@@ -301,8 +301,8 @@ class Witness:
             with checking("repeats"):
                 self.repeats.look(process)
             self._known_retired[process.boot_id] = replica.durable.retired
+        self.late.look()
         self.given_up.look()
-        self.races.look()
         self._looked_at = self.cluster.clock.seconds()
 
     def look(self) -> None:
@@ -314,22 +314,32 @@ class Witness:
         with checking("invariants"):
             changed = [one for one in processes if check(one.node.replica, one.foreign)]
         for process in changed:
+            self.verdicts.judges("invariants")
             self.separation.check(process)
+            if self.cluster.groups:
+                self.verdicts.judges("groups")
         self.merges.look([process.node.replica for process in changed])
-        if self.exact:
-            with checking("stability"):
-                self.stability.look()
-                if not self.events["killed"]:
-                    moved = bool(self.events["move asked"])
-                    self.stability.look_who_serves(moved=moved)
-        if not any(map(self.events.get, OUTDATED)):
-            with checking("versions"):
-                refused = self.cluster.network.traffic.refused
-                assert not refused, "a member speaks an older protocol version"
+        with checking("stability"):
+            self.stability.look()
+            self.stability.look_who_serves()
         self._steps += 1
         if self._steps % QUEUES_EVERY == 0:
             for process in self.cluster.processes:
+                self.verdicts.judges("queues")
                 check_queues(process.node, self.cluster.settings)
+
+    def _reaches_older(self, link: Link, is_refused: bool) -> None:
+        """Check gossip for a node of the last release: it must understand it (R29)."""
+        sender, receiver = link
+        has_happened = self.timeline.has_happened
+        # The others may have agreed on the new version before, or without this node.
+        causes = Cause.ROLLBACK, Cause.TWIN, Cause.REMOVED
+        excuse = next((c for c in causes if has_happened(c, receiver)), None)
+        if excuse is None and has_happened(Cause.RAN_ALONE, sender):
+            excuse = Cause.RAN_ALONE
+        if self.verdicts.judges("versions", excuse) and is_refused:
+            what = f"{receiver} speaks an older protocol version than {sender} uses"
+            self.cluster.deaths.append(Violation("versions", what))
 
     def check_waiting(self, asking: Asking) -> None:
         """Check that a live node has not let a request wait for too long."""
@@ -366,6 +376,7 @@ class Witness:
             elif not any(self.given_up.has(disk, dot, itself=True) for disk in disks):
                 self.beyond_return.add(dot)
         self.given_up.lost(self.lost)
+        self.late.lost(self.lost)
         for dot in self.reads.acknowledged:
             own = self.cluster.disks.get(actor_name(dot[0]))
             if own is None or not self.given_up.has(own, dot):
@@ -391,7 +402,7 @@ class Witness:
         self.events[f"{kind} {'stale' if stale else 'fresh'}"] += 1
         waited = self.cluster.clock.seconds() - asking.since
         self.slowest_s = max(self.slowest_s, waited)
-        if stale and asking.must_be_fresh:
+        if self.verdicts.judges("staleness: mark", asking.may_be_stale) and stale:
             raise Violation(
                 "staleness",
                 f"{asking.node.me} flagged an answer while nothing is wrong",
@@ -453,11 +464,16 @@ class Witness:
         others = [r for r in members.replicas() if r != actor_name(dot[0])]
         waited = self.cluster.clock.seconds() - asking.since
         may_drop = settings.push_queue_versions_max < PUSHES
-        if not others or may_drop or waited >= settings.push_ack_s:
+        if not others or may_drop:
+            return
+        excuse = self.timeline.find(NO_COPY, since=asking.sent - SETTLED_S)
+        if not self.verdicts.judges("durability: second copy", excuse):
             return
         copies = sum(self.given_up.has(disk, dot) for disk in self._disks())
         with checking("durability"):
-            assert copies > 1, f"{dot} was acknowledged but is on one disk only"
+            assert copies > 1 or waited >= settings.push_ack_s, (
+                f"{dot} was acknowledged but is on one disk only"
+            )
 
     def _is_unread(self, asking: Asking, write: Write) -> bool:
         """
@@ -479,8 +495,13 @@ class Witness:
         dot = dots[-1]
         with checking("hidden"):
             hidden = check_hidden(self.oracle, asking, dots)
+        if hidden:
+            self.verdicts.judges("hidden")
         with checking("durability"):
             for one in (*dots, *hidden):
+                self.verdicts.judges(
+                    "durability", Event.LOST_WRITE if one in self.lost else None
+                )
                 assert self.on_disk(one) or one in self.lost, (
                     f"{one} was acknowledged but is on no disk"
                 )
@@ -492,6 +513,7 @@ class Witness:
         with checking("sessions"):
             if "KVS-Repeated" in headers:
                 self.events["write repeated"] += 1
+                self.repeats.not_executed_again(asking.process, asking.options.id)
                 assert leq(self.oracle.upto([dot]), payload.vector), (
                     "the payload of a repeated write must cover it"
                 )
@@ -499,9 +521,9 @@ class Witness:
                 stale = "KVS-Stale" in headers
                 self._check_write(asking, [dot, *hidden], payload, stale=stale)
         if "KVS-Repeated" not in headers:
+            self.verdicts.judges("unseen")
             with checking("unseen"):
                 self.unseen.check(asking, dots)
-        if asking.must_be_fresh:
             self._check_copies(asking, dot)
         session = asking.session
         session.knows = joined(session.knows, payload.vector)

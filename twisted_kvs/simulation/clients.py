@@ -6,6 +6,7 @@ The witness checks every answer.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Container
 from random import Random
 
@@ -13,16 +14,9 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.cuts import below
-from twisted_kvs.core.errors import (
-    NotServing,
-    Overloaded,
-    Removed,
-    SlowDisk,
-    StorageFull,
-    Unanswered,
-)
+from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.requests import (
     NO_OPTIONS,
     Hidden,
@@ -37,18 +31,17 @@ from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
 from .cluster import STEP_S, Process
+from .excuses import Cause, Event
 from .looking import tell
-from .oracle import joined
+from .oracle import covered, joined
 from .placement import SPARE_KEYS
+from .promises import CONVERGE_S, STALE
 from .readers import Readers
+from .refusals import Needs
 from .scene import Scene, operation
 from .sessions import Asking, Session
-from .violation import Violation
 
 ROAM_STEPS_MAX = 1000
-EXCUSED_S = 1.5
-"""Requests may be refused for this long after a disk was full or slow: a full disk is
-tried once a second."""
 PATIENCE_S = 1.5
 """Time after which a client without an answer tries the next node."""
 
@@ -65,13 +58,18 @@ class Clients:
         self.sessions = [Session() for _ in range(clients)]
         self.observe: Callable[[str], None] | None = None
         """Called with a line of text for everything that happens."""
-        self.healthy = True
-        """Whether clients alone have acted since the cluster was healthy."""
+        self.converged_at = -math.inf
+        """When the cluster was last seen to have converged, after all faults."""
         self.readers = Readers(
-            self.cluster, self.witness.oracle, self.events, self._tell
+            self.cluster, self.witness.oracle, self.events, scene.verdicts, self._tell
         )
         self.serial = 0
         self._ids = 0
+
+    def may_be_stale(self, since: float) -> Cause | None:
+        """Return what allows a stale answer to a request that was sent then."""
+        since = max(since - CONVERGE_S, math.nextafter(self.converged_at, math.inf))
+        return self.scene.timeline.find(STALE, since=since)
 
     def _tell(self, line: str) -> None:
         if self.observe is not None:
@@ -249,6 +247,11 @@ class Clients:
             self.until_answered(session)
             self.get(client, node + offset, key)
 
+    def finish(self) -> None:
+        """Wait for the answers to all clients."""
+        for session in self.sessions:
+            self.until_answered(session)
+
     def until_answered(self, session: Session) -> None:
         for _ in range(ROAM_STEPS_MAX):
             if session.asking is None:
@@ -335,7 +338,7 @@ class Clients:
             given=session.payload,
             token=session.token,
             had=node.replica.durable.vv,
-            must_be_fresh=self.healthy and self._can_be_had(session),
+            may_be_stale=self._lost_write(session, operation),
             forwards=None,
         )
         session.asking = asking
@@ -360,6 +363,18 @@ class Clients:
         spread = self.cluster.settings.spread
         return node.standing.serves and not spread
 
+    def _lost_write(self, session: Session, operation: Operation) -> Event | None:
+        """Return the excuse of an answer that depends on a write which may be gone."""
+        causes = Cause.LOST_DISK, Cause.OLD_DISK, Cause.REMOVED, Cause.DOWN
+        if not self.scene.timeline.find(causes, since=0.0):
+            return None
+        if operation is Operation.KEYS and self.witness.lost:
+            # A page also depends on what the writers of its keys had read.
+            known, writes = self.scene.known(), self.witness.oracle.writes.values()
+            if not all(leq(w.past, known) for w in writes if covered(w, known)):
+                return Event.LOST_WRITE
+        return None if self._can_be_had(session) else Event.LOST_WRITE
+
     def _can_be_had(self, session: Session) -> bool:
         """
         Return whether running nodes have all that a payload names, and can expand it.
@@ -374,6 +389,8 @@ class Clients:
                 node.replica.durable.vv.get(actor, 0) >= counter for node in replicas
             ):
                 return False
+        if not nodes:
+            return False
         given = nodes[0].payloads.decode(session.token).vector
         read = (node.replica.durable.retired.unpack(given) for node in nodes)
         return not all(map(has_marker, read))
@@ -400,41 +417,21 @@ class Clients:
         asking.session.asking = None
         if self.observe is not None:
             self.observe(f"  {asking.node.me} answers: {tell(result)}")
+        error = None
         if isinstance(result, Failure):
-            result.trap(
-                StorageFull, Overloaded, Removed, SlowDisk, NotServing, Unanswered
-            )
-            self.events[f"answered {type(result.value).__name__}"] += 1
-            assert result.value is not None
-            if not self._may_refuse(asking, result.value):
-                raise Violation("answers", f"{asking.node.me} refused: {result.value}")
-            return
-        asking.must_be_fresh = asking.must_be_fresh and self.healthy
-        self.witness.answered(asking, result)
-
-    def _may_refuse(self, asking: Asking, error: BaseException) -> bool:
-        """Return whether a disk, the view, a split or a stop explains a refusal."""
-        full, slow = self.scene.disks_were(asking.since - EXCUSED_S)
-        node = asking.node
-        match error:
-            case Removed():
-                return self.events["view change asked"] > 0
-            case StorageFull():
-                # A process that was suspended learns late that there is room again.
-                return full or bool(self.scene.pauses)
-            case SlowDisk():
-                return full or slow or bool(self.scene.pauses)
-            case NotServing() if node.members.joining or node.running.stopping:
-                return True
-            case NotServing() if asking.session.groups > asking.process.share.groups:
-                return True
-            case NotServing() | Unanswered():
-                # Only for conditions: no replica that serves can be reached, or one has
-                # not answered.
-                conditional = any(w.expects is not None for w in asking.writes)
-                return conditional and not (asking.must_be_fresh and self.healthy)
-        # The simulated load is never too high, so only a stop explains Overloaded.
-        return node.running.stopping
+            result.trap(KVSError)
+            error = result.value
+            self.events[f"answered {type(error).__name__}"] += 1
+        self.witness.refusals.check(
+            asking.node.me,
+            error,
+            sent=asking.sent,
+            needs=_needs(asking),
+            what=asking.operation,
+        )
+        if not isinstance(result, Failure):
+            asking.may_be_stale = self.may_be_stale(asking.sent) or asking.may_be_stale
+            self.witness.answered(asking, result)
 
     def _runs(self, node: Node) -> bool:
         return self.cluster.process(node) is not None
@@ -477,3 +474,12 @@ class Clients:
         for session in self.sessions:
             if session.asking is not None and session.asking.node is process.node:
                 session.asking.since += paused_s
+
+
+def _needs(asking: Asking) -> Needs:
+    needs = Needs.NOTHING if asking.operation.reads else Needs.DISK
+    if any(write.expects is not None for write in asking.writes):
+        needs = Needs.DECISION
+    if asking.session.groups > asking.process.share.groups:
+        needs |= Needs.MORE_GROUPS
+    return needs

@@ -143,8 +143,6 @@ class SimulatedCluster:
         self.disks: dict[Name, SimulatedDisk] = {}
         self.processes: list[Process] = []
         """All running processes in the order of their starts, twins among them."""
-        self.twinned: set[Name] = set()
-        """Names under which a second process has ever run."""
         self.twins: dict[Name, Process] = {}
         """Second processes under a name that is in use."""
         self.disk_s = disk_s
@@ -199,7 +197,6 @@ class SimulatedCluster:
         """
         disk = disk or self._new_disk(name)
         k = self.k_given.get(name, self.k)
-        self.twinned.add(name)
         self.twins[name] = self._run(name, tuple(view), k, disk=disk, beside=True)
 
     def _start(self, name: Name, view: Sequence[Name], k: int | None) -> None:

@@ -14,7 +14,8 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import partial, reduce
+from operator import or_
 from random import Random
 
 import msgspec
@@ -28,11 +29,13 @@ from twisted_kvs.web.answers import Answers
 from .checkers import ANSWER_S, SLACK_S
 from .clients import Clients
 from .cluster import Process
+from .excuses import Cause, Event
 from .ledger import INCREMENTS_MAX, WRITTEN, Numbers, number_of, numbers_of
 from .merges import COUNTER, HASH, KEYS, SET, ZSET
 from .one_redis import Words
 from .racing import Racing
 from .redis_client import RedisLine, RefusedCommand, encode_command
+from .refusals import Needs
 from .scene import Scene, operation
 from .scripts import renews
 from .violation import Violation, checking
@@ -52,6 +55,8 @@ _READS = {
     ZSET: "ZRANGE key 0 -1 WITHSCORES",
 }
 
+_READING = {"EXISTS", *(form.split()[0] for form in _READS.values())}
+
 
 @dataclass(slots=True)
 class _Connection:
@@ -64,8 +69,8 @@ class _Connection:
     """How often its node had been suspended when it sent the commands."""
     reply: object = None
     began: float = 0.0
-    refusable: bool = False
-    """Whether its commands may be refused by nodes that are well."""
+    needs: Needs = Needs.NOTHING
+    """Of all its commands: they may run as one request."""
 
 
 class Counting:
@@ -197,15 +202,20 @@ class Counting:
             one.awaited += [(words, [words]) for words in commands]
         one.since, one.reply = self._cluster.clock.seconds(), None
         one.began = one.since
-        one.refusable = any(map(renews, commands))
-        # The session may be that of a machine with more groups.
-        lags = process.share.groups < max(self._cluster.groups.values(), default=1)
-        one.refusable |= lags and commands[0][0] == "KVS.SESSION"
+        one.needs = reduce(or_, (self._needs(process, words) for words in commands))
         one.pauses = self._scene.pauses.get(process.boot_id, 0)
         self._busy.append(one)
         one.line.write(b"".join([encode_command(*words) for words, _ in one.awaited]))
         self._witness.note()
         return one
+
+    def _needs(self, process: Process, words: Words) -> Needs:
+        if words[0] == "KVS.SESSION":
+            lags = process.share.groups < max(self._cluster.groups.values(), default=1)
+            return Needs.MORE_GROUPS if lags else Needs.NOTHING
+        if words[0] in _READING:
+            return Needs.NOTHING
+        return Needs.MERGING | Needs.RENEWAL if renews(words) else Needs.MERGING
 
     def look(self) -> None:
         """Take the replies of this step."""
@@ -224,7 +234,8 @@ class Counting:
             self._answered(one, one.awaited.popleft()[1])
             one.since = now
         if one.line.closed:
-            if one.awaited and not process.node.running.stopping:
+            find = self._scene.timeline.find
+            if one.awaited and not find((Cause.STOP,), since=now, node=process.name):
                 raise Violation("answers", f"{process.name} hung up: {one.awaited[0]}")
             return False
         if not one.awaited:
@@ -243,22 +254,14 @@ class Counting:
             self._replies[words] = one.reply
         self._scene.events["merging command"] += len(commands)
         self._witness.renewals.answered(commands, one.reply)
-        if isinstance(one.reply, RefusedCommand) and not self._may_fail(one):
-            raise Violation("answers", line)
-
-    def _may_fail(self, one: _Connection) -> bool:
-        """Return whether the guarantees allow the error that a client has got."""
-        if self._clients.healthy:
-            return False
-        # A node may learn of its removal and of its return within one step.
-        removed_at = self._witness.merges.outdated.last_removed.get(one.process.name)
-        was_removed = removed_at is not None and removed_at >= one.began - ANSWER_S
-        return (
-            one.refusable
-            or (was_removed and "was removed" in str(one.reply))
-            or str(one.reply).startswith("UNKNOWN")
-            or self._racing.may_refuse(one.process, one.began)
-        )
+        if commands or isinstance(one.reply, RefusedCommand):
+            self._witness.refusals.check(
+                one.process.name,
+                one.reply,
+                sent=one.began,
+                needs=one.needs,
+                what=commands,
+            )
 
     def conclude(self) -> list[str]:
         """
@@ -285,16 +288,20 @@ class Counting:
         made = witness.merges.executions.get(words, [])
         kept = [w.dot for _, w in made if known.get(w.actor, 0) >= w.counter]
         refused = isinstance(reply, RefusedCommand)
+        lost = any(write.dot in witness.lost for _, write in made)
         if reply is not None and not refused:
-            lost = any(write.dot in witness.lost for _, write in made)
             assert kept or lost, f"{words} was acknowledged, and is lost"
             self._scene.events["increment acknowledged"] += 1
         limit = int(not refused or str(reply).startswith("UNKNOWN"))
         # Of a request that arrives twice, its sender gets only one of the answers.
         arguments = msgspec.msgpack.encode([word.encode() for word in words[1:]])
-        limit += sum(arguments in packed for packed in self._cluster.network.doubled)
+        copies = sum(arguments in packed for packed in self._cluster.network.doubled)
+        excuse = Event.REPEATED_REQUEST if copies else None
+        witness.verdicts.judges(
+            "merging: increments", Event.LOST_WRITE if lost else excuse
+        )
         processes = {process for process, write in made if write.dot in kept}
-        limit = min(limit, len(processes))
+        limit = min(limit + copies, len(processes))
         assert len(kept) <= limit, f"{words} got {reply!r}, and counts in {kept}"
 
     def _check_shown(self, key: str) -> None:

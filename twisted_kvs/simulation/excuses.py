@@ -63,6 +63,7 @@ class Cause(Enum):
     OLD_VIEW_CHANGE = Event.MEMBERSHIP_CHANGE, "the same, beside the last release"
     REMOVED = Event.MEMBERSHIP_CHANGE, "a node was removed, and is not back everywhere"
     NOT_ADDED = Event.MEMBERSHIP_CHANGE, "a new node has not been added yet"
+    JOINING = Event.MEMBERSHIP_CHANGE, "the same, for a node with seeds"
     ROLLBACK = Event.MEMBERSHIP_CHANGE, "a node is put back to the last release"
     STOP = Event.OVERLOAD, "a process is told to stop, and still runs"
     OLD_STOP = Event.OVERLOAD, "the same, for a process of the last release"
@@ -72,6 +73,7 @@ class Cause(Enum):
     PAUSE = Event.OVERLOAD, "a process is suspended"
     LOST_DISK = Event.LOST_WRITE, "a machine is lost with its disk"
     OLD_DISK = Event.STALE_NODE, "a node starts from a copy of its disk"
+    RAN_ALONE = Event.STALE_NODE, "a node that was a store of its own is added"
     TWIN = Event.STALE_NODE, "a second process runs under a name"
     WRONG_CLOCK = Event.CLOCK_ERROR, "a wall clock is wrong"
     DUPLICATE = Event.REPEATED_REQUEST, "the network delivers a request twice"
@@ -112,6 +114,8 @@ class Timeline:
         self._disks: set[SimulatedDisk] = set()
         self._speaks: dict[Name, int] = {}
         """The protocol version of the last process under each name."""
+        self._paused_at: dict[Name, float] = {}
+        """When the last pause of each node began."""
         self._down: set[Name] = set()
         self._killed: set[Name] = set()
         """Those that are down since this step."""
@@ -142,6 +146,19 @@ class Timeline:
         """Return when a cause has last touched a node; minus infinity if never."""
         times = self._last[cause]
         return max(times.get(node, -math.inf), times.get(None, -math.inf))
+
+    def has_happened(self, cause: Cause, node: Name) -> bool:
+        """Return whether a cause has ever touched a node."""
+        return self.last_at(cause, node) > -math.inf
+
+    def touched(self, cause: Cause, *, since: float) -> list[Name]:
+        """Return the nodes that a cause has touched since then, by the last look."""
+        return [name for name, at in self._last[cause].items() if name and at >= since]
+
+    def awake_since(self, node: Name, since: float) -> float:
+        """Return a moment, moved back by the length of a node's pause since then."""
+        ended = self.last_at(Cause.PAUSE, node)
+        return since if ended < since else since - (ended - self._paused_at[node])
 
     def note(self, cause: Cause, node: Name | None = None) -> None:
         """Record a cause at this moment, for one node or for all."""
@@ -211,6 +228,7 @@ class Timeline:
                 note(Cause.SLOW_DISK, process.name)
             if process.paused_at is not None:
                 note(Cause.PAUSE, process.name)
+                self._paused_at[process.name] = process.paused_at
                 if cluster.clock.rightNow - process.paused_at > STALL_S:
                     note(Cause.STALL, process.name)
         for process in self._stopping:
@@ -238,7 +256,7 @@ class Timeline:
             self._cuts = set(faults.cuts)
             self.note(Cause.CUT)
             self.note(Cause.NEW_CUT)
-        lost = seen.lost + seen.unplugged + seen.garbage
+        lost = seen.lost + seen.unplugged + seen.garbage + seen.refused
         if lost != self._lost:
             self.note(Cause.LOST_MESSAGE)
         if seen.duplicated != self._duplicated:
@@ -252,9 +270,14 @@ class Timeline:
     def _look_at_views(self) -> None:
         for process in tuple(self._new):
             self.note(Cause.NOT_ADDED, process.name)
+            has_seeds = process.name in self._cluster.seeds
+            if has_seeds:
+                self.note(Cause.JOINING, process.name)
             if process.node.members.view:
                 self._new.remove(process)
                 self.view_changes(process.name)
+                if not has_seeds:
+                    self.note(Cause.RAN_ALONE, process.name)
         for name in self._removed:
             if any(p.node.members.view.removed(name) for p in self._cluster.processes):
                 self.note(Cause.REMOVED, name)

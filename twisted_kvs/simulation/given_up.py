@@ -2,7 +2,7 @@
 Which writes nodes have given up, and which of these have returned (R28).
 
 * No node gives up a write that a member had when it was last asked.  Later, only a
-  removed node can have brought it.
+  node that was no member, or an old disk, can have brought it.
 * A write that was given up and not lost returns with its node: ``Storm`` checks that at
   the end, when all nodes are members again.
 * A delete that was made while the write was missing is not sealed for 90 days.
@@ -11,7 +11,6 @@ Which writes nodes have given up, and which of these have returned (R28).
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Iterable
 
 from twisted_kvs.core.causality import (
@@ -25,9 +24,11 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
 
-from .cluster import Process, SimulatedCluster
+from .cluster import Process
 from .disk import SimulatedDisk
-from .oracle import Oracle, Write, above, after, covered
+from .excuses import Cause, Event
+from .facts import Facts
+from .oracle import Write, above, after, covered
 from .violation import checking
 
 KEPT_US = 90 * 86_400 * 1_000_000
@@ -37,17 +38,11 @@ KEPT_US = 90 * 86_400 * 1_000_000
 class GivenUp:
     """Follows the cuts of all nodes of one cluster."""
 
-    def __init__(
-        self, cluster: SimulatedCluster, oracle: Oracle, events: Counter[str]
-    ) -> None:
-        """
-        Know all writes from ``oracle``, and tell it which ones count no longer.
-
-        :param events: counts what has happened.
-        """
-        self._cluster = cluster
-        self._oracle = oracle
-        self._events = events
+    def __init__(self, facts: Facts) -> None:
+        """Know all writes from the oracle, and tell it which ones count no longer."""
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._events, self._late = facts.events, facts.late
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._known: dict[int, tuple[VersionVector, VersionVector]] = {}
         """By boot id: VV and cuts at the end of the last step."""
         self._copied: dict[Dot, list[Dot]] = {}
@@ -147,29 +142,31 @@ class GivenUp:
 
     def _give_up(self, process: Process, dot: Dot) -> None:
         disks, node = self._cluster.disks, process.node
-        holders = [
-            name
+        excuses = {
+            name: self._excuse(node, name, dot)
             for name in sorted(node.members.peers)
-            if name in disks
-            and self.has(disks[name], dot)
-            and not self._came_late(node, name, dot)
-        ]
+            if name in disks and self.has(disks[name], dot)
+        }
         self._oracle.gone.add(dot)
         self._events["given up"] += 1
         self.last_at = self._cluster.clock.seconds()
-        if self._cluster.twinned or self._events["restored"]:
-            return  # What a node had when it was asked may be on another disk.
+        holders = [name for name, excuse in excuses.items() if excuse is None]
+        self._verdicts.judges(
+            "durability: given up", next(iter(excuses.values()), None)
+        )
         with checking("durability"):
             assert not holders, f"{node.me} gives up {dot}, which {holders} have"
 
-    def _came_late(self, node: Node, member: Name, dot: Dot) -> bool:
-        """Return whether a removed node brought a write after a member was asked."""
+    def _excuse(self, node: Node, member: Name, dot: Dot) -> Cause | Event | None:
+        """Return why a member may have a write that it lacked when it was asked."""
         asked = node.group.of(member).stored.until(node.replica.durable.vv)
         asked_at = self._cluster.clock.seconds() - (node.runtime.now() - asked.steady_s)
-        return (
-            node.members.view.removed(actor_name(dot[0]))
-            and self._grown_at.get((member, dot[0]), 0.0) > asked_at
-        )
+        # The answer may have come from another disk under that name.
+        stale = Cause.TWIN, Cause.OLD_DISK
+        if cause := self._timeline.find(stale, since=asked_at, node=member):
+            return cause
+        came_late = self._grown_at.get((member, dot[0]), 0.0) > asked_at
+        return self._late.outside.get(dot) if came_late else None
 
     def has(self, disk: SimulatedDisk, dot: Dot, *, itself: bool = False) -> bool:
         """Return whether a write, or else one that has replaced it, is on a disk."""

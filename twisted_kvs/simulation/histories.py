@@ -59,6 +59,10 @@ CLIENTS: Ops = {
     "watch": (CLIENT, NODE, YES_NO),
     "advance": ((1, 3, 10, 50, 200, 700, 2500, 5000),),
 }
+AGAIN = {*CLIENTS, "browse", "stray"} - {"advance", "erase", "hop", "watch"}
+"""Clients repeat these at the end.  The others take long, or have few excuses."""
+ALWAYS_AGAIN: tuple[Op, ...] = (("put", 1, 0, 0), ("repeat", 1, 1), ("contest", 0, 0))
+"""Stories have clients of their own; these operations stand for them."""
 ORDINARY = Settings(lost_after_s=3.0)
 SMALL = Settings(
     delta_part_versions_max=1,
@@ -121,6 +125,18 @@ class Plan:
     brief: bool = False
     """See ``Storm.run``."""
 
+    @property
+    def afterwards(self) -> list[Op]:
+        """
+        What the clients do at the end: the same as during the faults, without waits.
+
+        So a checker gets at least about as many cases without an excuse as with one.
+        """
+        again = [op for op in self.history if op[0] in AGAIN]
+        if all(op[0] in CLIENTS for op in self.history):
+            return []
+        return [*again, *ALWAYS_AGAIN]
+
     def lines(self) -> list[str]:
         """Return the plan as lines for people."""
         head = (
@@ -134,7 +150,8 @@ class Plan:
         return (
             f"Storm(SETTINGS[{self.settings!r}], seed={self.seed}, nodes={self.nodes}, "
             f"k={self.k}, keys={self.keys}, older={self.older})"
-            f".run({list(self.history)!r}{', brief=True' * self.brief})"
+            f".run({list(self.history)!r}{', brief=True' * self.brief}, "
+            f"afterwards={self.afterwards!r})"
         )
 
 
@@ -156,6 +173,13 @@ def draw(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     size = rng.choice((8, 12, 12, 18, 18, 25, 25, 60))
     if rng.random() < 0.02:
         size = 200
+    history = _draw_history(rng, faults, rng.randint(size // 2, size), allowed)
+    if faults and rng.random() < 0.4:
+        at = rng.randint(len(history) // 2, len(history))
+        history[at:at] = [
+            ("lull",),
+            *((n, *map(rng.choice, CLIENTS[n])) for n in ("race", "contest")),
+        ]
     return Plan(
         seed=seed,
         nodes=nodes,
@@ -164,9 +188,7 @@ def draw(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
         settings=settings,
         older="updates" in faults,
         faults=faults,
-        history=tuple(
-            _draw_history(rng, faults, rng.randint(size // 2, size), allowed)
-        ),
+        history=tuple(history),
     )
 
 
@@ -284,7 +306,9 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Storm:
         )
         if observe is not None:
             _watch(storm, observe)
-        storm.run(plan.history, plan.faults, brief=plan.brief)
+        storm.run(
+            plan.history, plan.faults, brief=plan.brief, afterwards=plan.afterwards
+        )
     return storm
 
 

@@ -126,6 +126,8 @@ class Network:
         self.traffic = MessageCounts()
         self.observe: Callable[[str], None] | None = None
         """Called with a line of text for every message that is sent."""
+        self.reaches_older: Callable[[Link, bool], None] = lambda link, refused: None
+        """Called with gossip that arrives at a process of the last release."""
         self.doubled: list[bytes] = []
         """The requests that it has delivered twice."""
         self.heard: set[int] = set()
@@ -415,8 +417,10 @@ class _Asking:
             self._back(Refused(BadPeerMessage.status, "bad signature"), port)
             return
         request = network.codec.decode_request(packed)
+        # Other requests may have a version that their sender only assumes (R29).
+        if port.speaks < PROTOCOL_VERSION and isinstance(request, AGREED_ONLY):
+            network.reaches_older((self._me, self._peer), self._version > port.speaks)
         if self._version > port.speaks:
-            # Other requests may have a version that their sender only assumes (R29).
             network.traffic.refused += isinstance(request, AGREED_ONLY)
             older = f"{self._peer} speaks an older protocol version"
             self._refuse(BadPeerMessage(older))

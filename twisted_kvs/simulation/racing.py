@@ -7,33 +7,37 @@ faults, each command is still answered within a second, and plain ones without a
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
-from itertools import count, dropwhile
+from dataclasses import dataclass, replace
+from itertools import count, dropwhile, takewhile
 from random import Random
 
 from twisted_kvs.core.causality import Name
 
 from .checkers import ANSWER_S, SLACK_S
-from .clients import EXCUSED_S, Clients
+from .clients import Clients
 from .cluster import Process
+from .excuses import Cause
 from .merges import RACED_KEYS
 from .one_redis import RaceCall, demand_order
+from .promises import NO_ANSWER, NO_ORDER, NO_REPLICA, SETTLED_S
 from .redis_client import RedisLine, RefusedCommand
+from .refusals import Needs, Refusal, kind_of
 from .scene import Scene, operation
 from .scripts import Racer, Scripts, is_plain, only_reads, renews
 from .violation import Violation, checking
 from .waiting import reply_limit_s
 
-ORDER_S = 0.4
-"""The order ends if the replica that decides takes longer for an answer."""
 PIPELINES, POLLS = 4, 20
 """Of each client in a race, and of the one that only reads."""
 RACE_S = 600.0
 """Limit for a race; each reply has a limit of its own."""
 OWN_KEYS = ("r0", "r1")
 """No HTTP client writes these."""
+_INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA)
+"""These may leave a client without a result; ``refusals.py`` checks each error."""
 
 
 @dataclass(slots=True)
@@ -45,6 +49,8 @@ class _Connected:
     """When it last sent or received something."""
     pauses: int
     """How often its process had been suspended when it connected."""
+    sent: float = 0.0
+    """When it sent its last pipeline."""
 
 
 class Racing:
@@ -59,8 +65,8 @@ class Racing:
         """Clients that begin when those before them are done, each with its node."""
         self._connected: list[_Connected] = []
         self._calls: list[list[RaceCall]] = []
-        """Of each client of this race; empty if the order is not promised for it."""
-        self._began = self._late_at = -ANSWER_S
+        """Of each client of this race; empty if its order is not checked."""
+        self._began = -ANSWER_S
 
     @operation
     def race(self, draw: int, key: int, apart: bool) -> None:
@@ -79,11 +85,15 @@ class Racing:
         scripts = Scripts(rng, keys, self._serial, counts=counts)
         if not apart:
             # Plain HTTP writes are not part of the order.
-            for session in clients.sessions:
-                clients.until_answered(session)
+            clients.finish()
         self._began = self._cluster.clock.seconds()
+        # Only a suspended node lets an HTTP client wait so long.
         quiet = apart or not any(session.asking for session in clients.sessions)
-        checked = quiet and self._is_promised()
+        members = self._members()
+        checked = not self._cluster.settings.redis_local and bool(members)
+        if checked and (excuse := self._excuse() if quiet else Cause.PAUSE):
+            checked = self._scene.verdicts.judges("order", excuse)
+        names = members if checked else names
         stages = [[self._racer(name, scripts.draw(PIPELINES)) for name in names]]
         pipelines = scripts.draw(PIPELINES, watches=False)
         stages[0].append(self._racer(rng.choice(names), pipelines, readonly=True))
@@ -137,8 +147,6 @@ class Racing:
         """Take the replies of this step, and send what comes next."""
         if not (self._connected or self._stages):
             return
-        if self._calls and not self._is_promised():
-            self._calls = []
         # All replies first: the next commands must see what these have shown.
         self._connected = [one for one in self._connected if self._receive(one)]
         while self._stages and not self._connected:
@@ -171,7 +179,7 @@ class Racing:
                 self._witness.repeats.sent_command(words)
                 if renews(words):
                     self._witness.renewals.sent(words)
-        one.since = self._cluster.clock.seconds()
+        one.since = one.sent = self._cluster.clock.seconds()
         one.line.write(one.racer.send())
         self._witness.note()
 
@@ -179,12 +187,10 @@ class Racing:
         """Check the replies to a client; return whether it goes on."""
         racer, process, now = one.racer, one.process, self._cluster.clock.seconds()
         waited = now - one.since
-        if waited >= ORDER_S and not self._clients.healthy:
-            self._late_at = now
         for reply in one.line.received():
             one.since = now
             if call := racer.receive(reply):
-                self._answered(process, call, racer.sent)
+                self._answered(one, call)
         # A pause may have passed without a step.
         has_paused = self._scene.pauses.get(process.boot_id, 0) != one.pauses
         runs = process in self._cluster.processes and not has_paused
@@ -201,58 +207,84 @@ class Racing:
             one.line.hang_up()
         return False
 
-    def _answered(
-        self, process: Process, call: RaceCall, pipeline: Sequence[RaceCall]
-    ) -> None:
+    def _answered(self, one: _Connected, call: RaceCall) -> None:
+        name = one.process.name
         if self._clients.observe is not None:
-            self._clients.observe(f"  Redis client of {process.name}, {call}")
+            self._clients.observe(f"  Redis client of {name}, {call}")
         self._scene.events["Redis command"] += 1
         self._witness.renewals.answered(call.commands, call.reply)
-        if not isinstance(call.reply, RefusedCommand):
-            return
-        # After a write, a command may share the error of a condition or an increment.
-        shared = [*dropwhile(only_reads, pipeline)]
-        shares = call in shared and not all(
-            is_plain(one) or renews(one.commands[0]) for one in shared
-        )
-        needs_others = (shares or not is_plain(call)) and not self._clients.healthy
-        if self.may_refuse(process, self._began):
-            self._calls = []
-        elif self._calls or not needs_others:
-            raise Violation("answers", f"{process.name} refused: {call}")
-
-    def may_refuse(self, process: Process, since: float) -> bool:
-        """Return whether a disk, a pause, the view or a stop explains a refusal."""
-        return (
-            any(self._scene.disks_were(since - EXCUSED_S))
-            or process.boot_id in self._scene.pauses
-            or process.node.members.removed
-            or self._witness.admissions.was_joining(process, since)
-            or process.node.running.stopping
+        needs = _needs(call)
+        # From its first write on, a pipeline may be one request.
+        shared = [*dropwhile(only_reads, one.racer.sent)]
+        if call in shared:
+            needs |= Needs.DISK
+            if any(Needs.ANSWER in _needs(other) for other in shared):
+                needs = Needs.DECISION
+        self._witness.refusals.check(
+            name, call.reply, sent=one.sent, needs=needs, what=call
         )
 
-    def _is_promised(self) -> bool:
-        """Return whether the order was promised ever since this race began."""
-        cluster = self._cluster
-        if cluster.settings.redis_local:
-            return False
-        views = [node.members for node in cluster.nodes.values()]
-        processes = [self._scene.main(name) for name in self._scene.names]
-        return (
-            self._witness.races.is_settled(self._began)
-            # A race has a client at each node.
-            and self._witness.races.is_whole
-            and self._late_at < self._began - ANSWER_S
-            and not cluster.network.faults.cuts
-            and all(one is not None and one.paused_at is None for one in processes)
-            and all(one.process in processes for one in self._connected)
-            and not any(v.removed or any(map(v.skipped, v.peers)) for v in views)
-        )
+    def _members(self) -> list[Name]:
+        """Return the nodes that run, and that no operator has removed."""
+        now, find = self._cluster.clock.seconds(), self._scene.timeline.find
+        return [
+            name
+            for name in self._scene.names
+            if name in self._cluster.nodes
+            and not find((Cause.REMOVED, Cause.PAUSE), since=now, node=name)
+        ]
+
+    def _excuse(self) -> Cause | None:
+        """Return what has ended the order since this race began, or shortly before."""
+        return self._scene.timeline.find(NO_ORDER, since=self._began - SETTLED_S)
 
     def _check_order(self) -> None:
-        (_, *opened), *others = self._calls
-        self._calls = []
-        # The reply to the first call depends on what the keys had before.
-        with checking("order"):
-            demand_order([opened, *others])
-        self._scene.events["order found"] += 1
+        clients, self._calls = self._calls, []
+        excuse = self._excuse()
+        executed = [_executed(calls) for calls in clients]
+        if excuse is None and (
+            None in executed or not all(map(_has_result, clients[0]))
+        ):
+            # The model needs the first values, and the results in between.
+            excuse = self._scene.timeline.find(
+                _INTERRUPTIONS, since=self._began - SETTLED_S
+            )
+            if excuse is None:
+                raise Violation(
+                    "order", "a command has no result, and nothing is wrong"
+                )
+        if self._scene.verdicts.judges("order", excuse):
+            (_, *opened), *others = (calls or [] for calls in executed)
+            # The reply to the first call depends on what the keys had before.
+            with checking("order"):
+                demand_order([opened, *others])
+            self._scene.events["order found"] += 1
+
+
+def _needs(call: RaceCall) -> Needs:
+    if is_plain(call):
+        return Needs.NOTHING if only_reads(call) else Needs.DISK
+    is_renewal = renews(call.commands[0]) and not call.is_transaction
+    return Needs.RENEWAL if is_renewal else Needs.DECISION
+
+
+def _executed(calls: Sequence[RaceCall]) -> list[RaceCall] | None:
+    """
+    Return the calls of a client that were executed, or may have been.
+
+    :returns: None if a call without a result comes before one with a result.
+    """
+    done = [*takewhile(_has_result, calls)]
+    for call in calls[len(done) :]:
+        if _has_result(call):
+            return None
+        refused = isinstance(call.reply, RefusedCommand) and (
+            kind_of(call.reply) in {Refusal.REMOVED, Refusal.TRY_AGAIN}
+        )
+        if call.sent < math.inf and not refused:
+            done.append(replace(call, reply=None, answered=math.inf))
+    return done
+
+
+def _has_result(call: RaceCall) -> bool:
+    return call.answered < math.inf and not isinstance(call.reply, RefusedCommand)

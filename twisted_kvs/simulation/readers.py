@@ -31,6 +31,7 @@ from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 
 from .cluster import SimulatedCluster
+from .excuses import Verdicts
 from .oracle import Oracle, covered
 from .violation import checking
 
@@ -66,6 +67,7 @@ class Readers:
         cluster: SimulatedCluster,
         oracle: Oracle,
         events: Counter[str],
+        verdicts: Verdicts,
         tell: Callable[[str], None],
     ) -> None:
         """
@@ -76,7 +78,7 @@ class Readers:
         """
         self._cluster = cluster
         self._oracle = oracle
-        self._events = events
+        self._events, self._verdicts = events, verdicts
         self._tell = tell
         self._readers = (
             Reader(0, examined_max=1),
@@ -148,6 +150,7 @@ class Readers:
         kind = f"{'reset, ' * page.reset}{'live' if page.live else 'not live'}"
         keys = " ".join(key for key, _ in page.keys)
         self._tell(f"  reader {reader.number} at {node.me}: {kind} {keys}")
+        self._verdicts.judges("feed")
         with checking("feed"):
             self._apply(reader, page, node)
         return page.live

@@ -20,6 +20,7 @@ from .clients import Clients
 from .cluster import Process
 from .racing import Racing
 from .redis_client import RedisLine, RefusedCommand
+from .refusals import Needs
 from .scene import Scene, operation
 from .violation import checking
 from .waiting import reply_limit_s
@@ -40,7 +41,7 @@ class Reconnecting:
             self._hop(node + number, self._clients.key(key))
 
     def _hop(self, node: int, key: str) -> None:
-        clients, sure = self._clients, self._clients.healthy
+        clients, began = self._clients, self._cluster.clock.seconds()
         clients.serial += 1
         value = str(clients.serial)
         first = self._connect(self._scene.at(node))
@@ -52,7 +53,8 @@ class Reconnecting:
             return
         lines = list(filter(None, map(self._connect, self._scene.names)))
         for found in self._ask(lines, "GET", key):
-            if sure:
+            excuse = clients.may_be_stale(began)
+            if self._scene.verdicts.judges("sessions: Redis clients", excuse):
                 self._check(key, self._dots(value.encode()), found)
 
     def _ask(
@@ -60,8 +62,7 @@ class Reconnecting:
     ) -> Iterator[object]:
         """Send a plain command; check that it is answered in time, and not refused."""
         now = self._cluster.clock.seconds
-        # A node may be added again while the reply of another one is awaited.
-        sent, removed = now(), [p for p, _ in lines if p.node.members.removed]
+        sent, needs = now(), Needs.NOTHING if words[0] == "GET" else Needs.DISK
         self._witness.repeats.sent_command(words)
         for _, line in lines:
             line.send(*words)
@@ -70,9 +71,8 @@ class Reconnecting:
                 reply = line.answer(
                     limit_s=sent + SLACK_S + self._limit_s(sent) - now()
                 )
-                if isinstance(reply, RefusedCommand) and process not in removed:
-                    excused = self._racing.may_refuse(process, sent)
-                    assert excused and not self._clients.healthy, f"refused: {reply}"
+            refusals = self._witness.refusals
+            refusals.check(process.name, reply, sent=sent, needs=needs, what=words)
             line.hang_up()
             yield reply
 

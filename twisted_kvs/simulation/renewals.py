@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 
 from twisted_kvs.core.causality import Dot, VersionVector
@@ -135,10 +135,13 @@ class Renewals:
         # A request that writes and renews a value may be executed twice.
         assert life in lives, f"{write} is a renewal with a new timestamp"
 
-    def demand_no_return(self, replicas: Iterable[Node]) -> None:
+    def demand_no_return(
+        self, replicas: Iterable[Node], judges: Callable[[str], bool]
+    ) -> None:
         """Check that no replica shows a renewal instead of a later write or delete."""
         oracle = self._oracle
         keys = sorted({oracle.writes[dot].key for dot in oracle.renewals})
+        keys = list(filter(judges, keys))
         for node in replicas:
             for key in keys:
                 shown = node.replica.read(key, EMPTY_PAYLOAD).version

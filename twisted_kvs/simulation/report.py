@@ -13,6 +13,8 @@ from .runner import Broken, Order, Result, Totals
 
 TRACE_SHOWN = 40
 """Last lines of a trace that are printed."""
+CASES_MIN = 20
+"""The share of fewer cases says nothing about a checker."""
 
 
 def fault_lines() -> list[str]:
@@ -52,7 +54,18 @@ def summary(result: Result) -> list[str]:
     return [*lines, "", *verdict_lines(totals)]
 
 
-def shares(totals: Totals) -> dict[str, float]:
+def too_lenient(totals: Totals, percent: float) -> list[str]:
+    """Return a line for each checker that has judged less than so many of its cases."""
+    cases = _cases(totals)
+    return [
+        f"{checker} has judged only {int(share)} % of its {cases[checker]:,} cases, "
+        f"expected {percent:g} %"
+        for checker, share in _shares(totals).items()
+        if share < percent and cases[checker] >= CASES_MIN
+    ]
+
+
+def _shares(totals: Totals) -> dict[str, float]:
     """Return the percentage of its cases that each checker has judged."""
     cases = _cases(totals)
     return {name: 100 * totals.verdicts[name, None] / n for name, n in cases.items()}
@@ -69,7 +82,7 @@ def verdict_lines(totals: Totals) -> list[str]:
     """Return a table of the cases that each checker has judged, and has excused."""
     lines = [f"{'checker':<28}{'cases':>14}{'judged':>9}  excused by"]
     cases = _cases(totals)
-    for checker, share in shares(totals).items():
+    for checker, share in _shares(totals).items():
         counts = [(event, totals.verdicts[checker, event]) for event in Event]
         excused = ", ".join(f"{event} {n:,}" for event, n in counts if n)
         line = f"{checker:<28}{cases[checker]:>14,}{int(share):>7} %  {excused}"

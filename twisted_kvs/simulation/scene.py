@@ -7,7 +7,6 @@ exists, so that any history can be run and shrunk.
 
 from __future__ import annotations
 
-import math
 from collections import Counter
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -27,8 +26,6 @@ from .violation import Violation
 
 DISK_S = (0.0002, 0.003)
 """Shortest and longest time of a commit in a healthy cluster."""
-SLOW_S = 0.01
-"""A disk on which commits may take longer than this counts as slow."""
 OPERATIONS: dict[str, Callable[..., Any]] = {}
 """The methods that histories call, by name."""
 
@@ -69,8 +66,6 @@ class Scene:
         """Nodes that were added later."""
         self.pauses: dict[int, int] = {}
         """How often each process was suspended, by boot id."""
-        self._full_at = self._slow_at = -math.inf
-        """When any disk was last seen full, and slow."""
 
     def at(self, index: int) -> Name:
         return self.names[index % len(self.names)]
@@ -95,20 +90,6 @@ class Scene:
         disks = [self.cluster.disks[name]] if name in self.cluster.disks else []
         twin = self.cluster.twins.get(name)
         return disks if twin is None else [*disks, twin.disk]
-
-    def note_disks(self) -> None:
-        """Note which disks are full or slow before that changes."""
-        now = self.cluster.clock.seconds()
-        disks = [disk for name in self.names for disk in self.disks(name)]
-        if any(disk.full for disk in disks):
-            self._full_at = now
-        if any(disk.delay_s[1] > SLOW_S for disk in disks):
-            self._slow_at = now
-
-    def disks_were(self, since: float) -> tuple[bool, bool]:
-        """Return whether any disk was full, and whether any was slow, since then."""
-        self.note_disks()
-        return self._full_at >= since, self._slow_at >= since
 
     def failed(self, failure: Failure) -> None:
         """Keep an error from a callback, so that it ends the run."""

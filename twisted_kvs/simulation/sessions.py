@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -12,7 +11,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name, leq, meet
+from twisted_kvs.core.causality import Dot, VersionVector, actor_name, leq, meet
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 from twisted_kvs.core.requests import Operation, RequestOptions
 from twisted_kvs.core.requests import Write as RequestedWrite
@@ -21,9 +20,11 @@ from twisted_kvs.node import Node
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.kinds import show
 
-from .cluster import Process, SimulatedCluster
+from .cluster import Process
+from .excuses import Cause, Event
+from .facts import Facts
 from .given_up import GivenUp
-from .oracle import Oracle, Write, covered, joined, shown_of
+from .oracle import Write, covered, joined, shown_of
 from .violation import Violation, checking
 
 Fields: TypeAlias = dict[str, msgspec.Raw]
@@ -68,8 +69,8 @@ class Asking:
     """The same, as the client sends it."""
     had: VersionVector
     """The durable VV of the node when this request came."""
-    must_be_fresh: bool
-    """Whether a stale mark is a violation: nothing is cut, and gossip had its time."""
+    may_be_stale: Cause | Event | None
+    """What excuses a stale mark."""
     forwards: int | None
     """How many requests the node had forwarded when this one came; None if it forwards
     this one, too."""
@@ -89,22 +90,19 @@ class ReadChecks:
 
     def __init__(
         self,
-        cluster: SimulatedCluster,
-        oracle: Oracle,
-        events: Counter[str],
+        facts: Facts,
         *,
         on_disk: Callable[[Dot], bool],
         given_up: GivenUp,
     ) -> None:
         """
-        Know all writes from ``oracle``.
+        Know all writes from the oracle.
 
-        :param events: counts what has happened.
         :param on_disk: returns whether a write is durable.
         """
-        self._cluster = cluster
-        self._oracle = oracle
-        self._events = events
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._events = facts.events
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._on_disk = on_disk
         self._given_up = given_up
         self.lost: set[Dot] = set()
@@ -142,14 +140,17 @@ class ReadChecks:
         if asking.options.max_staleness_s is not None:
             late_s = float(dict(answer.headers)["KVS-Staleness"])
             self._check_recent(asking, sure, late_s)
-        if stale or len(sure) < len(shown):
+        for key in found:
+            twice = Event.REPEATED_REQUEST if key in shown and key not in sure else None
+            self._verdicts.judges("sessions", asking.may_be_stale if stale else twice)
+        if stale:
             return
         if asking.operation is Operation.DELETE:
             self._check_nothing_left(asking)
         # All keys of a list are shown at one moment.
-        knows = joined(session.knows, *joins, *map(self._common_past, shown.values()))
+        knows = joined(session.knows, *joins, *map(self._common_past, sure.values()))
         with checking("sessions"):
-            for key, dots in shown.items():
+            for key, dots in sure.items():
                 self._demand_one(key, knows, dots)
         session.knows = knows
 
@@ -204,28 +205,41 @@ class ReadChecks:
         """
         Check that an answer is not more stale than it says (R25).
 
-        Only writes of nodes that every node takes for members count, unless these nodes
-        have lost them with their disks (R25).  Nor does any write count of two
-        processes under one name: a node that asks one of them has not asked the other.
+        Only writes of members count, unless these have lost them with their disks.  Nor
+        does any write count of two processes under one name: a node that asks one of
+        them has not asked the other.
         """
         self._events["read with a limit"] += 1
         until = self._earliest(asking, self._cluster.clock.seconds() - late_s)
-        views = [node.members for node in self._cluster.nodes.values()]
-        if not views:
-            return  # The one that has answered was a twin.
-        members: set[Name] = set.intersection(*({x.me, *x.peers} for x in views))
-        members -= self._cluster.twinned
-        due = [
-            dict([dot])
+        alone = self._timeline.find(
+            (Cause.NOT_ADDED,), since=asking.sent, node=asking.node.me
+        )
+        excuses = {
+            dot: alone or self._unasked(dot, until)
             for dot, at in self.acknowledged.items()
             if at < until
-            and actor_name(dot[0]) in members
-            and dot not in self.forgotten
-            and self._on_disk(dot)
-        ]
+        }
+        due = [dict([dot]) for dot, excuse in excuses.items() if excuse is None]
+        for key in shown:
+            # An answer is most likely to miss the last write.
+            writes = [w for w in self._oracle.by_key.get(key, ()) if w.dot in excuses]
+            self._verdicts.judges(
+                "staleness: limit", excuses[writes[-1].dot] if writes else None
+            )
         with checking("staleness"):
             for key, dots in shown.items():
                 self._demand_one(key, joined(*due), dots)
+
+    def _unasked(self, dot: Dot, until: float) -> Cause | Event | None:
+        """Return why a node that has asked all members since then may lack a write."""
+        if dot in self.forgotten or not self._on_disk(dot):
+            return Event.LOST_WRITE
+        name = actor_name(dot[0])
+        if self._timeline.has_happened(Cause.NOT_ADDED, name):
+            views = (process.node.members.view for process in self._cluster.processes)
+            if not all(name in view.members for view in views):
+                return Cause.NOT_ADDED
+        return self._timeline.find((Cause.TWIN, Cause.REMOVED), since=until, node=name)
 
     def _earliest(self, asking: Asking, said: float) -> float:
         """

@@ -9,8 +9,7 @@ Checks of what is stable, sealed and served, with a view of all nodes (R9, R12, 
   replaces no delete that still has to hide a write that was given up (R28).
 * A node that begins to serve has everything that all replicas had when it became one.
 
-Checked only as long as no node has lost its state and the view has not changed.  After
-that, reports may promise too much, and full joins make up for it.
+A write that compaction need not wait for is excused: see ``late_writes.py``.
 """
 
 from __future__ import annotations
@@ -24,10 +23,20 @@ from twisted_kvs.core.messages import Standing
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.view import View
 
-from .cluster import Process, SimulatedCluster
+from .cluster import Process
+from .excuses import Cause
+from .facts import Facts
 from .given_up import GivenUp
 from .merges import Merges
-from .oracle import Oracle, Write, covered, joined, shown_of
+from .oracle import Write, covered, joined, shown_of
+from .promises import SETTLED_S
+
+_APART = (Cause.TWIN, Cause.REMOVED, Cause.NOT_ADDED)
+"""A new replica may catch up with nodes that are not the present replicas."""
+_GONE = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.DOWN)
+"""The replicas that had a write may be gone."""
+_UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.SPLIT)
+"""A new replica may not reach those that are left."""
 
 
 class Stability:
@@ -35,20 +44,23 @@ class Stability:
 
     def __init__(
         self,
-        cluster: SimulatedCluster,
-        oracle: Oracle,
+        facts: Facts,
         exists: Callable[[Dot], bool],
         *,
         given_up: GivenUp,
         merges: Merges,
     ) -> None:
         """
-        Watch ``cluster``.
+        Watch a cluster.
 
         :param exists: whether a write is still on a disk or in a running process.
         """
-        self._cluster = cluster
-        self._oracle = oracle
+        self._cluster, self._oracle, self._late = (
+            facts.cluster,
+            facts.oracle,
+            facts.late,
+        )
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._exists = exists
         self._given_up = given_up
         self._merges = merges
@@ -61,6 +73,7 @@ class Stability:
         """What all serving replicas have had at the same moment."""
         self._owed: dict[int, VersionVector] = {}
         """By boot id: ``_common`` when the process became a replica."""
+        self._promoted_at: dict[int, float] = {}
         self._serving: set[int] = set()
         self._views: dict[int, View] = {}
         """By boot id, at the last check."""
@@ -124,27 +137,33 @@ class Stability:
         if leq(stable, self._stable_at.get(process.boot_id, {})):
             return
         self._stable_at[process.boot_id] = stable
+        now = self._cluster.clock.seconds()
+        if alone := self._timeline.find((Cause.NOT_ADDED,), since=now, node=node.me):
+            self._verdicts.judges("stability", alone)
+            return
         for writes in self._oracle.by_key.values():
             lacked: Write | None = None
+            excuse = None
             for write in writes:  # In the order in which they were made.
                 if lacked is None and not covered(write, mine):
-                    lacked = write if self._exists(write.dot) else None
+                    if late := self._late.excuse(write.dot):
+                        excuse = late if self._exists(write.dot) else excuse
+                    elif self._exists(write.dot):
+                        lacked = write
                 assert lacked is None or not covered(write, stable), (
                     f"{write} is stable at {node.me}, which lacks {lacked}"
                 )
+            self._verdicts.judges("stability", excuse)
 
-    def look_who_serves(self, *, moved: bool) -> None:
+    def look_who_serves(self) -> None:
         """
         Check that a node which begins to serve has all that it must have.
 
-        That is what all replicas had when it became one.  Only valid as long as no
-        process was killed: all replicas that had it may be gone.
-
-        :param moved: whether members were moved.  A move makes a replica at the moment
-            at which it is made, even if that node hears of it later.
+        That is what all replicas had when it became one.  A change of the view makes a
+        replica at the moment at which it is made, even if that node hears of it later.
         """
         low: VersionVector | None = None
-        by_view = self._note_views() if moved else {}
+        by_view = self._note_views()
         for process in self._cluster.processes:
             node = process.node
             # The role at the last beat: the present one changes with the members
@@ -154,9 +173,9 @@ class Stability:
                 self._serving.discard(process.boot_id)
                 continue
             if process.boot_id not in self._owed:
+                self._promoted_at[process.boot_id] = self._cluster.clock.seconds()
                 due = by_view.get(process.boot_id)
                 self._owed[process.boot_id] = self._common() if due is None else due
-            owed = self._owed[process.boot_id]
             if node.standing.level is not Standing.SERVING:
                 self._serving.discard(process.boot_id)
                 continue
@@ -165,11 +184,30 @@ class Stability:
                 low = vv if low is None else meet(low, vv)
             if process.boot_id not in self._serving:
                 self._serving.add(process.boot_id)
-                assert leq(owed, vv), (
-                    f"{process.name} serves with {vv}, but all replicas had {owed}"
-                )
+                self._check_caught_up(process)
         if low is not None and not leq(low, self._settled):
             self._settled = joined(self._settled, low)
+
+    def _check_caught_up(self, process: Process) -> None:
+        owed, vv = self._owed[process.boot_id], process.node.replica.durable.vv
+        since = self._promoted_at[process.boot_id] - SETTLED_S
+        excuse = self._timeline.find(_APART, since=since)
+        has_source = any(
+            one is not process
+            and one.boot_id in self._serving
+            and leq(owed, one.node.replica.durable.vv)
+            for one in self._cluster.processes
+        )
+        if not has_source or self._timeline.find(_UNREACHED, since=since):
+            excuse = excuse or self._timeline.find(_GONE, since=since)
+        if self._verdicts.judges("stability: catching up", excuse):
+            assert leq(owed, vv), (
+                f"{process.name} serves with {vv}, but all replicas had {owed}"
+            )
+        elif not leq(owed, vv):
+            # Later replicas may catch up with this one.
+            self._settled = meet(self._settled, vv)
+            self._owed = {one: meet(due, vv) for one, due in self._owed.items()}
 
     def _common(self) -> VersionVector:
         """Return what every replica has, or must have before it serves."""

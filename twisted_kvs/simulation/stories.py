@@ -501,7 +501,7 @@ class Stories:
         at = self._delete_without(node, key)
         if at is None:
             return
-        exact, heir = self.witness.exact, self.cluster.nodes.get(self.at(at))
+        heir = self.cluster.nodes.get(self.at(at))
         if heir is None:
             return
         heard_at = heir.members.peer(self.at(node)).heard_at
@@ -510,11 +510,12 @@ class Stories:
         self.weather.heal()
         self.cluster.advance(REPORTED_S)
         late = self.cluster.clock.seconds() > heard_at + self.cluster.settings.leaving_s
-        # With small limits a write is given up sooner; by default both take 30 s (R28).
-        late = late or self.events["given up"] > 0
-        if not exact or late or heir not in self.cluster.nodes.values():
+        if late or heir not in self.cluster.nodes.values():
             return
         known, name = heir.replica.durable.vv, self.clients.key(key)
+        excuse = self.witness.late.excuse_of_key(name, known)
+        if not self.witness.verdicts.judges("stability", excuse):
+            return
         right = self.witness.oracle.winner(name, known, seals=False)
         with checking("stability"):
             assert right is self.witness.oracle.winner(name, known) or (

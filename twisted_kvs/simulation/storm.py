@@ -14,7 +14,7 @@ What is checked is in ``checkers``, what clients do in ``clients``, faults are i
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -30,12 +30,15 @@ from twisted_kvs.web.answers import Answers
 from .clients import PATIENCE_S, Clients
 from .cluster import Died
 from .counting import Counting
+from .excuses import Cause, Event
 from .faults import FAULTS, Fault, Op
 from .forgetting import Forgetting
 from .joins import Joins
 from .looking import at_ease, still_kept
+from .lulls import Lulls
 from .moves import Moves
 from .oracle import Write
+from .promises import CONVERGE_S
 from .racing import Racing
 from .reconnecting import Reconnecting
 from .renewing import Renewing
@@ -51,7 +54,6 @@ PROVOKE_MS = 100
 """Interval for checking whether a provoked fault has happened."""
 START_S = 0.4
 """A healthy cluster serves after this."""
-CONVERGE_S = 10.0
 PAST_US = 1_000_000
 """An answer is at most so old."""
 TIDY_LOOKS = 8
@@ -100,6 +102,7 @@ class Storm:
         self.forgetting = Forgetting(scene, self.weather, self.counting)
         self.splitting = Splitting(scene, self.clients, self.weather)
         self.moves = Moves(scene, self.clients, self.weather)
+        self.lulls = Lulls(scene, self.weather)
         self.operations = 0
         self.converged_s = 0.0
         """Time until the cluster had converged after the end of all faults."""
@@ -110,13 +113,19 @@ class Storm:
         self.cluster.advance(START_S)
 
     def run(
-        self, history: Iterable[Op], planned: Iterable[str] = (), *, brief: bool = False
+        self,
+        history: Iterable[Op],
+        planned: Iterable[str] = (),
+        *,
+        brief: bool = False,
+        afterwards: Sequence[Op] = (),
     ) -> Storm:
         """
         Run a history, then end all faults and check that the cluster converges.
 
         :param planned: names of faults that must happen at least once.
         :param brief: leave out the clients of plain values after the calm.
+        :param afterwards: what clients do at the end, when no fault excuses anything.
         :raises Violation: if a promise was broken.
         :raises FaultMissing: if a planned fault did not happen.
         """
@@ -131,6 +140,8 @@ class Storm:
             self._go_on()
         self._rest()
         self.clients.readers.read_all()
+        if afterwards:
+            self._serve_again(afterwards)
         self._find_rot()
         for name in planned:
             if not self._happened(FAULTS[name]):
@@ -149,10 +160,10 @@ class Storm:
             self.joins,
             self.splitting,
             self.moves,
+            self.lulls,
             *stories,
         )
         part = next(one for one in parts if method in vars(type(one)).values())
-        self.clients.healthy = self.clients.healthy and part in clients
         if self.clients.observe is not None:
             self.clients.observe(f"* {spell(op)}")
         with self.splitting.beside(str(name)):
@@ -235,7 +246,7 @@ class Storm:
         self._let_commits_end()
         with checking("convergence"):
             self.demand_converged()
-        self.clients.healthy = True
+        self.clients.converged_at = self.cluster.clock.seconds()
 
     def _let_commits_end(self) -> None:
         """Wait for commits and pushes that compaction may just have begun."""
@@ -304,9 +315,17 @@ class Storm:
         roles = tuple(n.me for n in replicas)
         assert roles == order[:wanted], f"replicas {roles} of {order}"
         known = self.scene.known()
-        if self.witness.exact:
-            with checking("renewals"):
-                self.witness.renewals.demand_no_return(replicas)
+        late, verdicts = self.witness.late, self.witness.verdicts
+        verdicts.judges("convergence")
+        with checking("renewals"):
+            self.witness.renewals.demand_no_return(
+                replicas,
+                lambda key: verdicts.judges(
+                    "renewals: no return", late.excuse_of_key(key, known)
+                ),
+            )
+        for key in filter(self.oracle.by_key.get, self.clients.keys):
+            self._check_seals(key, known)
         shown: dict[str, Write | None] = {}
         for node in replicas:
             assert node.replica.durable.vv == known, f"{node.me} lacks writes"
@@ -314,12 +333,6 @@ class Storm:
             for key in self.clients.keys:
                 version = node.replica.read(key, EMPTY_PAYLOAD).version
                 right = self.oracle.winner(key, known)
-                if self.witness.exact:
-                    asif = self.oracle.winner(key, known, seals=False)
-                    expired = right is None and asif and self.oracle.may_hide(asif)
-                    assert right is asif or expired, (
-                        f"a seal changed {key}: {right}, not {asif}"
-                    )
                 assert (version and version.dot) == (right and right.dot), (
                     f"{node.me} shows {version}, wanted {right}"
                 )
@@ -327,7 +340,10 @@ class Storm:
         hashes = {self.cluster.disks[n.me].result for n in replicas}
         assert len(hashes) == 1, "equal VVs, but different checksums"
         with checking("durability"):
-            for dot in self.witness.reads.acknowledged.keys() - self.witness.lost:
+            for dot in self.witness.reads.acknowledged:
+                lost = Event.LOST_WRITE if dot in self.witness.lost else None
+                if not verdicts.judges("durability", lost):
+                    continue
                 assert known.get(dot[0], 0) >= dot[1], (
                     f"{dot} was acknowledged but is lost"
                 )
@@ -344,6 +360,17 @@ class Storm:
                 break
             self.cluster.advance(LOOK_S)
         self._demand_tidy()
+
+    def _check_seals(self, key: str, known: VersionVector) -> None:
+        """Check that compaction has not changed what a key shows (R9)."""
+        excuse = self.witness.late.excuse_of_key(key, known)
+        if self.witness.verdicts.judges("convergence: final deletes", excuse):
+            right = self.oracle.winner(key, known)
+            asif = self.oracle.winner(key, known, seals=False)
+            expired = right is None and asif and self.oracle.may_hide(asif)
+            assert right is asif or expired, (
+                f"a seal changed {key}: {right}, not {asif}"
+            )
 
     def _demand_tidy(self) -> None:
         """Check that no request, unfinished delta or queued byte is left over."""
@@ -405,9 +432,16 @@ class Storm:
             return
         interval_s = self.cluster.settings.compact_interval_s
         keys = [*self.clients.keys, *merged]
+        # Only two sides that have compacted apart may leave versions behind.
+        apart = self.scene.timeline.find(
+            (Cause.REMOVED, Cause.OLD_DISK, Cause.TWIN, Cause.RAN_ALONE), since=0.0
+        )
+        forgot_apart = self.witness.invariants.forgot_apart
         for _ in range(REST_BEATS):
             self.cluster.advance(2 * interval_s + 0.6)
-            left = still_kept(self.cluster, keys, self.witness.invariants.forgot_apart)
+            left = still_kept(
+                self.cluster, keys, lambda c: bool(apart) and forgot_apart(c)
+            )
             if left is None:
                 break
         # A replica may just have given up writes (R28), which only gossip spreads.
@@ -421,6 +455,15 @@ class Storm:
             # Not as of now: a value that has just expired gets a new seal.
             assert left is None, f"not compacted: {left}"
         self.events["rested"] += 1
+
+    def _serve_again(self, operations: Iterable[Op]) -> None:
+        """Check that the faults have left no harm: every promise holds again."""
+        self.lulls.settle()
+        for op in operations:
+            self.step(op)
+            self.clients.finish()
+        self.racing.finish()
+        self.counting.finish()
 
     def _find_rot(self) -> None:
         """

@@ -19,6 +19,7 @@ from .checkers import ANSWER_S, SLACK_S
 from .clients import Clients
 from .cluster import STOPPED_S, Process
 from .disk import SimulatedDisk
+from .excuses import Cause
 from .faults import RECRUITS_MAX
 from .scene import DISK_S, Scene, operation
 from .violation import Violation
@@ -376,14 +377,12 @@ class Weather:
     @operation
     def full(self, node: int, full: bool) -> None:
         """A disk fills up, or has room again."""
-        self.scene.note_disks()
         for disk in self.scene.disks(self.at(node)):
             disk.full = full
 
     @operation
     def slow(self, node: int, delay_ms: int) -> None:
         """Commits of a node take up to this long."""
-        self.scene.note_disks()
         for disk in self.scene.disks(self.at(node)):
             disk.delay_s = (DISK_S[0], 0.0003 + delay_ms / 1000)
 
@@ -458,10 +457,12 @@ class Weather:
 
         A node that was suspended is excused.
         """
-        process = self.cluster.process(node)
-        stood = process is None or process.boot_id in self.scene.pauses
+        if self.cluster.process(node) is None:
+            return
+        stood = self.scene.timeline.find((Cause.PAUSE,), since=asked, node=node.me)
         took = self.cluster.clock.seconds() - asked
-        if took > ANSWER_S + SLACK_S and not stood:
+        judged = self.scene.verdicts.judges("answers: operators", stood)
+        if judged and took > ANSWER_S + SLACK_S:
             raise Violation("answers", f"{node.me} took {took:.3f} s for a view change")
 
     def _changed(self, updated: Regrouped) -> None:

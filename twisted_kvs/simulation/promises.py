@@ -1,0 +1,83 @@
+"""
+Which causes weaken which promise of ``docs/guarantees.md``, and for how long.
+
+This is the only place that lists excuses of one winner, one order, fresh answers and
+refusals.  Excuses that concern single writes are in ``late_writes.py``.
+"""
+
+from __future__ import annotations
+
+from .excuses import Cause
+
+SETTLED_S = 5.0
+"""For so long after an event two replicas may decide, or none: until dead members are
+noticed, and those that return are known."""
+CONVERGE_S = 10.0
+"""For so long after an event an answer may be marked as stale."""
+SILENT_S = 3.0
+"""For so long after a replica has fallen silent, requests are still sent to it."""
+DISK_RETRY_S = 1.5
+"""For so long after a disk was full or slow, writes may be refused: a full disk is
+tried once a second."""
+
+TWO_WINNERS = (
+    Cause.CUT,
+    Cause.LOST_MESSAGE,
+    Cause.STALL,
+    Cause.DEATH,
+    Cause.SPLIT,
+    Cause.LOST_DISK,
+    Cause.OLD_DISK,
+    Cause.TWIN,
+    Cause.RAN_ALONE,
+    # The last release does not hand the primary over.
+    Cause.OLD_STOP,
+    Cause.OLD_VIEW_CHANGE,
+    # Nor does this one yet.
+    Cause.STOP,
+    Cause.VIEW_CHANGE,
+)
+"""Two conditional writes that exclude each other may both succeed."""
+
+NO_ORDER = (
+    *TWO_WINNERS,
+    Cause.KILL,
+    Cause.START,
+    Cause.NOT_ADDED,
+    Cause.FULL_DISK,
+    # A primary that takes more than 0.4 s for an answer is skipped.
+    Cause.SLOW_DISK,
+    Cause.SLOW_NETWORK,
+    Cause.PAUSE,
+)
+"""Redis commands may have no single order."""
+
+NO_ANSWER = (
+    Cause.NEW_CUT,
+    Cause.LOST_MESSAGE,
+    Cause.KILL,
+    Cause.SPLIT,
+    Cause.PAUSE,
+    Cause.SLOW_DISK,
+    Cause.SLOW_NETWORK,
+    Cause.STOP,
+)
+"""A replica may get a request, and not answer in time: 504 or ``UNKNOWN``."""
+
+NO_REPLICA = (
+    *TWO_WINNERS,
+    Cause.KILL,
+    Cause.DOWN,
+    Cause.START,
+    Cause.STOP,
+    Cause.VIEW_CHANGE,
+    Cause.REMOVED,
+    Cause.FULL_DISK,
+)
+"""A node may reach no replica with all data: 503 or ``TRYAGAIN`` for a decision."""
+
+STALE = (*NO_REPLICA, Cause.NOT_ADDED, Cause.PAUSE, Cause.SLOW_DISK, Cause.SLOW_NETWORK)
+"""An answer may have ``KVS-Stale``, and a Redis client may read an older value."""
+
+NO_COPY = tuple(cause for cause in STALE if cause is not Cause.DOWN)
+"""A node may acknowledge a write without waiting for a second copy."""
