@@ -210,6 +210,19 @@ class StalenessTests(LookupCase):
         answer = self.read(0, "k", RequestOptions(max_staleness_s=0))
         self.assertEqual(answer.status, 200)
 
+    def test_a_proxy_that_has_dropped_its_writes(self) -> None:
+        """Found by seed 42: its answer to a pull does not say what it acknowledged."""
+        self.start(2, k=1)
+        self.storm.weather.partition(0b01)
+        self.put(1, "k", b"1")
+        self.cluster.network.heal()
+        proxy = self.cluster.nodes[self.names[1]].replica
+        self.assertTrue(
+            self.cluster.advance(60, until=lambda: bool(proxy.durable.dropped))
+        )
+        for _ in range(5):
+            self.assertFalse(self.staleness(0)[1])
+
     def test_staleness_grows_while_a_member_is_unreachable(self) -> None:
         """The read does not wait, and reports how long the member was not reached."""
         self.start()

@@ -29,7 +29,9 @@ class SlowPullTests(SynchronousTestCase):
             recency_wait_s=1, answer_reserve_s=0, connect_s=1, busy_wait_s=0
         )
         runtime = Fake(clock=clock, now=clock.seconds, settings=settings, moment=float)
-        recency = Recency(runtime, Fake(), Fake(), pulls=Fake(pull=pull))
+        recency = Recency(
+            runtime, Fake(), Fake(), pulls=Fake(pull=pull), exchanges=Fake()
+        )
         self.patch(recency, "_behind", lambda _: ["peer"])
         request = Fake(options=Fake(max_staleness_s=0), deadline=10)
         caught_up = Deferred.fromCoroutine(recency.catch_up(request))

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredList
+from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
@@ -22,6 +22,7 @@ from twisted_kvs.core.results import (
     Result,
 )
 from twisted_kvs.replication.deltas import Pulls
+from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.group import Group
 
 from .request import KeyRequest
@@ -31,12 +32,19 @@ class Recency:
     """Bounds the staleness of this node's answers."""
 
     def __init__(
-        self, runtime: Runtime, members: Members, group: Group, *, pulls: Pulls
+        self,
+        runtime: Runtime,
+        members: Members,
+        group: Group,
+        *,
+        pulls: Pulls,
+        exchanges: Exchanges,
     ) -> None:
         self._runtime = runtime
         self._members = members
         self._group = group
         self._pulls = pulls
+        self._exchanges = exchanges
 
     async def catch_up(self, request: KeyRequest) -> Moment:
         """
@@ -52,16 +60,22 @@ class Recency:
             runtime.now() + settings.recency_wait_s,
             request.deadline - settings.answer_reserve_s,
         )
+        again = False
         while (behind := self._behind(since)) and runtime.now() < until:
-            pulls = [
-                self._pulls.pull(name, connect_s=settings.connect_s) for name in behind
-            ]
+            pulls = [self._ask(name, again=again) for name in behind]
+            again = True
             pulled = DeferredList(pulls, consumeErrors=True)
             await pulled.addTimeout(max(0, until - runtime.now()), runtime.clock)
             if self._behind(since):
                 # One of the two is busy with a large delta.
                 await deferLater(runtime.clock, settings.busy_wait_s)
         return since
+
+    def _ask(self, name: Name, *, again: bool) -> Deferred[bool]:
+        # Only an exchange names the writes that a proxy has dropped (R15).
+        if again and not self._group.of(name).holds_all:
+            return self._exchanges.start(name)
+        return self._pulls.pull(name, connect_s=self._runtime.settings.connect_s)
 
     async def prepare(self, request: KeyRequest) -> tuple[KeyRequest, Moment | None]:
         """
