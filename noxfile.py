@@ -69,6 +69,8 @@ HISTORIES = {
 """Tests of the core and of simulated clusters, which take longest."""
 AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n")
 TRIAL = ("-m", "twisted.trial", "--random=0")
+SIMULATE = (TOOLS / "kvs", "simulate", "--jobs=2", "--min-judged=50")
+"""A checker that excuses most of its cases proves little."""
 TWO_AT_ONCE = (*TRIAL, "-j2")
 """For tests that mostly wait, or promise nothing about how long they take."""
 
@@ -204,16 +206,18 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same 200 histories at every run, and 25 with splits."""
-    session.run(TOOLS / "kvs", "simulate", "--runs=200", "--seed=1", "--jobs=2")
-    session.run(TOOLS / "kvs", "simulate", "--groups", "--runs=25", "--seed=11")
+    """Simulate the same 200 histories at every run, 100 of CRDTs and 50 with splits."""
+    session.run(*SIMULATE, "--runs=200", "--seed=1")
+    session.run(*SIMULATE, "--merging", "--runs=100", "--seed=1")
+    session.run(*SIMULATE, "--groups", "--runs=50", "--seed=11")
 
 
 @with_tools
 def seeds(session: nox.Session) -> None:
-    """Simulate 2,000 new histories, and 500 with splits; each run prints its seed."""
-    session.run(TOOLS / "kvs", "simulate", "--runs=2000", "--jobs=2")
-    session.run(TOOLS / "kvs", "simulate", "--groups", "--runs=500", "--jobs=2")
+    """Simulate 2,000 new histories, as many of CRDTs, and 500 with splits."""
+    session.run(*SIMULATE, "--runs=2000")
+    session.run(*SIMULATE, "--merging", "--runs=2000")
+    session.run(*SIMULATE, "--groups", "--runs=500")
 
 
 @with_tools

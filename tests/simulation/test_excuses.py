@@ -20,6 +20,7 @@ from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.simulation.histories import SMALL
 from twisted_kvs.simulation.ledger import WRITTEN
 from twisted_kvs.simulation.merges import COUNTER, HASH
+from twisted_kvs.simulation.stability import Stability
 from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.storage.memory import MemoryStorage
@@ -221,6 +222,8 @@ class OutdatedValueTests(ExcuseCase):
     def test_a_plain_value_before_is_not(self) -> None:
         """Here no member waits for the last writes of the removed one."""
         self.patch(Members, "leaving", lambda _: [])
+        # That checker would notice it first.
+        self.patch(Stability, "look", lambda _: None)
         with self.caught("merging", "shows w1+2^0"):
             self.count_while_removed("SET key number", away_s=15)
 
