@@ -260,6 +260,15 @@ class CommandTests(SynchronousTestCase):
         for words in ("histories", "virtual hours", "slowest answer", "one-way-cut"):
             self.assertIn(words, output)
 
+    def test_a_checker_that_excuses_too_much(self) -> None:
+        """The run fails only if the user has asked for a share."""
+        words = ("--runs", "3", "--seed", "1", "--merging", "--only", "partition")
+        self.assertEqual(ask(*words)[0], 0)
+        status, output = ask(*words, "--min-judged", "100")
+        self.assertEqual(status, 1)
+        self.assertIn("answers: decisions has judged only", output)
+        self.assertEqual(ask("--min-judged", "101")[0], 2)
+
     def test_faults_can_be_listed_and_left_out(self) -> None:
         """Every fault has a name and a sentence."""
         status, output = ask("--faults")

@@ -61,7 +61,12 @@ CLIENTS: Ops = {
 }
 AGAIN = {*CLIENTS, "browse", "stray"} - {"advance", "erase", "hop", "watch"}
 """Clients repeat these at the end.  The others take long, or have few excuses."""
-ALWAYS_AGAIN: tuple[Op, ...] = (("put", 1, 0, 0), ("repeat", 1, 1), ("contest", 0, 0))
+ALWAYS_AGAIN: tuple[Op, ...] = (
+    ("get", 1, 0, 0),
+    ("put", 1, 0, 0),
+    ("repeat", 1, 1),
+    ("contest", 0, 0),
+)
 """Stories have clients of their own; these operations stand for them."""
 ORDINARY = Settings(lost_after_s=3.0)
 SMALL = Settings(

@@ -49,6 +49,7 @@ class Joins:
         if cluster.advance(TRIES_S, until=is_out):
             weather.replace(self.names.index(name))
             cluster.advance(TRIES_S)
+            self.scene.verdicts.judges("membership")
             with checking("membership"):
                 back = [
                     node.me

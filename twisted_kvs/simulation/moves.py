@@ -93,6 +93,7 @@ class Moves:
                 self._finish()
         with checking("membership"):
             if name in nodes and not theirs.entries[name].present:
+                self._scene.verdicts.judges("membership")
                 entry = theirs.join(nodes[name].members.view).entries[name]
                 assert not entry.present, f"a move has undone the removal of {name}"
 

@@ -33,7 +33,7 @@ TWO_WINNERS = (
     # The last release does not hand the primary over.
     Cause.OLD_STOP,
     Cause.OLD_VIEW_CHANGE,
-    # Nor does this one yet.
+    # These two go beyond the guarantees.
     Cause.STOP,
     Cause.VIEW_CHANGE,
 )
@@ -45,7 +45,7 @@ NO_ORDER = (
     Cause.START,
     Cause.NOT_ADDED,
     Cause.FULL_DISK,
-    # A primary that takes more than 0.4 s for an answer is skipped.
+    # A primary that is silent for 0.4 s is skipped.
     Cause.SLOW_DISK,
     Cause.SLOW_NETWORK,
     Cause.PAUSE,

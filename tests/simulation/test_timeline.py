@@ -1,0 +1,253 @@
+"""An excuse ends in time, and holds only for the nodes and keys of its event."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import NoReturn
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.simulation.test_excuses import ExcuseCase
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
+from twisted_kvs.core.executed import ExecutedRequests
+from twisted_kvs.core.replica import Replica
+from twisted_kvs.replication.compactor import Compactor
+from twisted_kvs.replication.deciders import Deciders
+from twisted_kvs.requests.deciding import Deciding
+from twisted_kvs.requests.writes import WriteRequests
+from twisted_kvs.simulation.checkers import CHECKERS
+from twisted_kvs.simulation.excuses import Event
+from twisted_kvs.simulation.merges import COUNTER
+from twisted_kvs.simulation.report import too_lenient, verdict_lines
+from twisted_kvs.simulation.runner import Totals
+
+
+class RefusalTests(ExcuseCase):
+    """An error needs its own cause, at its own node, a short time ago."""
+
+    def setUp(self) -> None:
+        """Start three replicas and a proxy."""
+        self.start()
+        self.weather, self.clients = self.storm.weather, self.storm.clients
+
+    def refuse(self, owner: type, method: str, error: Exception) -> None:
+        """Let a method of all nodes raise an error."""
+
+        def fail(*_: object, **__: object) -> NoReturn:
+            raise error
+
+        self.patch(owner, method, fail)
+
+    def test_a_pause_that_is_over(self) -> None:
+        """It excuses only the writes that were sent before its end."""
+        self.weather.pause(0, 1500)
+        self.cluster.advance(2)
+        self.refuse(WriteRequests, "change", SlowDisk("the disk is slow"))
+        with self.caught("answers", "the disk is slow"):
+            self.clients.put(0, 0, 0)
+
+    def test_a_slow_disk(self) -> None:
+        """It excuses a plain write of its own node, and of no other."""
+        self.weather.slow(1, 900)
+        self.refuse(WriteRequests, "change", SlowDisk("the disk is slow"))
+        self.clients.put(0, 1, 0)
+        self.cluster.advance(1)
+        with self.caught("answers", f"{self.names[0]} refused"):
+            self.clients.put(0, 0, 0)
+
+    def test_the_removal_of_another_node(self) -> None:
+        """Only the removed node may say that it was removed."""
+        self.change_view(0, "remove", self.names[3])
+        self.cluster.advance(1)
+        self.clients.put(0, 3, 0)
+        self.assertEqual(self.storm.events["answered Removed"], 1)
+        self.refuse(WriteRequests, "change", Removed("not a member"))
+        with self.caught("answers", "not a member"):
+            self.clients.put(0, 0, 0)
+
+    def test_a_node_that_believes_that_it_stops(self) -> None:
+        """Nothing has told it to."""
+        self.weather.kill(2)
+        self.refuse(WriteRequests, "change", Overloaded("this node is stopping"))
+        with self.caught("answers", "is stopping"):
+            self.clients.put(0, 0, 0)
+
+    def test_unknown_long_after_a_death(self) -> None:
+        """The dead replica is no longer asked, although it stays down."""
+        self.weather.kill(0)
+        self.cluster.advance(4)
+        self.refuse(Deciding, "ask", Unanswered("no answer"))
+        with self.caught("answers", "UNKNOWN"):
+            self.storm.counting.ask(2, "INCRBY key power", COUNTER)
+
+
+class PrimaryTests(ExcuseCase):
+    """Two primaries are noticed after a fault, too."""
+
+    def test_nodes_that_skip_their_peers(self) -> None:
+        """A node cannot turn off the check of the order."""
+        self.start(3)
+        self.patch(Members, "skipped", lambda *_: True)
+        self.patch(Deciders, "leads", True)
+        with self.caught("order", "no order"):
+            for draw in range(3):
+                self.storm.racing.race(draw, 0, False)
+
+    def test_the_order_while_a_node_is_down(self) -> None:
+        """A race is excused for five seconds after the death, and then judged."""
+        self.start(3).weather.kill(0)
+        self.storm.racing.race(0, 0, False)
+        self.storm.lulls.lull()
+        self.storm.racing.race(1, 0, False)
+        counts = self.storm.scene.verdicts.counts
+        self.assertEqual(
+            [counts["order", Event.PARTITION], counts["order", None]], [1, 1]
+        )
+
+
+class UpdateTests(ExcuseCase):
+    """A cluster of the last release."""
+
+    older = True
+
+    def test_an_update_excuses_no_second_winner(self) -> None:
+        """Here every replica decides."""
+        self.start(3).weather.update(2)
+        self.cluster.advance(1)
+        self.patch(Deciders, "leads", True)
+        with self.caught("conditions", "both won"):
+            self.storm.clients.contest(0, 0)
+
+
+class AfterLostDiskTests(ExcuseCase):
+    """A lost disk, an old one and a twin are over, and nothing was lost with them."""
+
+    def setUp(self) -> None:
+        """Let all that happen to the last node."""
+        self.start(3, lost_after_s=1.0)
+        self.weather, self.clients = self.storm.weather, self.storm.clients
+        self.weather.rollback(2)
+        self.weather.twin(2, True)
+        self.cluster.advance(1)
+        self.weather.untwin(2)
+        self.weather.replace(2)
+        self.cluster.advance(11)
+
+    def test_what_is_stable(self) -> None:
+        """Here a replica takes all that it has for stable."""
+        self.patch(Compactor, "stable", property(lambda c: c._group.replica.durable.vv))
+        self.weather.partition(0b001)
+        with self.caught("stability", "is stable at"):
+            for node in (1, 0):
+                self.clients.put(node, node, 0)
+                self.cluster.advance(0.1)
+
+    def test_a_stale_mark(self) -> None:
+        """Here a replica believes that it lacks writes."""
+        self.patch(Replica, "lacks", lambda *_: {"retired#0": 1})
+        with self.caught("staleness", "flagged"):
+            self.clients.list(0, 0, 0)
+
+    def test_a_write_that_a_member_has_is_not_given_up(self) -> None:
+        """Here the checker is told that a replica does."""
+        self.clients.put(0, 1, 0)
+        self.cluster.advance(2)
+        dot = self.storm.oracle.by_key["k0"][-1].dot
+        with self.caught("durability", "gives up"):
+            self.storm.witness.given_up._give_up(self.cluster.processes[0], dot)
+
+
+class RepeatTests(ExcuseCase):
+    """Only a start of the second replica or of its source excuses a repeated write."""
+
+    def setUp(self) -> None:
+        """Write with an id, and let all replicas hear of it."""
+        self.clients = self.start(3).clients
+        for _ in range(2):  # Only the second write of a client has one.
+            self.clients.put(1, 0, 0)
+            self.cluster.advance(1)
+        self.storm.weather.restart(2)
+        self.cluster.advance(1)
+
+    def test_the_replica_that_has_restarted(self) -> None:
+        """It writes the value again."""
+        self.clients.repeat(1, 2)
+        self.cluster.advance(1)
+        counts = self.storm.scene.verdicts.counts
+        self.assertEqual(counts["repeats", Event.REPEATED_REQUEST], 1)
+
+    def test_another_replica(self) -> None:
+        """Here it finds no id."""
+        self.patch(ExecutedRequests, "find", lambda *_: None)
+        with self.caught("repeats", "had heard of"):
+            self.clients.repeat(1, 1)
+
+
+class ListTests(ExcuseCase):
+    """A value that was written twice excuses only its own key in a list."""
+
+    def test_the_other_key_must_not_vanish(self) -> None:
+        """Here a replica does not notice that it lacks the client's write."""
+        clients = self.start(3).clients
+        clients.put(0, 0, 0)
+        self.cluster.advance(1)
+        self.storm.weather.partition(0b100)
+        clients.put(0, 0, 1)
+        self.cluster.advance(1)
+        # As if the value of the first key had a second write.
+        self.patch(self.storm.witness.reads, "_is_one_write", lambda dots: not dots)
+        self.patch(Replica, "lacks", lambda *_: False)
+        with self.caught("sessions", "k1"):
+            clients.list(0, 2, 0)
+
+
+class CountTests(ExcuseCase):
+    """Each checker counts its cases."""
+
+    def test_all_checkers_count(self) -> None:
+        """One that counts nothing could not fail the gate."""
+        self.older = True
+        storm = self.start(3)
+        history = [("reload", 0, 0, 0), ("race", 0, 0, False), ("tally", 0)]
+        history += [("put", 1, 0, 0), ("advance", 50), ("repeat", 1, 1), ("renew", 0)]
+        history += [("watch", 0, 0, True), ("contest", 0, 0), ("update", 0)]
+        storm.run([*history, ("enlist", 0, 0), ("oust", 0, False), ("divide", 0, 2)])
+        counted = {name.partition(":")[0] for name, _ in storm.scene.verdicts.counts}
+        # A logged error fails the run, whatever has happened.
+        self.assertEqual(counted, set(CHECKERS) - {"errors"})
+
+
+class TableTests(SynchronousTestCase):
+    """What ``kvs simulate`` says about its checkers."""
+
+    totals = Totals(
+        verdicts=Counter(
+            {
+                ("order", None): 19,
+                ("order", Event.PARTITION): 20,
+                ("order", Event.OVERLOAD): 1,
+                ("repeats", Event.REPEATED_REQUEST): 3,
+                ("feed", None): 1000,
+            }
+        )
+    )
+
+    def test_the_table(self) -> None:
+        """It has the cases, the judged share, and the excuses by event."""
+        self.assertEqual(
+            [" ".join(line.split()) for line in verdict_lines(self.totals)[1:]],
+            [
+                "feed 1,000 100 %",
+                "order 40 47 % partition 20, overload 1",
+                "repeats 3 0 % repeated request 3",
+            ],
+        )
+
+    def test_a_lenient_checker(self) -> None:
+        """It is named, unless it has had too few cases."""
+        self.assertEqual(
+            too_lenient(self.totals, 50),
+            ["order has judged only 47 % of its 40 cases, expected 50 %"],
+        )
+        self.assertEqual(too_lenient(self.totals, 0), [])
