@@ -145,6 +145,12 @@ class ReleasedTests(ChartCase):
             upgraded = self.render(values, release=release)
             self.assertEqual(upgraded, [*filter(_has_spec, new)])
 
+    def test_variable_that_is_installed_twice(self) -> None:
+        """It stays so, because Helm 3 would delete both entries with one of them."""
+        old = self.render(QUICK, "env.K=2", chart=RELEASED)
+        self.install(old)
+        self.assertEqual(pod(self.render(QUICK, "env.K=2")), pod(old))
+
     def test_reused_values(self) -> None:
         """With ``--reuse-values`` the new defaults are missing, and nothing changes."""
         changes = (QUICK, "secret.generate=false"), (QUICK, "backup.enabled=true")

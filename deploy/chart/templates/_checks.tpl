@@ -51,6 +51,21 @@ cover; and to stop so many pods that they could be all replicas of a group.
 {{- end }}
 {{- end }}
 
+{{/*
+The variables that the installed pods list twice, as the chart of 0.3.0 did with those that "env"
+replaces.  They stay so: if one entry went, the patch that Helm 3 sends would delete both.
+*/}}
+{{- define "kvs.installedTwice" -}}
+{{- $installed := include "kvs.installed" (list . "apps/v1" "StatefulSet" (include "kvs.base" .)) | fromJson }}
+{{- $seen := dict }}
+{{- range dig "spec" "template" "spec" "containers" list $installed }}
+{{- range .env }}
+{{- if hasKey $seen .name }} {{ .name }}{{ end }}
+{{- $_ := set $seen .name true }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* Takes the context and the name of a volume.  Returns the secret that the installed pods mount there. */}}
 {{- define "kvs.mounted" -}}
 {{- $root := first . }}

@@ -47,6 +47,7 @@
 {{- $tls := ne .Values.tls.mode "none" -}}
 {{- $grouped := gt (int .Values.groups) 1 -}}
 {{- $env := include "kvs.texts" .Values.env | fromJson -}}
+{{- $twice := include "kvs.installedTwice" . | splitList " " -}}
 {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "8080" "prometheus.io/path" "/metrics" -}}
 {{- if $tls }}{{ $_ := set $annotations "prometheus.io/scheme" "https" }}{{ end -}}
 {{- $annotations = mergeOverwrite $annotations (include "kvs.texts" .Values.podAnnotations | fromJson) -}}
@@ -107,7 +108,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.namespace
             {{- range include "kvs.variables" . | fromYamlArray }}
-            {{- if not (hasKey $env .name) }}
+            {{- if or (not (hasKey $env .name)) (has .name $twice) }}
             - name: {{ .name }}
               value: {{ .value | quote }}
             {{- end }}
