@@ -144,11 +144,25 @@ class DatabaseTests(BackupCase):
         failed = self.post("/v1/commands", db=3, commands=commands, if_match={"": "*"})
         self.assertIn("'' in database 3", failed["msg"])
 
+    def test_paths_without_databases(self) -> None:
+        """``/kv-store/`` ignores ``db``, unless that names another database."""
+        form = {"content_type": JSON}
+        for number, query in enumerate(("db=0", "db=prod", "db", "db=16", "db=")):
+            path, body = f"/kv-store/new?{query}", b'{"val": %d}' % number
+            self.assertEqual(self.http(PROXY, "PUT", path, body, **form).status, 201)
+            self.assertEqual(self.get(path)["value"], number)
+            self.assertEqual(self.get("/kv-store/new")["value"], number)
+            self.assertEqual(self.http(PROXY, "DELETE", path).status, 200)
+        for query in "db=1", "db=15", "db=03", "db=%33", "db=0&db=3", "a=b&db=3&c":
+            for method in "GET", "PUT", "DELETE":
+                answer = self.http(PROXY, method, f"/kv-store/k?{query}")
+                self.assertEqual(answer.status, 400, query)
+                self.assertIn("only paths under /v1/", answer.json["msg"])
+
     def test_bad_requests(self) -> None:
         """Each error names its cause."""
         checkpoint = json.loads(self.export(REPLICA, "").splitlines()[-1])["checkpoint"]
         for path, words in (
-            ("/kv-store/k?db=3", "only paths under /v1/"),
             ("/v1/raw/k?db=16", "from 0 to 15"),
             ("/v1/raw/k?db", "from 0 to 15"),
             ("/v1/raw/k?db=1&db=2", "twice"),

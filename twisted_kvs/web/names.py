@@ -28,7 +28,7 @@ from twisted_kvs.core.keys import check_key, check_not_reserved, stored_key
 from .parsing import parse_path, percent_decoded
 
 Database: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
-_PARAMETER = re.compile(rb"(?:^|&)(?:d|%64)(?:b|%62)(?:=([^&]*))?(?:&|$)")
+_PARAMETER = re.compile(rb"(?:^|&)(?:d|%64)(?:b|%62)(?:=([^&]*))?(?=&|$)")
 _NUMBERS = {b"%d" % number: number for number in range(DATABASES)}
 
 
@@ -123,12 +123,18 @@ def key_in_path(path: bytes, prefix: bytes, query: bytes) -> str:
 
 
 def refuse_database(query: bytes) -> None:
-    """Raise ``BadRequest`` for ``db`` where other parameters are ignored."""
-    if _PARAMETER.search(query):
-        raise BadRequest(
-            "only paths under /v1/ have the parameter db, such as /v1/raw/KEY and "
-            "/v1/keys; to delete, use /v1/batch"
-        )
+    """
+    Raise ``BadRequest`` if a query of ``/kv-store/`` names one of databases 1 to 15.
+
+    These paths ignore their parameters, and would use the key of database 0.  Any other
+    ``db`` is ignored, too: programs send it for their proxies or logs.
+    """
+    for given in _PARAMETER.findall(query):
+        if percent_decoded(given).lstrip(b"0") in _NUMBERS:
+            raise BadRequest(
+                "only paths under /v1/ reach other databases than 0, such as "
+                "/v1/raw/KEY and /v1/keys; to delete, use /v1/batch"
+            )
 
 
 def cursor_of(after: str) -> str:
