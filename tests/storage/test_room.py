@@ -293,10 +293,10 @@ class UpgradeTests(_Room):
         self.assertApproximates(measured / size, 1, 0.01)
 
     def test_format_follows_the_protocol(self) -> None:
-        """A store is closed to 0.2.0 by protocol version 5, and stays open to 0.3.0."""
+        """A release can open a store until its cluster uses a newer version."""
         state = self.storage.open()
         assert state is not None
-        for protocol, wanted in (4, 4), (PROTOCOL_MIN, 5), (PROTOCOL_VERSION, 5):
+        for protocol, wanted in (4, 4), (PROTOCOL_MIN, 5), (PROTOCOL_VERSION, 6):
             membership = structs.replace(state.membership, protocol=protocol)
             changed = structs.replace(state, membership=membership)
             self.finish(Commit(number=protocol, state=changed))

@@ -46,7 +46,7 @@ class Expiry(NamedTuple):
     dot: Cursor
 
 
-STORE_FORMAT = 5
+STORE_FORMAT = 6
 """Version of the format on disk; incremented when older programs could not read it.  A
 store has it once the cluster uses the protocol version of the same release (R29)."""
 

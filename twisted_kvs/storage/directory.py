@@ -36,6 +36,8 @@ from .faults import FULL
 from .schema import FORMAT_KEPT, create_database
 
 LOCK_FILE = "kvs.lock"
+FORMAT_OF_PARTS = 5
+"""Of an identity with the field ``parts``: releases that do not know it refuse that."""
 IDENTITY_FILE = "kvs.identity"
 DATABASE_FILE = "kvs.sqlite"
 DIRECTORY_MODE = 0o700
@@ -176,10 +178,12 @@ class StoreDirectory:
         :raises OSError: if that fails; it may still have been recorded.
         """
         assert self._lock is not None
-        # Releases that do not know the field refuse this format.
         self._write_identity(
             msgspec.structs.replace(
-                identity, format=STORE_FORMAT, secret=self._fingerprints[0], parts=parts
+                identity,
+                format=FORMAT_OF_PARTS,
+                secret=self._fingerprints[0],
+                parts=parts,
             )
         )
 

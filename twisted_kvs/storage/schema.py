@@ -89,9 +89,10 @@ FORMAT_MIN = 2
 """The oldest format that can be upgraded."""
 FORMAT_KEPT = 4
 """The format in which stores are created, and to which older ones are converted."""
-FORMAT_5_PROTOCOL = 5
-"""A store gets format 5 when its cluster agrees on this protocol version (R29).  Until
-then the node can be rolled back to a release that reads only ``FORMAT_KEPT``."""
+FORMAT_BY_PROTOCOL = {5: 5, 6: STORE_FORMAT}
+"""A store gets a format when its cluster agrees on that protocol version (R29).  Until
+then the node can be rolled back.  Afterwards the older release must refuse the store,
+also if the tables are the same: it would send messages in the stored version."""
 
 _ALONE = "mode=rw&vfs=unix-excl"
 
@@ -214,8 +215,9 @@ def follow_protocol(connection: sqlite3.Connection, version: int) -> None:
     :param version: the protocol version that the cluster uses.
     """
     (format_,) = connection.execute("PRAGMA user_version").fetchone()
-    if version >= FORMAT_5_PROTOCOL and format_ < STORE_FORMAT:
-        connection.execute(f"PRAGMA user_version = {STORE_FORMAT}")
+    wanted = FORMAT_BY_PROTOCOL.get(version, format_)
+    if wanted > format_:
+        connection.execute(f"PRAGMA user_version = {wanted}")
 
 
 class _StateOfFormat2(msgspec.Struct):
@@ -238,6 +240,7 @@ def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
         entries=old.view,
         replica_count=old.replica_count,
         started_with_k=old.started_with_k,
+        protocol=1,
     )
 
 
