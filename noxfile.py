@@ -38,6 +38,7 @@ GATE = (
     "tests.process.test_redis_order",
     "tests.process.test_redis_scripts",
     "tests.process.test_redis_source",
+    "tests.process.test_released_stores",
     "tests.process.test_start.DaemonTests",
     "tests.process.test_start.RefusalTests.test_what_others_use",
     "tests.process.test_start.SingleTests.test_memory_only",

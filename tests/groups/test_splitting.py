@@ -157,9 +157,9 @@ class SplitTests(SplitCase):
                 for share in Share.all_of(2):
                     place = directory_of(split.root, share)
                     now = run_sql(place, "PRAGMA user_version")
-                    self.assertEqual(now, [(FORMAT_KEPT,)])
+                    self.assertEqual(now, [(max(format_, FORMAT_KEPT),)])
                     self.assertEqual((place / OPEN_FILE).exists(), format_ == 2)
-        self.assertEqual(formats, {2, 3, 4})
+        self.assertEqual(formats, {2, 3, 4, 5})
 
 
 class RefusedSplitTests(SplitCase):

@@ -146,9 +146,11 @@ def status(name: str) -> Mapping[str, Any]:
     return ask(name, "GET", "/kvs/status").fields
 
 
-def ask_redis(port: int, *command: str | bytes) -> object:
+def ask_redis(port: int, *command: str | bytes, db: int = 0) -> object:
     """Send a command to a port for Redis clients on loopback, and return its reply."""
+    select = encode_command("SELECT", db) if db else b""
     with socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as line:
-        line.sendall(encode_command(*command) + encode_command("QUIT"))
+        line.sendall(select + encode_command(*command) + encode_command("QUIT"))
         with line.makefile("rb") as replies:
-            return read_reply(replies.read())[0]
+            text = replies.read()
+    return read_reply(text, read_reply(text)[1] if db else 0)[0]

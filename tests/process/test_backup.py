@@ -247,8 +247,8 @@ class BackupTests(CommandCase):
 class UpdateTests(ReleasedCase):
     """Backups while a member runs the last release."""
 
-    def test_what_is_not_kept_is_said(self) -> None:
-        """The older node stores restored siblings, but cannot export or import them."""
+    def test_siblings_are_kept(self) -> None:
+        """Each release exports the concurrent versions that the other has imported."""
         names = free_names(2)
         new, old = (self.node(name, K="2", VIEW=",".join(names)) for name in names)
         said: list[str] = []
@@ -265,9 +265,7 @@ class UpdateTests(ReleasedCase):
             wait_serving(new.name)
             wait_serving(old.name)
             self.assertIn(HIDDEN, b"".join(backup.export(updated, warn=said.append)))
+            saved = b"".join(backup.export(older, warn=said.append))
+            self.assertIn(HIDDEN, saved)
+            self.assertEqual(backup.load(updated, [saved], warn=said.append).written, 1)
             self.assertEqual(said, [])
-            winners = b"".join(backup.export(older, warn=said.append))
-            self.assertIn("lacks concurrent versions", said.pop())
-            self.assertEqual(backup.load(updated, [winners]).written, 1)
-            backup.load(updated, [SIBLINGS], warn=said.append)
-            self.assertIn("2 concurrent versions", said.pop())

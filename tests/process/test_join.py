@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .asking import ask, get, put, status, update_view
+from .asking import ask, get, put, status
 from .harness import NodeProcess, free_names, patiently, start_all, wait_until
 from .released import ReleasedCase
 
@@ -97,13 +97,7 @@ class JoinTests(ReleasedCase):
         self.assertEqual(status(self.member.name)["view"], [self.member.name])
 
     def test_member_of_the_last_release(self) -> None:
-        """The node says what to do, and that works."""
+        """A member of the last release adds the node."""
         self.start_released(self.member)
-        # Until its first round it uses the protocol of the release before it.
-        used = "uses protocol version 4"
-        wait_until("it uses its own protocol", lambda: used in self.member.log_text)
         node = self.newcomer(KVS_SECRET=SECRET)
-        self.assert_waits(node, "it runs release 0.2.0")
-        added = patiently(update_view, self.member.name, "add", node.name)
-        self.assertEqual(added.status, 200)
         self.assert_joins(node)

@@ -199,7 +199,7 @@ class OneMachineTests(SplitMachinesCase):
         wait_until("it splits", lambda: "splitting" in node.log_text[before:], START_S)
 
     def test_refusals(self) -> None:
-        """Fewer groups and the last release are refused, also if it began with more."""
+        """Fewer groups are refused, also if the machine began with more."""
         [name] = self.machines(1)
         [node] = self.nodes
         self.start_with(node, 4)
@@ -212,15 +212,12 @@ class OneMachineTests(SplitMachinesCase):
         for groups in ("2", "1"):
             node.settings["KVS_GROUPS"] = groups
             self.assertRegex(self.refusal(node), "KVS_GROUPS .* has 4 groups")
-        del node.settings["KVS_GROUPS"]
-        node.settings["PYTHONPATH"] = str(self.released)
-        self.assertIn("kvs.identity: has format 5", self.refusal(node))
         self.start_with(node, 4)
         self.assertEqual(patiently(get, name, "key", payload).fields["value"], "kept")
 
 
 class ReleasedSplitTests(SplitMachinesCase):
-    """Machines that are split by the start that updates them."""
+    """Machines that begin with the last release."""
 
     def test_update_and_split_at_once(self) -> None:
         """The groups keep the older protocol until all machines are split."""
@@ -244,4 +241,32 @@ class ReleasedSplitTests(SplitMachinesCase):
             "both have both writes",
             lambda: all(get(a, f"at/{b}").status == 200 for a in names for b in names),
         )
+        self.wait_for_protocol()
+
+    def test_update_of_machines_with_groups(self) -> None:
+        """The groups of two releases replicate, and can be rolled back meanwhile."""
+        names = self.machines(2)
+        first, second = self.nodes
+        for node in self.nodes:
+            node.settings["KVS_GROUPS"] = "2"
+        self.start_released(*self.nodes)
+        self.wait_serving()
+        written: list[str] = []
+        for node, start in (
+            (first, self.start_current),
+            (first, self.start_released),
+            (second, self.start_current),
+            (first, self.start_current),
+        ):
+            node.stop()
+            start(node)
+            self.wait_serving()
+            payload = ""
+            for name in names * 3:
+                key = f"key{len(written)}"
+                payload = patiently(put, name, key, "1", payload).payload
+                written.append(key)
+            for name in names:
+                for key in written:
+                    self.assertEqual(patiently(get, name, key, payload).status, 200)
         self.wait_for_protocol()

@@ -9,7 +9,7 @@ from itertools import count
 from threading import Event, Thread
 
 from twisted_kvs.client import Client
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.core.protocol import LAST_RELEASE, PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.release import RELEASE
 
 from .asking import ask, get, put, status
@@ -94,10 +94,11 @@ class UpdateTests(ReleasedCase):
         return all(status(n)["protocol"]["version"] == version for n in self.names)
 
     def knows_releases(self, old: NodeProcess) -> bool:
-        """Return whether the first node shows one peer as 0.2.0, and no other."""
+        """Return whether the first node shows the last release for one peer only."""
         peers = status(self.names[0])["peers"]
         shown = {name: peer["release"] for name, peer in peers.items()}
-        return shown == dict.fromkeys(self.names[1:], RELEASE) | {old.name: "0.2.0"}
+        expected = dict.fromkeys(self.names[1:], RELEASE) | {old.name: LAST_RELEASE}
+        return shown == expected
 
     def assert_all_well(self) -> None:
         """Nothing went wrong, and every node has every last value."""
@@ -126,12 +127,12 @@ class UpdateTests(ReleasedCase):
         second.settings["PYTHONPATH"] = str(self.released)
         second.start()
         self.assertNotEqual(second.ended(), 0)
-        self.assertIn("has format 5, this version reads", second.tail())
+        self.assertIn("has format 6, this version reads", second.tail())
         second.data.rename(second.data.with_name("kept"))
         self.start_released(second)
         wait_until(
             "the old program is refused",
-            lambda: f"{second.name} uses protocol version 3" in first.log_text,
+            lambda: f"{second.name} uses protocol version 4" in first.log_text,
         )
         wait_until(
             "it does not count as alive",

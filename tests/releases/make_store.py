@@ -1,10 +1,11 @@
 """
 Keeps what the nodes of a release have stored, for the tests of all later releases.
 
-``python -m tests.releases.make_store PROGRAM RELEASE`` writes two files to
-``tests/releases/RELEASE/``: the data directories of four nodes, and what these nodes
-answered.  ``PROGRAM`` is the directory from which Python imports the release: a
-checkout, an unpacked wheel, or the ``site-packages`` of a venv.
+``python -m tests.releases.make_store PROGRAM RELEASE`` writes three files to
+``tests/releases/RELEASE/``: the data directories of a cluster of four nodes, those of
+two machines that run alone, and what all of them answered.
+``PROGRAM`` is the directory from which Python imports the release: a checkout, an
+unpacked wheel, or the ``site-packages`` of a venv.
 
 Requests that the release refuses are printed and left out.
 """
@@ -17,7 +18,8 @@ import shutil
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from itertools import product
+from functools import partial
+from itertools import count, cycle, product
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -25,6 +27,8 @@ from urllib.parse import quote
 
 from tests.process.asking import ask, ask_redis, status, update_view
 from tests.process.harness import NodeProcess, start_all, wait_serving, wait_until
+from tests.process.machines import wait_ready
+from twisted_kvs.simulation.redis_client import RefusedCommand
 
 ANSWERS = "answers.json"
 NAMES = [f"127.0.0.1:{port}" for port in range(21_001, 21_005)]
@@ -71,6 +75,37 @@ REDIS_READS = ("GET", "TYPE", "PEXPIRETIME")
 REDIS_KEYS = sorted(
     {word for write in REDIS_WRITES for word in map(str, write) if "redis/" in word}
 )
+CRDT_WRITES = (
+    *("INCRBY crdt/counter 7", "DECR crdt/counter", "INCRBYFLOAT crdt/float 0.25"),
+    *("SET crdt/base 40", "INCRBY crdt/base 2", "INCR crdt/gone", "DEL crdt/gone"),
+    *("HSET crdt/hash a 1 b 2 c 3", "HINCRBY crdt/hash a 9", "HDEL crdt/hash b"),
+    *("SADD crdt/set a b c \xff", "SREM crdt/set b", "ZADD crdt/zset 1 a 2.5 b 3 c"),
+    *("ZINCRBY crdt/zset 4 a", "ZREM crdt/zset c", f"EXPIREAT crdt/hash {FAR}"),
+    *(f"EXPIREAT crdt/counter {FAR}", f"EXPIREAT crdt/set {FAR}", "PERSIST crdt/set"),
+    *("SADD crdt/expired a", "PEXPIRE crdt/expired 500", "SET \xff\0 bytes"),
+    *("3:SET redis/text other", "3:INCR crdt/counter", "15:HSET crdt/hash in 15"),
+    f"15:EXPIREAT crdt/hash {FAR}",
+)
+"""Merging values, names of any bytes and other databases; see ``parse_command``."""
+SIDE_WRITES = (
+    *("INCRBY crdt/counter 1{side}0", "HINCRBY crdt/hash a 100", "3:INCR crdt/counter"),
+    *("HSET crdt/hash {side} v", "SADD crdt/set {side}", "ZINCRBY crdt/zset 1 b"),
+)
+"""Each side of each partition sends them, with a number of its own."""
+CRDT_READS = (
+    *(f"GET crdt/{name}" for name in ("counter", "float", "base", "gone")),
+    *(f"PEXPIRETIME crdt/{name}" for name in ("counter", "hash", "set", "expired")),
+    *("HGETALL crdt/hash", "SMEMBERS crdt/set", "ZRANGE crdt/zset 0 -1 WITHSCORES"),
+    *("GET \xff\0", "3:GET redis/text", "3:GET crdt/counter", "15:HGETALL crdt/hash"),
+    "15:PEXPIRETIME crdt/hash",
+)
+WITH_GROUPS, ASSUMING = "127.0.0.1:21021", "127.0.0.1:21041"
+SINGLES = {
+    WITH_GROUPS: {"KVS_GROUPS": "4", "K": "1", "VIEW": WITH_GROUPS},
+    ASSUMING: {"K": "1", "VIEW": f"{ASSUMING},{REMOVED}"},
+}
+"""Settings of a machine with groups, and of a node whose other member never starts: it
+only assumes its protocol version, so its store has the format before (R29)."""
 REDIS_OFFSET = 10
 """From the port of a node to its port for Redis clients."""
 STATUS = ("version_vector", "clock", "floor", "versions", "view", "numbers")
@@ -100,6 +135,70 @@ def _text(value: object) -> str:
     return text if len(text) < TEXT_MAX else hashlib.sha256(text.encode()).hexdigest()
 
 
+def parse_command(text: str) -> tuple[int, list[bytes]]:
+    """Return database and words of ``3:GET key``; each character stands for a byte."""
+    name, *arguments = text.encode("latin-1").split(b" ")
+    database, _, name = name.rpartition(b":")
+    return int(database or 0), [name, *arguments]
+
+
+def send_command(name: str, text: str) -> str:
+    """Send a command to the Redis port of a node; return the ``repr`` of its reply."""
+    database, words = parse_command(text)
+    return repr(_ask_owner(name, *words, db=database))
+
+
+def _ask_owner(name: str, *words: str | bytes, db: int = 0) -> object:
+    """Send a command to a machine, and follow ``MOVED`` to the group of its key."""
+    reply = ask_redis(_redis_port(name), *words, db=db)
+    if isinstance(reply, RefusedCommand) and str(reply).startswith("MOVED"):
+        return ask_redis(int(str(reply).rpartition(":")[2]), *words, db=db)
+    return reply
+
+
+def read_redis(name: str) -> dict[str, str]:
+    """Return what a node replies to the reads of Redis clients, by command."""
+    plain = [f"{read} {key}" for read, key in product(REDIS_READS, REDIS_KEYS)]
+    return {text: send_command(name, text) for text in (*plain, *CRDT_READS)}
+
+
+def write_redis(names: Sequence[str]) -> None:
+    """Send the writes of Redis clients, to these nodes in turn."""
+    turns = cycle(names)
+    for write in REDIS_WRITES:
+        print(*write, _ask_owner(next(turns), *write))
+    for text in CRDT_WRITES:
+        print(ascii(text), send_command(next(turns), text))
+
+
+def prepare_node(directory: Path, name: str, **settings: str) -> NodeProcess:
+    """Return a node with a Redis port, not started yet."""
+    listen = f"tcp:{_redis_port(name)}:interface=127.0.0.1"
+    given = {"IPPORT": name, "KVS_REDIS_LISTEN": listen, **settings}
+    return NodeProcess(directory, given)
+
+
+def record_singles(directory: Path, program: str) -> dict[str, object]:
+    """Fill the stores of ``SINGLES``, and return the replies of each."""
+    replies: dict[str, object] = {}
+    for name, settings in SINGLES.items():
+        node = prepare_node(directory, name, PYTHONPATH=program, **settings)
+        try:
+            node.start()
+            wait_ready(node)
+            write_redis([name])
+            wait_until("a key has expired", partial(_has_expired, name))
+            replies[name] = read_redis(name)
+            node.stop()
+        finally:
+            node.discard()
+    return replies
+
+
+def _has_expired(name: str) -> bool:
+    return send_command(name, "EXISTS crdt/expired") == "0"
+
+
 def list_plans(sides: int) -> list[str]:
     """
     Return all combinations of a write, a delete and nothing on each side.
@@ -115,11 +214,8 @@ class Recording:
     def __init__(self, directory: Path, program: str) -> None:
         """Prepare the nodes."""
         given = {"K": "3", "VIEW": ",".join([REMOVED, *NAMES]), "PYTHONPATH": program}
-        self.nodes = [
-            NodeProcess(directory, given | {"IPPORT": x, "KVS_REDIS_LISTEN": listen})
-            for x in NAMES
-            for listen in [f"tcp:{_redis_port(x)}:interface=127.0.0.1"]
-        ]
+        self.nodes = [prepare_node(directory, name, **given) for name in NAMES]
+        self._sides = count()
         self.keys: dict[str, None] = {}
         self.payload = ""
         """Of the last answer to a write."""
@@ -150,6 +246,13 @@ class Recording:
         """Run all nodes until they agree, and have removed deleted keys."""
         self.run(*NAMES)
         time.sleep(REST_S)
+        # A busy machine needs longer.
+        wait_until("deleted keys are removed", self._is_compacted, 10 * REST_S)
+
+    def _is_compacted(self) -> bool:
+        paths = (_path(key, "/v1/versions/") for key in self.keys)
+        chains = [ask(NAMES[0], "GET", x).fields.get("versions") for x in paths]
+        return not any(x and all(one.get("deleted") for one in x) for x in chains)
 
     def run(self, *names: str) -> None:
         """Kill all nodes, and start these."""
@@ -205,8 +308,7 @@ class Recording:
         self.keys |= {str(write["key"]): None for write in BATCH}
         self._change(NAMES[1], "POST", "/v1/batch", {"writes": BATCH})
         self.keys |= dict.fromkeys(REDIS_KEYS)
-        for number, write in enumerate(REDIS_WRITES):
-            print(*write, ask_redis(_redis_port(NAMES[number % 4]), *write))
+        write_redis(NAMES)
 
     def split(self, prefix: str, sides: Sequence[Sequence[str]]) -> None:
         """Let each side run alone and change keys; keep what its nodes answer."""
@@ -217,6 +319,9 @@ class Recording:
                     self.put(side[-1], prefix + plan, f"by side {turn}")
                 elif plan[turn] == "d":
                     self.delete(side[-1], prefix + plan)
+            number = next(self._sides)
+            for text in SIDE_WRITES:
+                print(text, send_command(side[-1], text.format(side=number)))
             self.wait_equal(side)
             for name in side:
                 state = status(name)
@@ -225,10 +330,7 @@ class Recording:
                     "status": kept,
                     "payloads": [self.early_payload, self.payload],
                     "keys": self.ask_all(name),
-                    "redis": {
-                        f"{read} {key}": repr(ask_redis(_redis_port(name), read, key))
-                        for read, key in product(REDIS_READS, REDIS_KEYS)
-                    },
+                    "redis": read_redis(name),
                 }
 
     def wait_equal(self, names: Sequence[str]) -> None:
@@ -267,16 +369,22 @@ def count_seals() -> int:
 def main() -> None:
     """Write the files of a release."""
     program, release = sys.argv[1:]
+    program = str(Path(program).absolute())
     target = Path(__file__).parent / release
     target.mkdir(exist_ok=True)
+    answers: dict[str, object] = {}
     with TemporaryDirectory() as place:
-        recording = Recording(Path(place), str(Path(program).absolute()))
+        answers["singles"] = record_singles(Path(place), program)
+        shutil.make_archive(str(target / "singles"), "xztar", f"{place}/kvs-data")
+    with TemporaryDirectory() as place:
+        recording = Recording(Path(place), program)
         try:
             recording.record()
-            answers = {"ended": int(time.time()), "stores": recording.stores}
+            answers |= {"ended": int(time.time()), "stores": recording.stores}
             shutil.make_archive(str(target / "stores"), "xztar", f"{place}/kvs-data")
             recording.merge()
             answers["merged"] = recording.ask_all(NAMES[0])
+            answers["merged_redis"] = read_redis(NAMES[0])
         finally:
             recording.kill()
     text = json.dumps(answers, indent=1, sort_keys=True)

@@ -10,8 +10,10 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.storage.test_narrowing import run_sql
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.requests import NO_OPTIONS, Operation
 from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.versions import Version
@@ -20,13 +22,22 @@ from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.simulation.cluster import EPOCH_US, SimulatedCluster
 from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.storage.api import STORE_FORMAT
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.bodies import stamp
 from twisted_kvs.web.status_api import describe
 
-from .make_store import ANSWERS, MERGED, NAMES, REPLICAS, SPLIT, summarize
+from .make_store import (
+    ANSWERS,
+    MERGED,
+    NAMES,
+    REPLICAS,
+    SPLIT,
+    parse_command,
+    summarize,
+)
 
 FINGERPRINTS = Secrets((DEFAULT_SECRET,)).fingerprints
 CONVERGED_S = 10.0
@@ -41,6 +52,7 @@ class Opened(SimulatedCluster):
         super().__init__(1)
         self.answers: dict[str, Any] = json.loads((release / ANSWERS).read_bytes())
         shutil.unpack_archive(release / "stores.tar.xz", place)
+        self.place = place
         self.stores = {
             name: SqliteStorage(
                 place / directory_name(name),
@@ -62,6 +74,22 @@ class Opened(SimulatedCluster):
         read = self.wait(Answers(node).get(key, EMPTY_PAYLOAD))
         listed = Answers(node).look(Operation.VERSIONS, key, EMPTY_PAYLOAD, NO_OPTIONS)
         return summarize(json.loads(read.body), json.loads(self.wait(listed).body))
+
+    def ask_redis(self, name: Name, commands: Iterable[str]) -> dict[str, str]:
+        """Return the ``repr`` of a node's reply to each command."""
+        node, replies = self.nodes[name], {}
+        state = PortState(node.settings, node.runtime.clock)
+        line = RedisLine(self, RedisPort(node, state=state))
+        for command in commands:
+            database, words = parse_command(command)
+            line.ask("SELECT", database)
+            replies[command] = repr(line.ask(*words))
+        return replies
+
+    def format_of(self, name: Name) -> object:
+        """Return the format of a node's store."""
+        [(format_,)] = run_sql(self.place / directory_name(name), "PRAGMA user_version")
+        return format_
 
 
 def find_siblings(versions: Iterable[Version]) -> list[Version]:
@@ -108,14 +136,21 @@ class ReleasedStoreTests(SynchronousTestCase):
 
     def test_redis_clients(self) -> None:
         """They get the replies that they got from the release."""
+        for name in map(Name, NAMES[:2]):
+            for opened in self.open(name):
+                replies = opened.answers["stores"][name].get("redis", {})
+                self.assertEqual(opened.ask_redis(name, replies), replies)
+
+    def test_a_release_was_skipped(self) -> None:
+        """A node that hears no member leaves its store to the releases in between."""
         name = Name(NAMES[0])
         for opened in self.open(name):
-            node = opened.nodes[name]
-            state = PortState(node.settings, node.runtime.clock)
-            line = RedisLine(opened, RedisPort(node, state=state))
-            replies = opened.answers["stores"][name].get("redis", {})
-            for command, reply in replies.items():
-                self.assertEqual(repr(line.ask(*command.split())), reply, command)
+            membership = opened.nodes[name].replica.membership
+            before = opened.format_of(name), membership.durable.protocol
+            self.assertEqual(opened.ask_redis(name, ["SET k v"]), {"SET k v": "'OK'"})
+            opened.advance(CONVERGED_S)
+            after = opened.format_of(name), membership.durable.protocol
+            self.assertEqual(after, before)
 
     def test_together(self) -> None:
         """Nodes agree on the latest writes, and what was deleted does not return."""
@@ -132,6 +167,10 @@ class ReleasedStoreTests(SynchronousTestCase):
             opened.advance(COMPACTED_S)
             for name in opened.nodes:
                 self.assert_answers(opened, name, merged)
+                replies = opened.answers.get("merged_redis", {})
+                self.assertEqual(opened.ask_redis(name, replies), replies)
+                self.assertEqual(opened.nodes[name].protocol.agreed, PROTOCOL_VERSION)
+                self.assertEqual(opened.format_of(name), STORE_FORMAT)
 
     def assert_winners(
         self, opened: Opened, name: Name, siblings: Mapping[str, list[Version]]

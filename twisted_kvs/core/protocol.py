@@ -12,6 +12,8 @@ import msgspec
 
 PROTOCOL_MIN = 5
 """The oldest version that this program speaks: the one of the last release."""
+LAST_RELEASE = "0.3.0"
+"""The oldest release that speaks ``PROTOCOL_MIN``."""
 PROTOCOL_VERSION = 6
 """The newest one.  Raise it, once for each release, when the last release would refuse
 a message or lose a part of it."""

@@ -30,7 +30,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.messages import MESSAGE_BYTES_MAX
 from twisted_kvs.core.names import is_name
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.core.protocol import LAST_RELEASE, PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.secrets import MessageMac
 
 PEER_HEADER = "KVS-Peer"
@@ -243,10 +243,14 @@ def _envelope_of(route: bytes, nonce: bytes, length: bytes, digest: bytes) -> En
 def _parse(route: bytes) -> _Route:
     version, sender, boot, receiver = route.decode().split(" ")
     if not PROTOCOL_MIN <= int(version) <= PROTOCOL_VERSION:
+        # A new node of the last release uses an older version until it hears a member.
+        advice = f"that node is too old: update all nodes to {LAST_RELEASE} first"
+        if int(version) > PROTOCOL_VERSION:
+            advice = "update this node, without skipping a release"
         raise BadPeerMessage(
             f"{sender} uses protocol version {int(version)}, expected {PROTOCOL_MIN} "
-            f"to {PROTOCOL_VERSION}; only successive releases form a cluster: if this "
-            "lasts, update the older node, without skipping a release"
+            f"to {PROTOCOL_VERSION}; only successive releases form a cluster. If this "
+            f"lasts, {advice}"
         )
     if not (is_name(sender) and is_name(receiver)):
         raise BadPeerMessage("sender or receiver is not a valid node name")

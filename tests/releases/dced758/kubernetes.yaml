@@ -1,5 +1,6 @@
 ---
-# Who drains machines takes one node at a time.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Draining machines evicts one node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -12,9 +13,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: twisted-kvs
 ---
-# Only nodes, pods labelled kvs-client: "true" in this namespace, and pods labelled
-# kvs-metrics: "true" in any, reach the port.  The latter are for what reads the metrics,
-# which needs no token.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -27,13 +26,11 @@ spec:
       app.kubernetes.io/name: twisted-kvs
   policyTypes: [Ingress, Egress]
   ingress:
+    # The other nodes, and pods of any namespace that read the metrics.
     - from:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: twisted-kvs
-        - podSelector:
-            matchLabels:
-              kvs-client: "true"
         - namespaceSelector: {}
           podSelector:
             matchLabels:
@@ -41,6 +38,16 @@ spec:
       ports:
         - protocol: TCP
           port: http
+    # Clients in this namespace.
+    - from:
+        - podSelector:
+            matchLabels:
+              kvs-client: "true"
+      ports:
+        - protocol: TCP
+          port: http
+        - protocol: TCP
+          port: redis
   egress:
     - to:
         - podSelector:
@@ -57,8 +64,9 @@ spec:
         - protocol: TCP
           port: 53
 ---
-# Where nodes find each other: kvs-0.kvs, kvs-1.kvs and so on lead to the pods, wherever
-# these are now, and before they are ready; a node is ready only when it has met others.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Gives each pod a host name.  Pods that are not ready have one, too: a node must reach others to
+# become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -74,8 +82,11 @@ spec:
     - name: http
       port: 8080
       targetPort: http
+    - name: redis
+      port: 6379
+      targetPort: redis
 ---
-# What clients ask: any pod that is ready.
+# For clients: leads to any pod that is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -89,22 +100,12 @@ spec:
     - name: http
       port: 8080
       targetPort: http
+    - name: redis
+      port: 6379
+      targetPort: redis
 ---
-# Four nodes, three of them replicas.  A pod keeps its name and its volume, so a node keeps
-# its identity and its data, whatever address it gets.
-#
-# VIEW names the first nodes, this one among them: spec.replicas goes with it.  A node that
-# is to join later starts without VIEW and is added by update_view.  Until then it is a
-# store of its own, and ready: give it a label that kvs-client does not select.
-#
-# The secrets are not here.  Make two files first, once:
-#
-#   openssl rand -hex 32 > secrets
-#   openssl rand -hex 32 > auth
-#   kubectl create secret generic kvs --from-file=secrets --from-file=auth
-#
-# "secrets" is for the nodes among themselves, "auth" signs the tokens of clients: see
-# "kvs token --help".  docs/security.md says how to change them.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# A pod keeps its name and its volume, so a node keeps its identity and its data at any IP address.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -114,8 +115,7 @@ metadata:
 spec:
   serviceName: kvs
   replicas: 4
-  # All at once: nobody needs another one to start.  Updates still go one by one, and wait
-  # until the pod that was restarted is ready.
+  # Pods start at the same time.  An update still restarts one after the other.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -133,10 +133,8 @@ spec:
         prometheus.io/path: /metrics
     spec:
       automountServiceAccountToken: false
-      # Else the service named kvs would put variables named KVS_... into the pods.
+      # Otherwise services whose names begin with kvs would set variables named KVS_...
       enableServiceLinks: false
-      # KVS_DRAIN_S and the stop itself, which takes less than 4 s.
-      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -145,6 +143,8 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
+      # KVS_DRAIN_S, and ample time for the stop itself, which takes less than 4 s.
+      terminationGracePeriodSeconds: 30
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -156,37 +156,50 @@ spec:
         - name: kvs
           image: twisted-kvs
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
           ports:
             - name: http
               containerPort: 8080
+            - name: redis
+              containerPort: 6379
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
             - name: K
               value: "3"
+            # The pods in VIEW found the cluster.  All others join it.
             - name: VIEW
-              value: kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080,kvs-3.kvs:8080
+              value: kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080
+            - name: KVS_JOIN
+              value: kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080
             - name: IPPORT
               value: $(POD_NAME).kvs:8080
+            - name: KVS_REDIS_LISTEN
+              value: "6379"
+            - name: KVS_REDIS_ANNOUNCE
+              value: $(POD_NAME).kvs.$(POD_NAMESPACE).svc:6379
             - name: KVS_SECRET_FILE
               value: /run/kvs/secrets
             - name: KVS_AUTH_FILE
               value: /run/kvs/auth
-            # A cluster that is older than access tokens stays open until its secret has
-            # an entry "auth".  All others do not start without it: docs/security.md.
-            - name: KVS_OPEN_UNTIL_AUTH
-              value: "true"
-            # A pod that is to stop answers on for so long, but is ready no more: until
-            # then every machine of the cluster sends clients elsewhere.  So no preStop.
-            - name: KVS_DRAIN_S
-              value: "10"
-            # The worst that these and the other limits allow is 0.9 GiB.
             - name: KVS_BODY_BYTES_IN_FLIGHT_MAX
               value: "67108864"
             - name: KVS_CONNECTIONS_MAX
               value: "2000"
+            - name: KVS_DRAIN_S
+              value: "10"
+            - name: KVS_OPEN_UNTIL_AUTH
+              value: "true"
           startupProbe:
             httpGet:
               path: /health/live
@@ -209,16 +222,11 @@ spec:
             timeoutSeconds: 1
             failureThreshold: 2
           resources:
+            limits:
+              memory: 1Gi
             requests:
               cpu: 100m
               memory: 128Mi
-            limits:
-              memory: 1Gi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
           volumeMounts:
             - name: data
               mountPath: /data
