@@ -230,17 +230,24 @@ class _RecordOfFormat2(msgspec.Struct):
     state: _StateOfFormat2
 
 
+class _Agreed(msgspec.Struct):
+    protocol: int = 1
+    """Stores of formats 2 and 3 name none."""
+
+
 def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
     stored = read_meta(connection, "membership")
     if stored:
-        return msgspec.msgpack.decode(stored, type=ViewRecord)
+        record = msgspec.msgpack.decode(stored, type=ViewRecord)
+        agreed = msgspec.msgpack.decode(stored, type=_Agreed).protocol
+        return msgspec.structs.replace(record, protocol=agreed)
     stored = read_meta(connection, "record")
     old = msgspec.msgpack.decode(stored, type=_RecordOfFormat2).state
     return ViewRecord(
         entries=old.view,
         replica_count=old.replica_count,
         started_with_k=old.started_with_k,
-        protocol=1,
+        protocol=_Agreed().protocol,
     )
 
 
