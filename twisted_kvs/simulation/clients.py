@@ -389,9 +389,10 @@ class Clients:
                 node.replica.durable.vv.get(actor, 0) >= counter for node in replicas
             ):
                 return False
-        if not nodes:
+        able = [p for p in self.cluster.processes if p.share.groups >= session.groups]
+        if not able:
             return False
-        given = nodes[0].payloads.decode(session.token).vector
+        given = able[0].node.payloads.decode(session.token).vector
         read = (node.replica.durable.retired.unpack(given) for node in nodes)
         return not all(map(has_marker, read))
 

@@ -212,8 +212,10 @@ class Timeline:
         """Record what has lasted through a step of time."""
         if self._down:
             self._down -= self._cluster.nodes.keys()
-            for name in self._killed & self._down:
-                self.note(Cause.DEATH, name)
+            for name in self._down:
+                self.note(Cause.DOWN, name)
+                if name in self._killed:
+                    self.note(Cause.DEATH, name)
             self._killed.clear()
         self.look()
 
@@ -235,8 +237,6 @@ class Timeline:
             note(Cause.STOP, process.name)
             if process.node.runtime.speaks < PROTOCOL_VERSION:
                 note(Cause.OLD_STOP, process.name)
-        for name in self._down:
-            note(Cause.DOWN, name)
         for name in cluster.twins:
             note(Cause.TWIN, name)
         for name, skew_us in cluster.skew_us.items():

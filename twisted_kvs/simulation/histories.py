@@ -65,6 +65,7 @@ ALWAYS_AGAIN: tuple[Op, ...] = (
     ("get", 1, 0, 0),
     ("put", 1, 0, 0),
     ("repeat", 1, 1),
+    ("repeat", 1, 0),
     ("contest", 0, 0),
 )
 """Stories have clients of their own; these operations stand for them."""

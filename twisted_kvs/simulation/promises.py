@@ -79,5 +79,7 @@ NO_REPLICA = (
 STALE = (*NO_REPLICA, Cause.NOT_ADDED, Cause.PAUSE, Cause.SLOW_DISK, Cause.SLOW_NETWORK)
 """An answer may have ``KVS-Stale``, and a Redis client may read an older value."""
 
-NO_COPY = tuple(cause for cause in STALE if cause is not Cause.DOWN)
+NO_COPY = tuple(
+    c for c in STALE if c not in (Cause.DOWN, Cause.REMOVED, Cause.NOT_ADDED)
+)
 """A node may acknowledge a write without waiting for a second copy."""

@@ -31,9 +31,9 @@ from .merges import Merges
 from .oracle import Write, covered, joined, shown_of
 from .promises import SETTLED_S
 
-_APART = (Cause.TWIN, Cause.REMOVED, Cause.NOT_ADDED)
-"""A new replica may catch up with nodes that are not the present replicas."""
-_GONE = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.DOWN)
+_APART = (Cause.REMOVED, Cause.NOT_ADDED)
+"""A new replica is no member, so the others do not wait for it."""
+_GONE = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.DOWN, Cause.REMOVED)
 """The replicas that had a write may be gone."""
 _UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.SPLIT)
 """A new replica may not reach those that are left."""
@@ -191,15 +191,17 @@ class Stability:
     def _check_caught_up(self, process: Process) -> None:
         owed, vv = self._owed[process.boot_id], process.node.replica.durable.vv
         since = self._promoted_at[process.boot_id] - SETTLED_S
-        excuse = self._timeline.find(_APART, since=since)
+        find = self._timeline.find
+        excuse = find(_APART, since=since, node=process.name)
+        excuse = excuse or find((Cause.TWIN,), since=since)
         has_source = any(
             one is not process
             and one.boot_id in self._serving
             and leq(owed, one.node.replica.durable.vv)
             for one in self._cluster.processes
         )
-        if not has_source or self._timeline.find(_UNREACHED, since=since):
-            excuse = excuse or self._timeline.find(_GONE, since=since)
+        if not has_source or find(_UNREACHED, since=since):
+            excuse = excuse or find(_GONE, since=since)
         if self._verdicts.judges("stability: catching up", excuse):
             assert leq(owed, vv), (
                 f"{process.name} serves with {vv}, but all replicas had {owed}"
