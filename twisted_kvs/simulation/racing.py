@@ -187,13 +187,14 @@ class Racing:
         """Check the replies to a client; return whether it goes on."""
         racer, process, now = one.racer, one.process, self._cluster.clock.seconds()
         waited = now - one.since
+        if process not in self._cluster.processes:
+            return False  # Its timers have run out after its end; no client sees that.
         for reply in one.line.received():
             one.since = now
             if call := racer.receive(reply):
                 self._answered(one, call)
         # A pause may have passed without a step.
-        has_paused = self._scene.pauses.get(process.boot_id, 0) != one.pauses
-        runs = process in self._cluster.processes and not has_paused
+        runs = self._scene.pauses.get(process.boot_id, 0) == one.pauses
         if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
             call = next(filter(None, racer.awaited))
             plain = all(map(is_plain, racer.sent))
