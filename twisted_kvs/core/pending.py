@@ -38,8 +38,8 @@ CACHE_BYTES_MAX = 16 * 2**20
 _KEY_BYTES = 150
 _VERSION_BYTES = 330
 _ACTOR_BYTES = 80
-"""About what a small key, a version without its value, and an actor in its past take in
-memory."""
+"""About what a key without its characters, a version without its value, and an actor in
+its past take in memory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -322,7 +322,8 @@ class PendingChains:
 
 
 def _size(key: str, chain: Antichain) -> int:
-    size = _KEY_BYTES
+    # A text with one character beyond ASCII may take four bytes for each.
+    size = _KEY_BYTES + len(key) * (1 if key.isascii() else 4)
     for version in chain:
         size += _VERSION_BYTES + _ACTOR_BYTES * len(version.past)
         size += len(version.value or b"")
