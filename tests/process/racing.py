@@ -69,9 +69,10 @@ def whole_cluster(ports: Sequence[Address], names: Sequence[str]) -> list[Server
 
     def is_whole(name: str) -> bool:
         told = status(name)
-        protocol = told["protocol"]
+        protocol = told.get("protocol")
         return (
-            all(peer["heard_s_ago"] is not None for peer in told["peers"].values())
+            protocol is not None
+            and all(peer["heard_s_ago"] is not None for peer in told["peers"].values())
             and told["alive"] == sorted(names)
             and protocol["version"] == protocol["speaks"]
             and ask(name, "GET", "/health/ready").status == 200

@@ -117,7 +117,7 @@ class FailoverOrderTests(RedisServersCase):
             left = [node.name for node in self.nodes if node.name != primary.http]
             wait_until(
                 "three other replicas serve",
-                lambda: [status(n)["standing"] for n in left].count("serving") == 3,
+                lambda: [status(n).get("standing") for n in left].count("serving") == 3,
                 PATIENCE_S,
             )
             self.await_histories(10)

@@ -99,13 +99,11 @@ STEPS = (
         "R36",
         "a late batch of messages, or a copy, is delivered",
         (("if is_late or boot_id in", "if boot_id in"),),
-        test="tests.resp.test_publishing.FaultTests.test_a_bad_network",
     ),
     Mutation(
         "R36",
         "a message does not carry the writes before it",
         (("vector=dict(batch[-1].past.vector)", "vector={}"),),
-        test="tests.resp.test_publishing.DeliveryTests.test_a_message_about_a_write",
     ),
     Mutation(
         "R36",
@@ -116,7 +114,6 @@ STEPS = (
                 "if runtime.me:\n            return {runtime.me}",
             ),
         ),
-        test="tests.resp.test_publishing.DeliveryTests.test_all_nodes",
     ),
     Mutation(
         "R36",

@@ -26,6 +26,13 @@ class HealthyTests(SynchronousTestCase):
                 storm.racing.race(seed, draw, False)
             self.assertEqual(storm.events["order found"], RACES, seed)
 
+    def test_scripts_and_several_keys(self) -> None:
+        """Lua scripts, locks, RENAME, and commands that combine sets."""
+        storm = Storm()
+        for draw in range(RACES):
+            storm.racing.script(draw, False)
+        self.assertEqual(storm.events["order found"], RACES)
+
     def test_spread(self) -> None:
         """Found by seed 700055: the replica that decides passes no command on."""
         storm = Storm(SPREAD, nodes=3)

@@ -8,6 +8,7 @@ from twisted_kvs.simulation.cluster import SimulatedCluster
 from twisted_kvs.simulation.one_redis import LUA, SUMS_FROM
 from twisted_kvs.simulation.redis_client import RedisLine
 from twisted_kvs.simulation.scene import Scene
+from twisted_kvs.simulation.storm import Storm
 
 
 class WorkTests(SynchronousTestCase):
@@ -56,3 +57,17 @@ class WorkTests(SynchronousTestCase):
         self.cluster.advance(0.02)
         self.assertEqual(fired, [self.second.name, self.primary.name])
         self.assertEqual(self.line.received(), [None])
+
+
+class OverloadTests(SynchronousTestCase):
+    """A busy node is slow, not wrong."""
+
+    def test_thirty_clients_with_scripts_of_100_ms(self) -> None:
+        """At all nodes, and all at the primary: one order, and no node seems dead."""
+        for draw in (0, 5):
+            storm = Storm(nodes=3)
+            storm.step(("busy", 30, 100, draw))
+            self.assertGreater(storm.cluster.clock.seconds(), 3)
+            counts = storm.scene.verdicts.counts
+            self.assertEqual(counts["order: under load", None], 1)
+            self.assertEqual(counts["membership: alive under load", None], 1)

@@ -20,6 +20,7 @@ Each has a name, which a violation carries:
 * ``order``: one Redis could have given the replies; see ``racing.py``.
 * ``renewals``: a new TTL takes effect and undoes nothing; see ``renewals.py``.
 * ``merging``: counters, hashes and sets show what was done to them; see ``merges.py``.
+* ``messages``: subscribers get each message once and in order; see ``messaging.py``.
 * ``feed``: a reader has what its node shows; see ``readers.py``.
 * ``answers``: every live node answers within a second.
 * ``staleness``: no stale mark while nothing is cut and gossip had its time; always a
@@ -96,6 +97,7 @@ CHECKERS = (
     "order",
     "renewals",
     "merging",
+    "messages",
     "feed",
     "answers",
     "staleness",

@@ -71,6 +71,7 @@ class Cause(Enum):
     SLOW_DISK = Event.OVERLOAD, "a disk is slow"
     SLOW_NETWORK = Event.OVERLOAD, "messages are slow"
     PAUSE = Event.OVERLOAD, "a process is suspended"
+    BUSY = Event.OVERLOAD, "many clients run slow scripts"
     LOST_DISK = Event.LOST_WRITE, "a machine is lost with its disk"
     OLD_DISK = Event.STALE_NODE, "a node starts from a copy of its disk"
     RAN_ALONE = Event.STALE_NODE, "a node that was a store of its own is added"

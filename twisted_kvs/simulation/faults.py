@@ -259,6 +259,13 @@ _ROWS = (
         lasts=True,
     ),
     Fault(
+        "busy",
+        "many clients run slow scripts, which hold their node",
+        "held by work",
+        {"busy": ((6, 12, 30), (20, 100, 200), DRAW)},
+        (*_MEMBERS, ("advance", 3000), ("busy", 6, 100, 0)),
+    ),
+    Fault(
         "full-disk",
         "commits fail because the disk is full",
         "commits refused",

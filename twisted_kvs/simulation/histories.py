@@ -51,6 +51,8 @@ CLIENTS: Ops = {
     "roam": (CLIENT, NODE, KEY),
     "hop": (NODE, KEY),
     "race": (DRAW, KEY, (False, True)),
+    "script": (DRAW, (False, True)),
+    "publish": (DRAW,),
     "renew": (KEY,),
     "delete": (CLIENT, NODE, KEY),
     "erase": (CLIENT, KEY),
@@ -59,7 +61,7 @@ CLIENTS: Ops = {
     "watch": (CLIENT, NODE, YES_NO),
     "advance": ((1, 3, 10, 50, 200, 700, 2500, 5000),),
 }
-AGAIN = {*CLIENTS, "browse", "stray"} - {"advance", "erase", "hop", "watch"}
+AGAIN = {*CLIENTS, "browse", "busy", "stray"} - {"advance", "erase", "hop", "watch"}
 """Clients repeat these at the end.  The others take long, or have few excuses."""
 ALWAYS_AGAIN: tuple[Op, ...] = (
     ("get", 1, 0, 0),
@@ -214,7 +216,8 @@ def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     names = [
         name
         for name in sorted(able)
-        if _is_of(name, "Weather", "Forgetting") or name in {"schism", "downgrade"}
+        if _is_of(name, "Weather", "Forgetting", "Overload")
+        or name in {"schism", "downgrade"}
     ]
     # The first operation of a fault causes it.
     chosen = [next(n for n in FAULTS[fault].ops if n in names) for fault in faults]

@@ -54,6 +54,8 @@ KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
 """The keys whose commands the ledger knows."""
 RACED_KEYS = "m.r0", "m.r1"
 """Those that racing clients increment; ``one_redis.py`` knows their commands."""
+RACED_SETS = "m.s0", "m.s1"
+"""The same for sets, which they also combine and move."""
 
 
 class Merges:
@@ -70,7 +72,7 @@ class Merges:
         self._verdicts = verdicts
         self._excused: dict[Effect, Event] = {}
         """Why each effect was first allowed to be missing, or to come back."""
-        oracle.merging.update(KEYS, RACED_KEYS)
+        oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
         self._entries: dict[Dot, Booking] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._settled: set[Booking] = set()

@@ -83,3 +83,22 @@ NO_COPY = tuple(
     c for c in STALE if c not in (Cause.DOWN, Cause.REMOVED, Cause.NOT_ADDED)
 )
 """A node may acknowledge a write without waiting for a second copy."""
+
+BELIEVED_DEAD = (
+    Cause.CUT,
+    Cause.LOST_MESSAGE,
+    Cause.PAUSE,
+    Cause.SLOW_NETWORK,
+    Cause.SPLIT,
+    Cause.TWIN,
+    Cause.START,
+    Cause.STOP,
+    Cause.OLD_DISK,
+    Cause.ROLLBACK,
+    Cause.VIEW_CHANGE,
+    Cause.REMOVED,
+)
+"""A node may believe a running member dead.  Load is no such cause."""
+
+NO_DELIVERY = (*BELIEVED_DEAD, Cause.KILL, Cause.NOT_ADDED, Cause.DUPLICATE)
+"""A subscriber may miss a message, and PUBLISH may not count it or wait for it."""

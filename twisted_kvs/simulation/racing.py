@@ -20,7 +20,7 @@ from .checkers import ANSWER_S, SLACK_S
 from .clients import Clients
 from .cluster import Process
 from .excuses import Cause
-from .merges import RACED_KEYS
+from .merges import RACED_KEYS, RACED_SETS
 from .one_redis import RaceCall, demand_order
 from .promises import NO_ANSWER, NO_ORDER, NO_REPLICA, SETTLED_S
 from .redis_client import RedisLine, RefusedCommand
@@ -36,6 +36,8 @@ RACE_S = 600.0
 """Limit for a race; each reply has a limit of its own."""
 OWN_KEYS = ("r0", "r1")
 """No HTTP client writes these."""
+SCRIPTED_KEYS = ("x0", "x1")
+"""Their values are copied, so a value that is written again proves nothing."""
 _INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA)
 """These may leave a client without a result; ``refusals.py`` checks each error."""
 
@@ -77,7 +79,7 @@ class Racing:
         :param apart: they use keys of their own, and the history goes on meanwhile.
         """
         self.finish()
-        clients, names = self._clients, self._scene.names
+        clients = self._clients
         rng = Random(f"{draw} {clients.serial}")
         keys: Sequence[str] = OWN_KEYS if apart else (clients.key(key), OWN_KEYS[0])
         counts = draw % 3 == 2
@@ -86,9 +88,29 @@ class Racing:
         if not apart:
             # Plain HTTP writes are not part of the order.
             clients.finish()
-        self._began = self._cluster.clock.seconds()
         # Only a suspended node lets an HTTP client wait so long.
         quiet = apart or not any(session.asking for session in clients.sessions)
+        self._begin(rng, scripts, apart=apart, quiet=quiet)
+
+    @operation
+    def script(self, draw: int, apart: bool) -> None:
+        """
+        Redis clients race with Lua scripts, locks, and commands across two keys.
+
+        :param draw: decides the commands; in every third race the keys hold sets.
+        :param apart: the history goes on meanwhile.
+        """
+        self.finish()
+        rng, sets = Random(f"{draw} {self._clients.serial}"), draw % 3 == 2
+        keys = RACED_SETS if sets else SCRIPTED_KEYS
+        scripts = Scripts(rng, keys, self._serial, scripts=True, sets=sets)
+        self._begin(rng, scripts, apart=apart, quiet=True)
+
+    def _begin(
+        self, rng: Random, scripts: Scripts, *, apart: bool, quiet: bool
+    ) -> None:
+        """:param quiet: whether no HTTP client writes the keys meanwhile."""
+        self._began, names = self._cluster.clock.seconds(), self._scene.names
         members = self._members()
         checked = not self._cluster.settings.redis_local and bool(members)
         if checked and (excuse := self._excuse() if quiet else Cause.PAUSE):
@@ -176,6 +198,8 @@ class Racing:
     def _send(self, one: _Connected) -> None:
         for call in one.racer.pipelines[0]:
             for words in call.commands:
+                if not set(words).isdisjoint(SCRIPTED_KEYS):
+                    continue
                 self._witness.repeats.sent_command(words)
                 if renews(words):
                     self._witness.renewals.sent(words)

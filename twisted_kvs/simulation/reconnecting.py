@@ -82,7 +82,10 @@ class Reconnecting:
         if process is None or process.paused_at is not None:
             return None
         state = PortState(self._cluster.settings, process.clock)
-        return process, RedisLine(self._cluster, RedisPort(process.node, state=state))
+        port = RedisPort(process.node, state=state)
+        # A new port takes the messages of its node from the subscribers of the first.
+        process.node.publishing.attach(process.ports.redis.shared.channels)
+        return process, RedisLine(self._cluster, port)
 
     def _limit_s(self, sent: float) -> float:
         return reply_limit_s(self._scene.timeline, sent, plain=True)

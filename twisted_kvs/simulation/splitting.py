@@ -34,7 +34,7 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
     "removed": lambda p: p.node.members.removed,
 }
 """States of a machine in which a split is worth trying."""
-UNDISTURBED = frozenset({"hop", "race", "stop"})
+UNDISTURBED = frozenset({"hop", "race", "script", "stop"})
 """Operations whose clients do not expect a node to end; splits wait for them."""
 UNDIVIDED = frozenset({"farewell", "feud", "relaunch", "succession"})
 """Stories that check what follows when a partition has healed."""

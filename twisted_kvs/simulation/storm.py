@@ -36,8 +36,10 @@ from .forgetting import Forgetting
 from .joins import Joins
 from .looking import at_ease, still_kept
 from .lulls import Lulls
+from .messaging import Messaging
 from .moves import Moves
 from .oracle import Write
+from .overload import Overload
 from .promises import CONVERGE_S
 from .racing import Racing
 from .reconnecting import Reconnecting
@@ -93,6 +95,8 @@ class Storm:
         self.clients = Clients(scene, keys=keys, clients=clients)
         self.racing = Racing(scene, self.clients)
         self.reconnecting = Reconnecting(scene, self.clients, self.racing)
+        self.messaging = Messaging(scene, self.racing)
+        self.overload = Overload(scene, self.clients, self.racing)
         self.weather = Weather(scene, self.clients)
         self.stories = Stories(scene, self.clients, self.weather)
         self.returns = Returns(scene, self.clients, self.weather)
@@ -142,6 +146,7 @@ class Storm:
         self.clients.readers.read_all()
         if afterwards:
             self._serve_again(afterwards)
+        self.messaging.check()
         self._find_rot()
         for name in planned:
             if not self._happened(FAULTS[name]):
@@ -152,11 +157,13 @@ class Storm:
         name, *arguments = op
         self.operations += 1
         method = OPERATIONS[str(name)]
-        clients = (self.clients, self.reconnecting, self.racing, self.counting)
+        redis = (self.reconnecting, self.racing, self.counting, self.messaging)
+        clients = (self.clients, *redis)
         stories = (self.stories, self.returns, self.renewing, self.forgetting)
         parts = (
             *clients,
             self.weather,
+            self.overload,
             self.joins,
             self.splitting,
             self.moves,

@@ -11,7 +11,7 @@ FAILOVER_S = 12.0
 BUSY_S = 60.0
 """For any command while a node works on it."""
 _RECENT_S = 5.0
-_BUSY = (Cause.SLOW_DISK,)
+_BUSY = (Cause.SLOW_DISK, Cause.BUSY)
 _FAILOVER = tuple(
     cause for cause in Cause if cause not in (Cause.WRONG_CLOCK, Cause.DUPLICATE)
 )

@@ -1,0 +1,68 @@
+"""Simulated clients publish and subscribe, and what they get is judged (R36)."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.simulation.deliveries import Message, demand_once_in_order
+from twisted_kvs.simulation.histories import LOCAL, ORDINARY
+from twisted_kvs.simulation.one_redis import RaceCall
+from twisted_kvs.simulation.storm import Storm
+
+
+class HealthyTests(SynchronousTestCase):
+    """Three replicas and a proxy."""
+
+    def test_all_is_judged(self) -> None:
+        """Nothing is excused, whether or not publishers wait for other nodes."""
+        for settings in (ORDINARY, LOCAL):
+            storm = Storm(settings)
+            for draw in range(2):
+                storm.step(("publish", draw))
+            counts = storm.scene.verdicts.counts
+            found = {case for case in counts if case[0].startswith("messages")}
+            parts = ("once, in order", "writes first", "delivery")
+            self.assertEqual(found, {(f"messages: {part}", None) for part in parts})
+
+
+def _message(text: str, origin: int, sent: int, reply: object = 1) -> Message:
+    """Return a message of a client of its own, whose PUBLISH takes two ticks."""
+    call = RaceCall((("PUBLISH", "news", text),), False, reply, sent, sent + 2)
+    return Message(text, call, origin, client=ord(text), place=0)
+
+
+class OrderTests(SynchronousTestCase):
+    """What subscribers may get, and what they may not."""
+
+    def setUp(self) -> None:
+        self.messages = {
+            "a": _message("a", origin=1, sent=0),
+            "b": _message("b", origin=1, sent=1),
+            "c": _message("c", origin=2, sent=1),
+            "d": _message("d", origin=2, sent=9),
+            "e": _message("e", origin=2, sent=9, reply=None),
+        }
+
+    def assert_wrong(self, why: str, *heard: str) -> None:
+        """Check that no subscribers may get these texts."""
+        with self.assertRaisesRegex(AssertionError, why):
+            demand_once_in_order(self.messages, [[*texts] for texts in heard])
+
+    def test_at_most_once(self) -> None:
+        """A message may be lost, but not repeated, and a failed one does not come."""
+        demand_once_in_order(self.messages, [["a", "d"], []])
+        self.assert_wrong("twice", "aba")
+        self.assert_wrong("came from", "e")
+        self.assert_wrong("never published", "x")
+
+    def test_simultaneous_messages(self) -> None:
+        """Those of one node have one order; those of two nodes need not."""
+        demand_once_in_order(self.messages, [["a", "c"], ["c", "a"]])
+        self.assert_wrong("both orders", "ab", "ba")
+
+    def test_a_later_message(self) -> None:
+        """It overtakes one of another node only if that was not waited for."""
+        self.assert_wrong("overtaken", "dc")
+        demand_once_in_order(self.messages, [["d", "a"]])
+        self.messages["a"].is_awaited = True
+        self.assert_wrong("overtaken", "da")
