@@ -255,7 +255,7 @@ class FoundTests(RedisCase):
         history: list[Op] = [("update", 0), ("reset", 0, 0), ("banish", 0, 0)]
         storm = Storm(ORDINARY, seed=41002790, nodes=2, k=2, keys=1, older=True)
         storm.run([*history, ("mourn", 0, 0), ("tally", 0)], brief=True)
-        self.assertEqual(storm.events["increment acknowledged"], 2)
+        self.assertEqual(storm.events["increment acknowledged"], 4)
 
     def test_a_seal_over_a_sibling_that_has_expired(self) -> None:
         """Found by seed 52000043: the checker wanted to see its member."""

@@ -13,9 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name
-from twisted_kvs.core.view import View
 
-from .cluster import Process, SimulatedCluster
+from .cluster import SimulatedCluster
 from .excuses import Cause, Event, Timeline
 from .oracle import Oracle, Write, covered, joined
 
@@ -76,12 +75,16 @@ class LateWrites:
         removed = timeline.touched(Cause.REMOVED, since=now)
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
         new = timeline.touched(Cause.NOT_ADDED, since=0.0)
-        for process in cluster.processes:
-            name = process.name
+        held = [(p.name, p.node.replica.applied.vv) for p in cluster.processes]
+        # A node may be removed because it is down.
+        held += [
+            (name, self._had([name])) for name in removed if name not in cluster.nodes
+        ]
+        for name, vv in held:
             if name in cluster.twins:
                 others = [p for p in cluster.processes if p.name != name]
                 had = joined(*(p.node.replica.durable.vv for p in others))
-                self._note(process, had, Event.STALE_NODE, late=True)
+                self._note(vv, had, Event.STALE_NODE, late=True)
             if name not in removed and name not in new:
                 continue
             views = dict.fromkeys(p.node.members.view for p in cluster.processes)
@@ -89,21 +92,21 @@ class LateWrites:
                 if view.removed(name):
                     out_s = now - self._removed_at.get(name, now)
                     late = out_s >= cluster.settings.leaving_s
-                    self._note(process, self._had(view), Event.LOST_WRITE, late=late)
+                    self._note(vv, self._had(view.members), Event.LOST_WRITE, late=late)
                 elif view and name not in view.members:
-                    self._note(process, self._had(view), Event.STALE_NODE, late=True)
+                    self._note(vv, self._had(view.members), Event.STALE_NODE, late=True)
 
-    def _had(self, view: View) -> VersionVector:
-        """Return what is on the disks of the members of a view."""
+    def _had(self, names: Iterable[Name]) -> VersionVector:
+        """Return what is on the disks of some nodes."""
         disks = self._cluster.disks
-        states = (disks[name]._state for name in view.members if name in disks)
+        states = (disks[name]._state for name in names if name in disks)
         return joined(*(state.vv for state in states if state is not None))
 
     def _note(
-        self, process: Process, had: VersionVector, event: Event, *, late: bool
+        self, vv: VersionVector, had: VersionVector, event: Event, *, late: bool
     ) -> None:
-        """Record the writes that a process has beyond a vector."""
-        for actor, counter in process.node.replica.applied.vv.items():
+        """Record the writes that a node has beyond those of others."""
+        for actor, counter in vv.items():
             for number in range(had.get(actor, 0) + 1, counter + 1):
                 self.outside.setdefault((actor, number), event)
                 if late:
