@@ -94,6 +94,29 @@ class OwnStanding:
         )
 
     @property
+    def reaches_missing_data(self) -> bool:
+        """Whether this node does not serve, and reaches a node that has more data."""
+        if self.serves:
+            return False
+        members, group = self._members, self._group
+        replicas = [
+            name
+            for name in members.replicas()
+            if name != members.me and not members.peer(name).unreachable
+        ]
+        if not members.is_replica:
+            return bool(replicas)
+        if any(group.of(name).standing is _SERVING for name in replicas):
+            return True
+        # With a full disk this node cannot catch up, and it still answers reads.
+        if group.committer.full and group.replica.durable.vv:
+            return False
+        return any(
+            members.heard_lately(name) and not members.peer(name).unreachable
+            for name in self._ahead()
+        )
+
+    @property
     def _catches_up(self) -> bool:
         """Whether this is a replica that does not serve yet."""
         # Time alone makes it a replica.  Until ``settle`` has noticed that, all that it
@@ -175,14 +198,19 @@ class OwnStanding:
 
     def _is_behind(self) -> bool:
         """Whether a node that is waited for may have writes that are not here."""
-        durable = self._group.replica.durable.vv
         heard = self._members.heard_lately
         # All members were alive at a move, and the former replica may be cut off now.
         awaited = self._members.peers if self._after_move else ()
-        return any(
-            (vv is None or not leq(vv, durable)) and (name in awaited or heard(name))
+        return any(name in awaited or heard(name) for name in self._ahead())
+
+    def _ahead(self) -> list[Name]:
+        """List the nodes that were asked, and may have writes that are not here."""
+        durable = self._group.replica.durable.vv
+        return [
+            name
             for name, vv in self._must_cover.items()
-        )
+            if vv is None or not leq(vv, durable)
+        ]
 
     def rolled_back(self, durable: int) -> None:
         """

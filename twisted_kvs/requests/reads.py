@@ -43,6 +43,7 @@ from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.standing import OwnStanding
 
+from .catching_up import CatchingUp
 from .causal_fetch import CausalFetch
 from .deciding import Deciding
 from .forwarding import Forwarder
@@ -75,6 +76,7 @@ class ReadRequests:
         pace: Pace,
         lost_writes: LostWrites,
         running: Running,
+        catching_up: CatchingUp,
     ) -> None:
         self._runtime = runtime
         self._group = group
@@ -88,6 +90,7 @@ class ReadRequests:
         self._pace = pace
         self._lost_writes = lost_writes
         self._running = running
+        self._catching_up = catching_up
         self._shared = SharedGets(
             runtime,
             group.replica,
@@ -234,6 +237,9 @@ class ReadRequests:
         return msgspec.structs.replace(found, fresh=False)
 
     async def _answer(self, request: KeyRequest) -> Result:
+        return await self._catching_up.retrying(self._try, request)
+
+    async def _try(self, request: KeyRequest) -> Result:
         """Answer a read through a serving replica, or here if none can be reached."""
         await self._forwarder.ready()
         stays = request.options.ordered or bool(request.options.steps)
@@ -261,6 +267,7 @@ class ReadRequests:
 
     async def read(self, request: KeyRequest) -> Result:
         """Read here, after asking other members if the client wants that."""
+        self._catching_up.check(request)
         request, since = await self._recency.prepare(request)
         found = await self._read_here(request)
         # If another replica has answered, that has dated it.

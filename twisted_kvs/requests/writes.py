@@ -32,6 +32,7 @@ from twisted_kvs.core.results import (
 from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.group import Group
 
+from .catching_up import CatchingUp, Postponed
 from .causal_fetch import CausalFetch
 from .deciding import Deciding
 from .execution import Execution, too_slow
@@ -57,6 +58,7 @@ class WriteRequests:
         recency: Recency,
         execution: Execution,
         running: Running,
+        catching_up: CatchingUp,
         on_executed: Callable[[], None],
     ) -> None:
         self._runtime = runtime
@@ -71,6 +73,7 @@ class WriteRequests:
             runtime, group.committer, execution, on_executed=on_executed
         )
         self._running = running
+        self._catching_up = catching_up
         self._under_way: dict[str, list[Deferred[None]]] = {}
         """Requests that have an id of their client and are not answered yet, each with
         the repeated ones that wait for it."""
@@ -156,6 +159,9 @@ class WriteRequests:
                 waiting.callback(None)
 
     async def _answer(self, request: KeyRequest) -> Result:
+        return await self._catching_up.retrying(self._try, request)
+
+    async def _try(self, request: KeyRequest) -> Result:
         """Let a serving replica execute a request, or execute it here."""
         await self._forwarder.ready()
         # A replica that answers too late may still push the write that it executed.
@@ -168,12 +174,14 @@ class WriteRequests:
         was_full = self._group.committer.full
         try:
             return await self.execute(request)
+        except Postponed:
+            raise
         except KVSError as error:
             found_full = isinstance(error, StorageFull) and not was_full
             if not (found_full or isinstance(error, NotPrimary)):
                 raise request.worded(error) from None
         # Nothing of it is stored, so another replica can take it.
-        return await self._answer(request)
+        return await self._try(request)
 
     async def _ask_others(self, request: KeyRequest) -> Result | KeyRequest:
         """Return the result of another replica; the request if this node must act."""
@@ -188,6 +196,7 @@ class WriteRequests:
     async def execute(self, request: KeyRequest) -> Result:
         """Execute a request here, after waiting for what its payload names."""
         if self._execution.find(request) is None:
+            self._catching_up.check(request)
             request, _ = await self._recency.prepare(request)
             if self._execution.lacks(request):
                 wait = self._fetch.for_read if request.judges else self._fetch.for_write

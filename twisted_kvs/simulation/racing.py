@@ -53,6 +53,8 @@ class _Connected:
     """How often its process had been suspended when it connected."""
     sent: float = 0.0
     """When it sent its last pipeline."""
+    lacked_at: float = -1.0
+    """When its node last lacked data that another node could give it (R15)."""
 
 
 class Racing:
@@ -213,6 +215,8 @@ class Racing:
         waited = now - one.since
         if process not in self._cluster.processes:
             return False  # Its timers have run out after its end; no client sees that.
+        if process.node.standing.reaches_missing_data:
+            one.lacked_at = now
         for reply in one.line.received():
             one.since = now
             if call := racer.receive(reply):
@@ -221,7 +225,7 @@ class Racing:
         runs = self._scene.pauses.get(process.boot_id, 0) == one.pauses
         if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
             call = next(filter(None, racer.awaited))
-            plain = all(map(is_plain, racer.sent))
+            plain = all(map(is_plain, racer.sent)) and one.lacked_at < one.since
             limit_s = reply_limit_s(self._scene.timeline, one.since, plain=plain)
             if waited > limit_s + SLACK_S:
                 late = f"{process.name} took {waited:.3f} s: {call}"

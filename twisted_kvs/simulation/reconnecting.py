@@ -66,11 +66,12 @@ class Reconnecting:
         self._witness.repeats.sent_command(words)
         for _, line in lines:
             line.send(*words)
-        for process, line in lines:
+        # A read may wait at a node that lacks the data (R15).
+        plain = [words[0] == "SET" or one.node.standing.serves for one, _ in lines]
+        for (process, line), is_plain in zip(lines, plain, strict=True):
+            limit_s = reply_limit_s(self._scene.timeline, sent, plain=is_plain)
             with checking("answers"):
-                reply = line.answer(
-                    limit_s=sent + SLACK_S + self._limit_s(sent) - now()
-                )
+                reply = line.answer(limit_s=sent + SLACK_S + limit_s - now())
             refusals = self._witness.refusals
             refusals.check(process.name, reply, sent=sent, needs=needs, what=words)
             line.hang_up()
@@ -86,9 +87,6 @@ class Reconnecting:
         # A new port takes the messages of its node from the subscribers of the first.
         process.node.publishing.attach(process.ports.redis.shared.channels)
         return process, RedisLine(self._cluster, port)
-
-    def _limit_s(self, sent: float) -> float:
-        return reply_limit_s(self._scene.timeline, sent, plain=True)
 
     def _dots(self, value: bytes) -> list[Dot]:
         """Return the writes of a value; more than one if a node has repeated it."""

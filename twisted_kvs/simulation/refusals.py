@@ -81,6 +81,8 @@ class Refusals:
         :returns: the cause that excuses the error; None if the result is no error.
         :raises Violation: if nothing excuses it.
         """
+        if isinstance(result, RefusedCommand) and "has not caught up" in str(result):
+            needs |= Needs.REPLICA  # Its node has waited in vain for the data (R15).
         allowed = self._allowed(node, sent, needs)
         part = "decisions" if needs & (Needs.ANSWER | Needs.REPLICA) else "plain"
         self._verdicts.judges(

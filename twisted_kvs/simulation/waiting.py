@@ -5,7 +5,7 @@ from __future__ import annotations
 from .excuses import Cause, Timeline
 
 REPLY_S = 1.0
-"""In a healthy cluster; and always for a plain command, unless a node is busy."""
+"""In a healthy cluster; also for a plain command, unless a node is busy or behind."""
 FAILOVER_S = 12.0
 """For a decision or an increment while the primary changes, or cannot be reached."""
 BUSY_S = 60.0
@@ -22,7 +22,7 @@ def reply_limit_s(timeline: Timeline, sent: float, *, plain: bool) -> float:
     Return the seconds within which a command must get its reply.
 
     :param plain: whether neither it nor a command that shares its request needs a
-        decision, or changes a merging value.
+        decision, or changes a merging value, and its node does not wait for the data.
     """
     if timeline.find(_BUSY, since=sent - REPLY_S):
         return BUSY_S

@@ -1,0 +1,103 @@
+"""A node that lacks the data tells no Redis client that a key is missing (R15)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from tests.resp.redis_case import RedisCase
+
+REPLIES: dict[str, object] = {
+    "GET text": b"old",
+    "EXISTS text": 1,
+    "HGET hash field": b"old",
+    "KEYS tex*": [b"text"],
+    "INCR number": 8,
+    "DEL other": 1,
+}
+
+
+class CatchingUpTests(RedisCase):
+    """The first node has the only copy, or one of several."""
+
+    def begin(self, nodes: int, k: int) -> None:
+        """Start a cluster that has the keys of ``REPLIES``."""
+        self.start(nodes, k)
+        self.cluster.advance(2)
+        line = self.connect(0)
+        line.ask("MSET", "text", "old", "other", "old", "number", 7)
+        line.ask("HSET", "hash", "field", "old")
+        self.cluster.advance(1)
+
+    def hold_copies(self, *nodes: int) -> Callable[[], None]:
+        """Let these nodes receive no data until the returned function is called."""
+        receivers = [self.node(at).receiver for at in nodes]
+        patches = [self.patch(one, "may_take", lambda *_: False) for one in receivers]
+
+        def release() -> None:
+            for patch in patches:
+                patch.restore()
+
+        return release
+
+    def assert_waits(
+        self, at: int, seconds: float, release: Callable[[], object]
+    ) -> None:
+        """Check that commands get no reply for a while, and then the right one."""
+        lines = {command: self.connect(at) for command in REPLIES}
+        for command, line in lines.items():
+            line.send(*command.split())
+        self.cluster.advance(seconds)
+        self.assertEqual(self.connect(at).ask("SET", "new", "v"), "OK")
+        self.assertEqual(
+            [line.received() for line in lines.values()], [[]] * len(lines)
+        )
+        release()
+        replies = {command: line.answer(limit_s=3) for command, line in lines.items()}
+        self.assertEqual(replies, REPLIES)
+
+    def test_last_replica_is_removed_or_moved(self) -> None:
+        """Clients of its successor and of a proxy wait until the data is copied."""
+        for kind in ("remove", "last"):
+            for at in (1, 2):
+                self.begin(3, k=1)
+                release = self.hold_copies(1)
+                self.change_view(2, kind, self.names[0])
+                self.assert_waits(at, 4, release)
+
+    def test_all_replicas_are_removed(self) -> None:
+        """The new ones do not take each other's empty stores for the data."""
+        self.begin(4, k=2)
+        release = self.hold_copies(2, 3)
+        for name in self.names[:2]:
+            self.change_view(3, "remove", name)
+        self.assert_waits(3, 4, release)
+
+    def test_copy_takes_long(self) -> None:
+        """A Redis client gets an error at last, an HTTP client a flagged answer."""
+        self.begin(2, k=1)
+        self.hold_copies(1)
+        self.change_view(1, "remove", self.names[0])
+        reply = self.connect(1).ask("GET", "text", limit_s=12)
+        self.assert_refused(reply, "TRYAGAIN this node has not caught up")
+        self.assertIsNone(self.client().get(self.names[1], "text"))
+
+    def test_replica_pauses(self) -> None:
+        """A proxy waits for it while it is believed alive."""
+        self.begin(2, k=1)
+        process = self.cluster.process(self.node(0))
+        assert process is not None
+        lines = {command: self.connect(1) for command in [*REPLIES][:4]}
+        self.cluster.pause(process)
+        for command, line in lines.items():
+            line.send(*command.split())
+        self.cluster.advance(2)
+        self.cluster.resume(process)
+        for command, line in lines.items():
+            self.assertEqual(line.answer(), REPLIES[command])
+
+    def test_no_node_with_the_data_is_reached(self) -> None:
+        """The node answers from its own store, as in any partition."""
+        self.begin(2, k=1)
+        self.storm.weather.partition(0b01)
+        self.assertIsNone(self.connect(1).ask("GET", "text", limit_s=5))
+        self.assertEqual(self.connect(1).ask("INCR", "fresh"), 1)
