@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPSConnection
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
 
 from twisted_kvs.client import Client, backup
@@ -33,7 +33,9 @@ def fill(keys: int) -> None:
     """Store keys whose values are their numbers."""
     lines = (b'{"key": "k/%d", "value": %d}\n' % (n, n) for n in range(keys))
     with Client() as client:
-        backup.load(client, [b"".join(lines)])
+        # In parts, since a load has a minute from its last byte to its answer.
+        while part := b"".join(islice(lines, 10_000)):
+            backup.load(client, [part])
 
 
 def over_http(node: str, keys: int, trust: ssl.SSLContext) -> Iterator[str]:
