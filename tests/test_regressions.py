@@ -5,16 +5,18 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import ILogObserver, LogEvent, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
+from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import Overloaded, SlowDisk
 from twisted_kvs.core.executed import forwarding_id
 from twisted_kvs.core.forwards import Forward
-from twisted_kvs.core.messages import Hello, Refused, Standing
+from twisted_kvs.core.messages import Exchange, Hello, Refused, Standing
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.settings import Settings
@@ -409,6 +411,28 @@ class RepeatedRequestTests(SynchronousTestCase):
             ]
         )
         self.assertGreater(storm.events["write repeated"], 0)
+
+
+class RemovalTests(ClusterCase):
+    """Compaction waits for the last writes of a removed node (R12)."""
+
+    def test_a_confirmation_with_other_cuts(self) -> None:
+        """Found by `kvs simulate`: its view counted, although its VV did not."""
+        self.start(3, k=2).weather.partition(0b100)
+        self.storm.weather.view(0, 2)
+        self.cluster.advance(1)
+        node, removed = self.node(0), self.names[2]
+        node.lost_writes.learn(self.names[1], {Actor(f"{A}#0123456789abcdef"): 0})
+        self.cluster.advance(0.1)
+        vectors = replace(
+            self.node(2).messenger.vectors(node.me),
+            view=dict(node.members.view.entries),
+        )
+        request = Exchange(
+            header=self.node(2).messenger.header(), vectors=vectors, delta=None
+        )
+        node.answer_peer(removed, self.node(2).runtime.boot_id, request)
+        self.assertEqual(node.members.unaware(), [removed])
 
 
 class OvertakenHeaderTests(SynchronousTestCase):

@@ -93,6 +93,14 @@ class HandoverTests(FailoverCase):
         self.storm.weather.end(self.first)
         self.assertEqual(self.lines[3].ask("SETNX", "lock", "two"), 0)
 
+    def test_writes_that_only_a_removed_primary_has(self) -> None:
+        """Found by `kvs simulate`: it had stepped down, so it was not asked."""
+        self.hold_pushes(self.first)
+        self.assertEqual(self.lines[self.first].ask("SETNX", "lock", "one"), 1)
+        self.storm.weather.view(self.first, self.first)
+        self.cluster.advance(0.02)
+        self.assertEqual(self.lines[self.other].ask("SETNX", "lock", "two"), 0)
+
     def test_the_drain(self) -> None:
         """A node that drains has stepped down, and still serves its clients."""
         self.stop(self.first, drains=True)
@@ -223,3 +231,13 @@ class RepeatTests(FailoverCase):
         self.cluster.advance(0.1, until=lambda: not self.node(self.first).replica.idle)
         self.storm.weather.partition(1 << self.first)
         self.assertEqual(self.lines[3].answer(limit_s=5), 1)
+
+    def test_a_client_that_has_left(self) -> None:
+        """Its command is not repeated: it may have written a newer value since."""
+        self.storm.weather.partition(1 << self.first)
+        self.lines[3].send("GETSET", "k", "old")
+        self.cluster.advance(1.5)
+        self.lines[3].hang_up()
+        self.assertEqual(self.lines[self.other].ask("SET", "k", "new"), "OK")
+        self.cluster.advance(6)
+        self.assertEqual(self.lines[self.other].ask("GET", "k"), b"new")

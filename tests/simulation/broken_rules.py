@@ -558,12 +558,7 @@ RULES = (
     Mutation(
         "R23",
         "every replica decides about conditions",
-        (
-            (
-                "if self.deciders.leads:\n            return me",
-                "if me:\n            return me",
-            ),
-        ),
+        (("self.decides() and self._has_taken_over", "bool(self.place)"),),
     ),
     Mutation(
         "R37",

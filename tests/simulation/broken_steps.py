@@ -10,6 +10,9 @@ from tests.simulation.broken_merges import PROXY_REPORTS_CLOCK
 from tests.simulation.mutation import Mutation
 
 _STAYS = "stays = self.readonly and needs is Needs.READS"
+_PEER = (
+    "        # If it gets no answer, the result of such a request may stay unknown.\n"
+)
 
 STEPS = (
     Mutation(
@@ -139,5 +142,46 @@ STEPS = (
         "the copy of a request that wrote nothing gets an answer of its own",
         (("self._unwritten.get(options.id)", "self._unwritten.get('')"),),
         test="tests.requests.test_copies.CopyTests.test_commands",
+    ),
+    Mutation(
+        "R38",
+        "a stopping primary goes on deciding",
+        (("        if members.alone:\n            return\n", "        return\n"),),
+    ),
+    Mutation(
+        "R38",
+        "a replica takes over although a member objects",
+        (("if answer.objects:", "if False:"),),
+    ),
+    Mutation(
+        "R38",
+        "a replica takes over without the writes of its predecessor",
+        (("if not answer.vectors or await", "if answer or await"),),
+    ),
+    Mutation(
+        "R38",
+        "a primary that has stepped down executes the requests that have waited",
+        (
+            (
+                "if not (self._deciders.leads or self._group.committer.full):",
+                "if False:",
+            ),
+        ),
+    ),
+    Mutation(
+        "R30",
+        "a peer is skipped without a reason",
+        ((_PEER, f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n"),),
+    ),
+    Mutation(
+        "R30",
+        "a busy primary is taken for a silent one",
+        (("awaited.silent_ticks = 0", "pass"),),
+    ),
+    Mutation(
+        "R33",
+        "an increment is repeated at the next primary",
+        (("if self._stock.is_repeat:", "if False:"),),
+        merging=True,
     ),
 )

@@ -317,13 +317,16 @@ class Exchanges:
         :returns: whether they say what the peer has: it knows the same cuts (R28).
         """
         group, replica, view = self.group, self.group.replica, View(vectors.view)
-        self.members.peer(peer).view = view
+        known_view, self.members.peer(peer).view = self.members.peer(peer).view, view
         if vectors.retired:
             known = replica.applied.retired
             replica.retire(Retired.decode(vectors.retired, known=known))
             group.committer.kick()
         self.standing.view_changed(self.views.adopt(view, vectors.replica_count))
         if not self.lost_writes.learn(peer, vectors.cuts):
+            if self.members.view.removed(peer):
+                # It has not confirmed its removal until its last VV is known (R12).
+                self.members.peer(peer).view = known_view
             return False
         group.of(peer).named = join(vectors.clock, vectors.dropped)
         self.standing.heard_dropped(peer, vectors.dropped)

@@ -61,6 +61,7 @@ class Takeover:
         self.objector: Name | None = None
         """A member that has objected to the last takeover."""
         self._vacant_since: float | None = None
+        self._is_first = False
 
     @property
     def vacant_s(self) -> float:
@@ -74,13 +75,16 @@ class Takeover:
         if self.deciders.leads or first != self.members.me:
             self._vacant_since = self.objector = None
             return
-        if self._vacant_since is None or self.objector is not None:
+        # A takeover gets its own time, however long there was no replica for it.
+        is_first, was_first = self.deciders.decides(), self._is_first
+        self._is_first = is_first
+        if self._vacant_since is None or self.objector or is_first > was_first:
             self._vacant_since = self.runtime.now()
         if self._asking is not None:
             for name, asking in list(self._asking.items()):
                 if not self._must_ask(name):
                     asking.cancel()
-        elif self.deciders.decides() and self.runtime.now() >= self._next_at:
+        elif is_first and self.runtime.now() >= self._next_at:
             ensureDeferred(self._take_over()).addErrback(
                 lambda failure: self._log.failure(
                     "internal error while taking over as the primary; trying again",
@@ -95,8 +99,9 @@ class Takeover:
             return False
         if name in members.peers:
             return name in members.alive()
-        # A primary that was removed goes on until it hears of that.
-        return bool(self.group.of(name).place) and name in members.leaving()
+        # A primary that was removed goes on until it hears of that, and has its writes.
+        may_run = self.group.of(name).place or members.heard_lately(name)
+        return bool(may_run) and name in members.leaving()
 
     async def _take_over(self) -> None:
         term, settings = self.deciders.term, self.runtime.settings

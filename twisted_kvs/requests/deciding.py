@@ -42,6 +42,8 @@ from .running import Running
 
 LOOK_S = 0.002
 """How often to look whether a granted write has arrived here."""
+RETRY_S = 0.1
+"""How often to look for a primary after the first second."""
 NO_PRIMARY = "this node reaches no primary, so nothing was written; try again"
 
 
@@ -71,12 +73,10 @@ class Deciding:
         runtime, request = self.runtime, self._after_all_seen(request)
         if request.waits:
             request = self.forwarder.with_id(request)
-        began, error = runtime.now(), KVSError()
-        while True:
-            primary = self._find_primary()
-            if primary == self.members.me:
-                return self.forwarder.with_time(request)
-            sent_at, error = runtime.now(), NotServing(NO_PRIMARY)
+        began, settings = runtime.now(), runtime.settings
+        while (primary := self._find_primary()) != self.members.me:
+            sent_at = runtime.now()
+            error: KVSError = NotServing(NO_PRIMARY)
             try:
                 if primary is not None and self._may_send(primary, request):
                     return await self._send(primary, request)
@@ -84,7 +84,7 @@ class Deciding:
                 assert primary is not None
                 request = self.forwarder.to_repeat(request, silence, primary, sent_at)
             except NotServing:
-                if runtime.now() - sent_at > runtime.settings.write_try_s[0]:
+                if runtime.now() - sent_at > settings.write_try_s[0]:
                     began = runtime.now()  # It has waited at a busy replica.
             except (Overloaded, ValueDamaged) as refusal:
                 if isinstance(refusal, ValueDamaged) and not request.conditional:
@@ -92,18 +92,26 @@ class Deciding:
                 if isinstance(refusal, ValueDamaged) or not request.waits:
                     raise request.worded(refusal) from None
                 began, error = runtime.now(), refusal
-            if not self._goes_on_waiting(request, primary, began):
-                break
-            await deferLater(runtime.clock, runtime.settings.busy_wait_s)
-            if request.client_left is not None and request.client_left():
-                raise request.worded(Overloaded("the client no longer waits"))
-        if isinstance(error, Overloaded):
-            raise request.worded(error)
-        if not request.conditional:
-            is_silent = primary is not None and self.members.peer(primary).silent
-            return await self._leave_order(request, primary if is_silent else None)
-        if self.group.committer.full:
-            return request  # It gets the error of the disk.
+            waits = self._goes_on_waiting(request, primary, began)
+            if waits:
+                is_long = runtime.now() - began > settings.request_s
+                wait_s = RETRY_S if is_long else settings.busy_wait_s
+                await deferLater(runtime.clock, wait_s)
+            request.check_client()
+            if not waits:
+                return await self._give_up(request, primary, error)
+        return self.forwarder.with_time(request)
+
+    async def _give_up(
+        self, request: KeyRequest, primary: Name | None, error: KVSError
+    ) -> Result | KeyRequest:
+        """Let a request go on without the primary, or raise the last ``error``."""
+        if not isinstance(error, Overloaded):
+            if not request.conditional:
+                is_silent = primary is not None and self.members.peer(primary).silent
+                return await self._leave_order(request, primary if is_silent else None)
+            if self.group.committer.full:
+                return request  # It gets the error of the disk.
         raise request.worded(error)
 
     def _after_all_seen(self, request: KeyRequest) -> KeyRequest:

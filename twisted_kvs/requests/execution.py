@@ -20,7 +20,13 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.keyspace import Lua, Stock
 from twisted_kvs.commands.steps import run_steps
-from twisted_kvs.core.causality import EMPTY, VersionVector, actor_name, join, leq
+from twisted_kvs.core.causality import (
+    EMPTY,
+    VersionVector,
+    actor_name,
+    join,
+    leq,
+)
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import (
     MAYBE_EXECUTED,
@@ -387,8 +393,7 @@ class Execution:
                 # A script has read keys that the request does not name.
                 seen = Payload(join(seen.vector, replica.durable.closed), seen.lamport)
             serves = self._standing.serves or (
-                # Another node that has executed it served then.
-                found is not None and actor_name(found.first[0]) != self._members.me
+                found is not None and self._was_served(found)
             )
             return Changed(
                 executed=found,
@@ -407,6 +412,13 @@ class Execution:
             self._runtime.settings.request_s, request.waits_until - self._runtime.now()
         )
         return settled.addTimeout(limit_s, self._runtime.clock, too_slow)
+
+    def _was_served(self, found: Executed) -> bool:
+        """Whether a serving replica has executed a request, or has its writes."""
+        if actor_name(found.first[0]) != self._members.me:
+            return True
+        holders = self._group.holders(found.first)
+        return any(name in holders for name in self._group.serving_peers())
 
     def _rolled_back(self, failure: Failure) -> Failure:
         failure.trap(DiskFull)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from twisted_kvs.core.causality import EMPTY, VersionVector
-from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Unanswered
+from twisted_kvs.core.errors import MAYBE_EXECUTED, ClientLeft, KVSError, Unanswered
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
 
@@ -89,6 +89,11 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     def limit(self) -> float:
         """When its client gets an error at the latest, monotonic seconds."""
         return max(self.deadline, self.waits_until)
+
+    def check_client(self) -> None:
+        """Raise an error if the client has given up, and may have written elsewhere."""
+        if self.client_left is not None and self.client_left():
+            raise Unanswered(MAYBE_EXECUTED) if self.options.tried else ClientLeft()
 
     def worded(self, refusal: KVSError) -> KVSError:
         """Return an error that does not deny what an unanswered try may have done."""

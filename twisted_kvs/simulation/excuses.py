@@ -21,7 +21,7 @@ from enum import Enum, StrEnum
 
 from twisted.internet.defer import Deferred
 
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, actor_name
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.node import Node
 from twisted_kvs.requests.view import Regrouped
@@ -33,6 +33,10 @@ STALL_S = 1.0
 """A process or a message that stands still for longer counts as a partition."""
 SLOW_S = 0.05
 """A disk or a network is slow if a commit or a message may take longer."""
+CATCH_UP_S = 1.0
+"""A new replica of a healthy cluster has all data after this."""
+TAKEOVER_S = 5.0
+"""For so long after an act the primary may change."""
 
 
 class Event(StrEnum):
@@ -65,6 +69,9 @@ class Cause(Enum):
     NOT_ADDED = Event.MEMBERSHIP_CHANGE, "a new node has not been added yet"
     JOINING = Event.MEMBERSHIP_CHANGE, "the same, for a node with seeds"
     ROLLBACK = Event.MEMBERSHIP_CHANGE, "a node is put back to the last release"
+    NEW_REPLICAS = Event.MEMBERSHIP_CHANGE, "no replica has run as one for a second"
+    LAST_REPLICA_STOPS = Event.PARTITION, "the same, while a node stops or is down"
+    SLOW_TAKEOVER = Event.OVERLOAD, "a disk is slow while the primary may change"
     STOP = Event.OVERLOAD, "a process is told to stop, and still runs"
     OLD_STOP = Event.OVERLOAD, "the same, for a process of the last release"
     FULL_DISK = Event.OVERLOAD, "a disk is full"
@@ -74,7 +81,7 @@ class Cause(Enum):
     BUSY = Event.OVERLOAD, "many clients run slow scripts"
     LOST_DISK = Event.LOST_WRITE, "a machine is lost with its disk"
     OLD_DISK = Event.STALE_NODE, "a node starts from a copy of its disk"
-    RAN_ALONE = Event.STALE_NODE, "a node that was a store of its own is added"
+    RAN_ALONE = Event.STALE_NODE, "a node that has written on its own is added"
     TWIN = Event.STALE_NODE, "a second process runs under a name"
     WRONG_CLOCK = Event.CLOCK_ERROR, "a wall clock is wrong"
     DUPLICATE = Event.REPEATED_REQUEST, "the network delivers a request twice"
@@ -83,6 +90,13 @@ class Cause(Enum):
     def event(self) -> Event:
         event: Event = self.value[0]
         return event
+
+
+_CHANGES = (
+    *(Cause.STOP, Cause.START, Cause.KILL, Cause.VIEW_CHANGE, Cause.FULL_DISK),
+    *(Cause.CUT, Cause.LOST_MESSAGE, Cause.PAUSE, Cause.TWIN, Cause.SPLIT),
+)
+"""These can change the primary."""
 
 
 class Verdicts:
@@ -125,6 +139,9 @@ class Timeline:
         """Processes that were started without a view, and have none yet."""
         self._removed: set[Name] = set()
         """Nodes whose removal an operator has ever asked for."""
+        self._replica_since: dict[Process, float] = {}
+        """The running processes that all views name among the first K members, since
+        they have caught up."""
         self._cuts: set[tuple[Name, Name]] = set()
         self._lost = self._duplicated = 0
 
@@ -219,6 +236,34 @@ class Timeline:
                     self.note(Cause.DEATH, name)
             self._killed.clear()
         self.look()
+        self._look_at_replicas()
+
+    def _look_at_replicas(self) -> None:
+        """Record whether acts of the simulator have left no replica with all data."""
+        now, last = self._cluster.clock.rightNow, self._last
+        if max(last[Cause.SLOW_DISK].values(), default=-1.0) == now:
+            changed_at = [at for c in _CHANGES for at in last[c].values()]
+            if max(changed_at, default=0.0) > now - TAKEOVER_S:
+                self.note(Cause.SLOW_TAKEOVER)
+        if not (last[Cause.STOP] or last[Cause.DOWN] or last[Cause.VIEW_CHANGE]):
+            if not self._replica_since:
+                processes = self._cluster.processes
+                first = [p for p in processes if p.name in p.node.members.first]
+                self._replica_since = dict.fromkeys(first, -math.inf)
+            return
+        running = [p for p in self._cluster.processes if p not in self._new]
+        firsts = {p.node.members.first for p in running if not p.node.members.removed}
+        self._replica_since = {
+            process: self._replica_since.get(process, now)
+            for process in running
+            if process not in self._stopping
+            and (process in self._replica_since or process.node.standing.serves)
+            and all(process.name in first for first in firsts)
+        }
+        if min(self._replica_since.values(), default=now) > now - CATCH_UP_S:
+            self.note(Cause.NEW_REPLICAS)
+            if self._down or self._stopping:
+                self.note(Cause.LAST_REPLICA_STOPS)
 
     def look(self) -> None:
         """Record the causes that last at this moment."""
@@ -277,7 +322,8 @@ class Timeline:
             if process.node.members.view:
                 self._new.remove(process)
                 self.view_changes(process.name)
-                if not has_seeds:
+                written = process.node.replica.applied.vv
+                if process.name in map(actor_name, written):
                     self.note(Cause.RAN_ALONE, process.name)
         for name in self._removed:
             if any(p.node.members.view.removed(name) for p in self._cluster.processes):

@@ -166,8 +166,20 @@ _ROWS = (
         "crash",
         "a process is killed, its disk is kept",
         "crashed",
-        {"kill": (NODE,), "start": (NODE,), "stop": (NODE,)},
+        {"kill": (NODE,), "start": (NODE,)},
         (("revive",), ("kill", 0)),
+    ),
+    Fault(
+        "stop",
+        "a process, often the primary, is stopped in order",
+        "stopped",
+        {
+            "stop": (NODE, (False, True)),
+            "start": (NODE,),
+            "restart_primary": (DRAW, (False, False, True)),
+        },
+        (("revive",), ("stop", 0)),
+        along={"views": {"remove_primary": (NODE, DRAW), "move_primary": (NODE, DRAW)}},
     ),
     Fault(
         "lost-disk",

@@ -1,7 +1,7 @@
 """
 Members are moved to the end of the view, so that replicas change places (R16).
 
-A move removes no member.  So it excuses two winners of a condition, and nothing else.
+A move removes no member.  So it excuses nothing while another replica keeps its place.
 """
 
 from __future__ import annotations

@@ -33,20 +33,17 @@ TWO_WINNERS = (
     # The last release does not hand the primary over.
     Cause.OLD_STOP,
     Cause.OLD_VIEW_CHANGE,
-    # These two go beyond the guarantees.
-    Cause.STOP,
-    Cause.VIEW_CHANGE,
+    Cause.LAST_REPLICA_STOPS,
 )
 """Two conditional writes that exclude each other may both succeed."""
 
 NO_ORDER = (
     *TWO_WINNERS,
     Cause.KILL,
-    Cause.START,
-    Cause.NOT_ADDED,
+    Cause.NEW_REPLICAS,
     Cause.FULL_DISK,
-    # A primary that is silent for 0.4 s is skipped.
-    Cause.SLOW_DISK,
+    # Plain commands wait 0.6 s for a takeover, and 0.4 s for a silent primary.
+    Cause.SLOW_TAKEOVER,
     Cause.SLOW_NETWORK,
     Cause.PAUSE,
 )
@@ -60,23 +57,24 @@ NO_ANSWER = (
     Cause.PAUSE,
     Cause.SLOW_DISK,
     Cause.SLOW_NETWORK,
-    Cause.STOP,
+    Cause.OLD_STOP,
+    Cause.LAST_REPLICA_STOPS,
 )
 """A replica may get a request, and not answer in time: 504 or ``UNKNOWN``."""
 
-NO_REPLICA = (
-    *TWO_WINNERS,
-    Cause.KILL,
+NO_REPLICA = NO_ORDER
+"""A node may reach no primary in time: 503 or ``TRYAGAIN`` for a decision."""
+
+STALE = (
+    *NO_REPLICA,
     Cause.DOWN,
     Cause.START,
     Cause.STOP,
     Cause.VIEW_CHANGE,
     Cause.REMOVED,
-    Cause.FULL_DISK,
+    Cause.NOT_ADDED,
+    Cause.SLOW_DISK,
 )
-"""A node may reach no replica with all data: 503 or ``TRYAGAIN`` for a decision."""
-
-STALE = (*NO_REPLICA, Cause.NOT_ADDED, Cause.PAUSE, Cause.SLOW_DISK, Cause.SLOW_NETWORK)
 """An answer may have ``KVS-Stale``, and a Redis client may read an older value."""
 
 NO_COPY = tuple(

@@ -38,7 +38,8 @@ OWN_KEYS = ("r0", "r1")
 """No HTTP client writes these."""
 SCRIPTED_KEYS = ("x0", "x1")
 """Their values are copied, so a value that is written again proves nothing."""
-_INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA)
+_OUTSIDERS = Cause.REMOVED, Cause.NOT_ADDED, Cause.PAUSE
+_INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA, Cause.STOP, Cause.REMOVED)
 """These may leave a client without a result; ``refusals.py`` checks each error."""
 
 
@@ -191,6 +192,9 @@ class Racing:
         if process is None or process.paused_at is not None:
             return
         line = self.line(process)
+        if line.closed:
+            line.hang_up()
+            return
         if racer.readonly:
             line.send("READONLY")
             assert line.received() == ["OK"]
@@ -254,13 +258,13 @@ class Racing:
         )
 
     def _members(self) -> list[Name]:
-        """Return the nodes that run, and that no operator has removed."""
+        """Return the nodes that run, and that are members."""
         now, find = self._cluster.clock.seconds(), self._scene.timeline.find
         return [
             name
             for name in self._scene.names
             if name in self._cluster.nodes
-            and not find((Cause.REMOVED, Cause.PAUSE), since=now, node=name)
+            and not find(_OUTSIDERS, since=now, node=name)
         ]
 
     def _excuse(self) -> Cause | None:

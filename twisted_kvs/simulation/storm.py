@@ -33,6 +33,7 @@ from .counting import Counting
 from .excuses import Cause, Event
 from .faults import FAULTS, Fault, Op
 from .forgetting import Forgetting
+from .handovers import Handovers
 from .joins import Joins
 from .looking import at_ease, still_kept
 from .lulls import Lulls
@@ -107,6 +108,14 @@ class Storm:
         self.splitting = Splitting(scene, self.clients, self.weather)
         self.moves = Moves(scene, self.clients, self.weather)
         self.lulls = Lulls(scene, self.weather)
+        self.handovers = Handovers(
+            scene,
+            self.clients,
+            self.weather,
+            racing=self.racing,
+            moves=self.moves,
+            lulls=self.lulls,
+        )
         self.operations = 0
         self.converged_s = 0.0
         """Time until the cluster had converged after the end of all faults."""
@@ -168,6 +177,7 @@ class Storm:
             self.splitting,
             self.moves,
             self.lulls,
+            self.handovers,
             *stories,
         )
         part = next(one for one in parts if method in vars(type(one)).values())
