@@ -75,7 +75,7 @@ class Deciding:
             request = self.forwarder.with_id(request)
         began, settings = runtime.now(), runtime.settings
         while (primary := self._find_primary()) != self.members.me:
-            sent_at = runtime.now()
+            sent_at, is_busy = runtime.now(), False
             error: KVSError = NotServing(NO_PRIMARY)
             try:
                 if primary is not None and self._may_send(primary, request):
@@ -84,14 +84,18 @@ class Deciding:
                 assert primary is not None
                 request = self.forwarder.to_repeat(request, silence, primary, sent_at)
             except NotServing:
-                if runtime.now() - sent_at > settings.write_try_s[0]:
-                    began = runtime.now()  # It has waited at a busy replica.
+                is_busy = runtime.now() - sent_at > settings.write_try_s[0]
             except (Overloaded, ValueDamaged) as refusal:
                 if isinstance(refusal, ValueDamaged) and not request.conditional:
                     return await self._leave_order(request, primary)
                 if isinstance(refusal, ValueDamaged) or not request.waits:
                     raise request.worded(refusal) from None
-                began, error = runtime.now(), refusal
+                is_busy, error = True, refusal
+            if is_busy and request.waits:
+                # The time at a busy replica does not count as a wait for a primary.
+                began = runtime.now()
+                deadline = min(began + settings.request_s, request.waits_until)
+                request = replace(request, deadline=deadline)
             waits = self._goes_on_waiting(request, primary, began)
             if waits:
                 is_long = runtime.now() - began > settings.request_s
@@ -198,13 +202,17 @@ class Deciding:
                 return False
         elif self.group.committer.full and not self.deciders.queue():
             return False
-        wait_s = settings.failover_s if request.conditional else settings.handover_s
-        reserve_s = settings.answer_reserve_s + settings.busy_wait_s
-        return (
-            max(now - began, self.takeover.vacant_s) < wait_s
-            and now < request.limit - reserve_s
-            and not self.running.stopping
-        )
+        if request.conditional:
+            wait_s, spare_s = settings.failover_s, settings.busy_wait_s
+            left_s = request.limit - settings.answer_reserve_s - now
+        else:
+            # It needs time for another replica: more if one has not answered already.
+            wait_s, left_s = settings.handover_s, self.forwarder.left(request)
+            spare_s = (
+                settings.read_try_s if request.options.tried else settings.read_hedge_s
+            )
+        waited_s = max(now - began, self.takeover.vacant_s)
+        return waited_s < wait_s and left_s > spare_s and not self.running.stopping
 
     async def _leave_order(
         self, request: KeyRequest, failed: Name | None

@@ -220,12 +220,12 @@ class Forwarder:
         return request.with_options(tried=(*request.options.tried, name))
 
     def with_time(self, request: KeyRequest) -> KeyRequest:
-        """Give a Redis request that has waited the time for one more try."""
-        more_s = self.runtime.settings.read_try_s
-        least = min(self.runtime.now() + more_s, request.waits_until)
-        if request.deadline < least:
-            return msgspec.structs.replace(request, deadline=least)
-        return request
+        """Give a Redis request that has waited beyond its deadline a new one."""
+        now = self.runtime.now()
+        if request.deadline > now and not request.conditional:
+            return request
+        least = min(now + self.runtime.settings.request_s, request.waits_until)
+        return msgspec.structs.replace(request, deadline=max(least, request.deadline))
 
     def with_id(self, request: KeyRequest) -> KeyRequest:
         """Return a request to write with an id, its own or a new one (R22)."""
@@ -266,6 +266,8 @@ class Forwarder:
         silence_s = settings.dead_after_s if request.once else settings.write_try_s[0]
         if not request.waits:
             return await self.try_one(name, request, min(self.left(request), silence_s))
+        if not request.once:
+            silence_s = min(silence_s, max(self.left(request), silence_s / 2))
         limit_s = request.limit - self.runtime.now()
         trying = ensureDeferred(self.try_one(name, request, limit_s))
         try:
