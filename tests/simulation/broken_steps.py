@@ -107,6 +107,7 @@ STEPS = (
         "R36",
         "a message does not carry the writes before it",
         (("vector=dict(batch[-1].past.vector)", "vector={}"),),
+        test="tests.resp.test_publishing.DeliveryTests.test_a_message_about_a_write",
     ),
     Mutation(
         "R36",

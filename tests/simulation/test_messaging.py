@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.simulation.crowd import Crowd
 from twisted_kvs.simulation.deliveries import Message, demand_once_in_order
 from twisted_kvs.simulation.histories import LOCAL, ORDINARY
 from twisted_kvs.simulation.one_redis import RaceCall
@@ -23,6 +24,22 @@ class HealthyTests(SynchronousTestCase):
             found = {case for case in counts if case[0].startswith("messages")}
             parts = ("once, in order", "writes first", "delivery")
             self.assertEqual(found, {(f"messages: {part}", None) for part in parts})
+
+
+class JoiningTests(SynchronousTestCase):
+    """A node that has not joined yet refuses messages."""
+
+    def test_in_a_transaction(self) -> None:
+        """Found by a drawn history: the refusal of PUBLISH explains EXECABORT."""
+        storm = Storm(nodes=2, k=2)
+        storm.weather.partition(1)
+        storm.joins.enlist(0, 0)
+        crowd = Crowd(storm.scene, storm.racing)
+        call = RaceCall((("PUBLISH", "news", "early"),), is_transaction=True)
+        crowd.add(storm.cluster.processes[-1], [[call]])
+        crowd.run(lambda: None)
+        self.assertIn("EXECABORT", str(call.reply))
+        storm.calm()
 
 
 def _message(text: str, origin: int, sent: int, reply: object = 1) -> Message:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from .cluster import Process
 from .one_redis import RaceCall
 from .racing import Racing
-from .redis_client import RedisLine
+from .redis_client import RedisLine, RefusedCommand
 from .refusals import Needs
 from .scene import Scene
 from .scripts import Racer
@@ -40,6 +40,8 @@ class Crowd:
         self._tick = tick or count().__next__
         self._clients: list[_Client] = []
         self._sent: dict[Racer, float] = {}
+        self._unqueued: dict[Racer, object] = {}
+        """The error of a command in MULTI, which says why EXEC will be aborted."""
 
     def awake(self) -> list[Process]:
         """Return the processes that take a connection now; twins do not."""
@@ -86,11 +88,14 @@ class Crowd:
     def _receive(self, one: _Client) -> bool:
         """Check the replies to a client; return whether it is still connected."""
         for reply in one.line.received():
-            if call := one.racer.receive(reply):
+            call = one.racer.receive(reply)
+            if call is None and isinstance(reply, RefusedCommand):
+                self._unqueued[one.racer] = reply
+            elif call is not None:
                 names = {words[0] for c in one.racer.sent for words in c.wire()}
                 self._scene.witness.refusals.check(
                     one.process.name,
-                    call.reply,
+                    self._unqueued.pop(one.racer, call.reply),
                     sent=self._sent[one.racer],
                     needs=Needs.NOTHING if names <= _HARMLESS else Needs.DECISION,
                     what=call,
