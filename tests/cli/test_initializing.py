@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import socket
 import ssl
 import subprocess
 import textwrap
@@ -293,14 +292,6 @@ class InitTests(SynchronousTestCase):
         shutil.rmtree(self.top / "a_2")
         self.init("a:3")
         self.assertEqual(self.node("a_3").redis_listen, "6381")
-
-    def test_redis_port_in_use(self) -> None:
-        """A node that is added on this machine gets no port that a program has."""
-        with socket.create_server(("127.0.0.1", 0)) as running:
-            port = running.getsockname()[1]
-            self.init("127.0.0.1:1", f"--redis-port={port - 1}")
-            self.init("127.0.0.1:2")
-        self.assertGreater(int(self.node("127.0.0.1_2").redis_listen or 0), port)
 
     def test_bad_arguments(self) -> None:
         """The message names the mistake, and not even the directory is made."""

@@ -77,7 +77,7 @@ class Bundle(Struct):
         return cls([plan], len(plan.keys), size, plan.needs)
 
 
-class _Waiting(Struct):
+class _ClientSteps(Struct):
     """The steps of one client."""
 
     bundle: Bundle
@@ -91,7 +91,7 @@ class _Leaving:
 
     since: float
     bundle: Bundle = field(default_factory=Bundle)
-    waiting: list[_Waiting] = field(default_factory=list)
+    waiting: list[_ClientSteps] = field(default_factory=list)
 
     def any_has_left(self) -> bool:
         return any(one.has_left() for one in self.waiting)
@@ -171,7 +171,7 @@ class RedisSession:
             if full is None:
                 self._node.runtime.clock.callLater(0, self._end_turn, way)
         outcomes: Deferred[list[Reply]] = Deferred()
-        leaving.waiting.append(_Waiting(bundle, has_left, outcomes))
+        leaving.waiting.append(_ClientSteps(bundle, has_left, outcomes))
         if full is not None and full is not leaving:
             # The budget of this turn must see how long many steps take.
             self._leave(way, full)
@@ -184,7 +184,7 @@ class RedisSession:
         else:
             self._leave(way, leaving)
 
-    def _regroup(self, way: Way, waiting: list[_Waiting], size: int) -> None:
+    def _regroup(self, way: Way, waiting: list[_ClientSteps], size: int) -> None:
         """Send the steps of the clients that still wait, ``size`` clients at a time."""
         for at in range(0, len(waiting), size):
             leaving = _Leaving(self._node.runtime.now())

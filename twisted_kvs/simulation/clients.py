@@ -37,7 +37,7 @@ from .oracle import covered, joined
 from .placement import SPARE_KEYS
 from .promises import CONVERGE_S, STALE
 from .readers import Readers
-from .refusals import Needs
+from .refusals import Requires
 from .scene import Scene, operation
 from .sessions import Asking, Session
 
@@ -477,10 +477,10 @@ class Clients:
                 session.asking.since += paused_s
 
 
-def _needs(asking: Asking) -> Needs:
-    needs = Needs.NOTHING if asking.operation.reads else Needs.DISK
+def _needs(asking: Asking) -> Requires:
+    needs = Requires.NOTHING if asking.operation.reads else Requires.DISK
     if any(write.expects is not None for write in asking.writes):
-        needs = Needs.DECISION
+        needs = Requires.DECISION
     if asking.session.groups > asking.process.share.groups:
-        needs |= Needs.MORE_GROUPS
+        needs |= Requires.MORE_GROUPS
     return needs

@@ -35,7 +35,7 @@ from .merges import COUNTER, HASH, KEYS, SET, ZSET
 from .one_redis import Words
 from .racing import Racing
 from .redis_client import RedisLine, RefusedCommand, encode_command
-from .refusals import Needs
+from .refusals import Requires
 from .scene import Scene, operation
 from .scripts import renews
 from .violation import Violation, checking
@@ -69,7 +69,7 @@ class _Connection:
     """How often its node had been suspended when it sent the commands."""
     reply: object = None
     began: float = 0.0
-    needs: Needs = Needs.NOTHING
+    needs: Requires = Requires.NOTHING
     """Of all its commands: they may run as one request."""
 
 
@@ -209,13 +209,15 @@ class Counting:
         self._witness.note()
         return one
 
-    def _needs(self, process: Process, words: Words) -> Needs:
+    def _needs(self, process: Process, words: Words) -> Requires:
         if words[0] == "KVS.SESSION":
             lags = process.share.groups < max(self._cluster.groups.values(), default=1)
-            return Needs.MORE_GROUPS if lags else Needs.NOTHING
+            return Requires.MORE_GROUPS if lags else Requires.NOTHING
         if words[0] in _READING:
-            return Needs.NOTHING
-        return Needs.MERGING | Needs.RENEWAL if renews(words) else Needs.MERGING
+            return Requires.NOTHING
+        return (
+            Requires.MERGING | Requires.RENEWAL if renews(words) else Requires.MERGING
+        )
 
     def look(self) -> None:
         """Take the replies of this step."""

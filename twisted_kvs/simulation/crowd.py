@@ -11,7 +11,7 @@ from .cluster import Process
 from .one_redis import RaceCall
 from .racing import Racing
 from .redis_client import RedisLine, RefusedCommand
-from .refusals import Needs
+from .refusals import Requires
 from .scene import Scene
 from .scripts import Racer
 from .violation import Violation
@@ -97,7 +97,7 @@ class Crowd:
                     one.process.name,
                     self._unqueued.pop(one.racer, call.reply),
                     sent=self._sent[one.racer],
-                    needs=Needs.NOTHING if names <= _HARMLESS else Needs.DECISION,
+                    needs=Requires.NOTHING if names <= _HARMLESS else Requires.DECISION,
                     what=call,
                 )
         runs = one.process in self._scene.cluster.processes

@@ -17,7 +17,7 @@ from .one_redis import RaceCall, Words
 from .promises import NO_DELIVERY, SETTLED_S, STALE
 from .racing import Racing
 from .redis_client import RedisLine
-from .refusals import Needs
+from .refusals import Requires
 from .scene import Scene, operation
 from .scripts import Racer
 from .violation import checking
@@ -84,10 +84,12 @@ class Messaging:
         old = self._subscriptions.get((process.boot_id, words))
         if old is not None and not old.line.closed:
             return
+        if old is not None:
+            old.line.hang_up()  # Else its node would go on counting it.
         line, sent = self._racing.line(process), self._scene.cluster.clock.seconds()
         reply = line.ask(*words)
         if not self._scene.witness.refusals.check(
-            process.name, reply, sent=sent, needs=Needs.NOTHING, what=words
+            process.name, reply, sent=sent, needs=Requires.NOTHING, what=words
         ):
             self._subscriptions[process.boot_id, words] = _Subscription(process, line)
 

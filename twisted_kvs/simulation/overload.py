@@ -22,7 +22,7 @@ from .one_redis import RaceCall, demand_order
 from .promises import BELIEVED_DEAD, NO_ORDER, SETTLED_S
 from .racing import Racing
 from .redis_client import RefusedCommand
-from .refusals import Refusal, kind_of
+from .refusals import ErrorKind, kind_of
 from .scene import Scene, operation
 from .scripts import Racer
 from .violation import checking
@@ -109,7 +109,7 @@ def _without_errors(calls: Sequence[RaceCall]) -> Sequence[RaceCall]:
     """Mark a refused call as not run, and one with ``UNKNOWN`` as not answered."""
     for call in calls:
         if isinstance(call.reply, RefusedCommand):
-            if kind_of(call.reply) == Refusal.UNKNOWN:
+            if kind_of(call.reply) == ErrorKind.UNKNOWN:
                 call.answered = math.inf
             else:
                 call.sent = math.inf

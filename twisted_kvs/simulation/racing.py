@@ -24,7 +24,7 @@ from .merges import RACED_KEYS, RACED_SETS
 from .one_redis import RaceCall, demand_order
 from .promises import NO_ANSWER, NO_ORDER, NO_REPLICA, SETTLED_S
 from .redis_client import RedisLine, RefusedCommand
-from .refusals import Needs, Refusal, kind_of
+from .refusals import ErrorKind, Requires, kind_of
 from .scene import Scene, operation
 from .scripts import Racer, Scripts, is_plain, only_reads, renews
 from .violation import Violation, checking
@@ -250,9 +250,9 @@ class Racing:
         # From its first write on, a pipeline may be one request.
         shared = [*dropwhile(only_reads, one.racer.sent)]
         if call in shared:
-            needs |= Needs.DISK
-            if any(Needs.ANSWER in _needs(other) for other in shared):
-                needs = Needs.DECISION
+            needs |= Requires.DISK
+            if any(Requires.ANSWER in _needs(other) for other in shared):
+                needs = Requires.DECISION
         self._witness.refusals.check(
             name, call.reply, sent=one.sent, needs=needs, what=call
         )
@@ -294,11 +294,11 @@ class Racing:
             self._scene.events["order found"] += 1
 
 
-def _needs(call: RaceCall) -> Needs:
+def _needs(call: RaceCall) -> Requires:
     if is_plain(call):
-        return Needs.NOTHING if only_reads(call) else Needs.DISK
+        return Requires.NOTHING if only_reads(call) else Requires.DISK
     is_renewal = renews(call.commands[0]) and not call.is_transaction
-    return Needs.RENEWAL if is_renewal else Needs.DECISION
+    return Requires.RENEWAL if is_renewal else Requires.DECISION
 
 
 def _executed(calls: Sequence[RaceCall]) -> list[RaceCall] | None:
@@ -312,7 +312,7 @@ def _executed(calls: Sequence[RaceCall]) -> list[RaceCall] | None:
         if _has_result(call):
             return None
         refused = isinstance(call.reply, RefusedCommand) and (
-            kind_of(call.reply) in {Refusal.REMOVED, Refusal.TRY_AGAIN}
+            kind_of(call.reply) in {ErrorKind.REMOVED, ErrorKind.TRY_AGAIN}
         )
         if call.sent < math.inf and not refused:
             done.append(replace(call, reply=None, answered=math.inf))

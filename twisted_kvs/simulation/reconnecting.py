@@ -20,7 +20,7 @@ from .clients import Clients
 from .cluster import Process
 from .racing import Racing
 from .redis_client import RedisLine, RefusedCommand
-from .refusals import Needs
+from .refusals import Requires
 from .scene import Scene, operation
 from .violation import checking
 from .waiting import reply_limit_s
@@ -62,7 +62,7 @@ class Reconnecting:
     ) -> Iterator[object]:
         """Send a plain command; check that it is answered in time, and not refused."""
         now = self._cluster.clock.seconds
-        sent, needs = now(), Needs.NOTHING if words[0] == "GET" else Needs.DISK
+        sent, needs = now(), Requires.NOTHING if words[0] == "GET" else Requires.DISK
         self._witness.repeats.sent_command(words)
         for _, line in lines:
             line.send(*words)

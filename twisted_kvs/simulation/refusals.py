@@ -23,7 +23,7 @@ from .redis_client import RefusedCommand
 from .violation import Violation
 
 
-class Needs(Flag):
+class Requires(Flag):
     """What a request needs besides a running member."""
 
     NOTHING = 0
@@ -40,7 +40,7 @@ class Needs(Flag):
     DECISION = DISK | ANSWER | REPLICA
 
 
-class Refusal(StrEnum):
+class ErrorKind(StrEnum):
     """The kinds of errors, by their first words at the Redis port."""
 
     REMOVED = "CLUSTERDOWN"
@@ -50,18 +50,18 @@ class Refusal(StrEnum):
 
 
 def kind_of(error: BaseException) -> str:
-    """Return the ``Refusal`` of an HTTP or Redis error; else another word."""
+    """Return the ``ErrorKind`` of an HTTP or Redis error; else another word."""
     match error:
         case RefusedCommand():
             return str(error).partition(" ")[0]
         case Removed():
-            return Refusal.REMOVED
+            return ErrorKind.REMOVED
         case StorageFull():
-            return Refusal.FULL
+            return ErrorKind.FULL
         case Unanswered():
-            return Refusal.UNKNOWN
+            return ErrorKind.UNKNOWN
         case NotServing() | Overloaded():
-            return Refusal.TRY_AGAIN
+            return ErrorKind.TRY_AGAIN
     return type(error).__name__
 
 
@@ -72,7 +72,7 @@ class Refusals:
         self._timeline, self._verdicts = timeline, verdicts
 
     def check(
-        self, node: Name, result: object, *, sent: float, needs: Needs, what: object
+        self, node: Name, result: object, *, sent: float, needs: Requires, what: object
     ) -> Cause | None:
         """
         Check the result of one request, whether or not it is an error.
@@ -82,9 +82,9 @@ class Refusals:
         :raises Violation: if nothing excuses it.
         """
         if isinstance(result, RefusedCommand) and "has not caught up" in str(result):
-            needs |= Needs.REPLICA  # Its node has waited in vain for the data (R15).
+            needs |= Requires.REPLICA  # Its node has waited in vain for the data (R15).
         allowed = self._allowed(node, sent, needs)
-        part = "decisions" if needs & (Needs.ANSWER | Needs.REPLICA) else "plain"
+        part = "decisions" if needs & (Requires.ANSWER | Requires.REPLICA) else "plain"
         self._verdicts.judges(
             f"answers: {part}", next(filter(None, allowed.values()), None)
         )
@@ -96,15 +96,15 @@ class Refusals:
         return cause
 
     def _allowed(
-        self, node: Name, sent: float, needs: Needs
+        self, node: Name, sent: float, needs: Requires
     ) -> dict[str, Cause | None]:
         """Return what excuses each kind of error."""
         find = self._timeline.find
         full = unknown = None
         again = find((Cause.STOP, Cause.JOINING), since=sent, node=node)
-        if Needs.MORE_GROUPS in needs:
+        if Requires.MORE_GROUPS in needs:
             again = Cause.SPLIT
-        if Needs.DISK in needs:
+        if Requires.DISK in needs:
             # A process that was suspended learns late that there is room again.
             since = self._timeline.awake_since(node, sent - DISK_RETRY_S)
             full = find((Cause.FULL_DISK,), since=since, node=node)
@@ -112,13 +112,13 @@ class Refusals:
             slow = find((Cause.SLOW_DISK,), since=sent - DISK_RETRY_S, node=node)
             again = again or find((Cause.STALL,), since=sent, node=node)
             unknown = slow or paused
-        if Needs.ANSWER in needs:
+        if Requires.ANSWER in needs:
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
-        if Needs.REPLICA in needs:
+        if Requires.REPLICA in needs:
             again = again or find(NO_REPLICA, since=sent - SETTLED_S)
         return {
-            Refusal.REMOVED: find((Cause.REMOVED,), since=sent, node=node),
-            Refusal.FULL: full,
-            Refusal.UNKNOWN: unknown,
-            Refusal.TRY_AGAIN: again,
+            ErrorKind.REMOVED: find((Cause.REMOVED,), since=sent, node=node),
+            ErrorKind.FULL: full,
+            ErrorKind.UNKNOWN: unknown,
+            ErrorKind.TRY_AGAIN: again,
         }

@@ -68,7 +68,7 @@ class Renewals:
         changes = [words for words in run if words[0] not in _READS]
         has_value = write.value is not None and write.expires != EMPTIED
         shown = visible(chain)
-        if changes and renews(changes[-1]) and has_value:
+        if changes and _is_simple_renewal(changes[-1]) and has_value:
             self._verdicts.judges("renewals")
             wanted = _expiry(changes[-1], wall_us)
             assert shown and shown.expires == wanted, (
@@ -157,6 +157,13 @@ def _must_outrank(write: Write, old: Write) -> bool:
         return False
     ends_sooner = 0 < write.expires < (old.expires or math.inf)
     return old.value != write.value or ends_sooner
+
+
+def _is_simple_renewal(words: Words) -> bool:
+    """Return whether a command renews without a condition, as simulated clients do."""
+    if words[0] == "GETEX":
+        return words[2:3] in (("EX",), ("PERSIST",))
+    return renews(words) and len(words) <= 3
 
 
 def _expiry(renewal: Words, wall_us: int) -> int:
