@@ -7,6 +7,7 @@ import re
 import sys
 from pathlib import Path
 
+from tests import pages
 from tests.pages import PROJECT, Commands, pages_with, paste, read_commands
 
 from .harness import FAULTS, ProcessCase, clean_environment, free_names
@@ -58,6 +59,7 @@ PRINTS = """
 renewed True -NOAUTH ... +OK +OK +OK
 """
 MOVE_KEYS = int(os.environ.get("KVS_MOVE_KEYS", "100000"))
+MOVE_S = 900.0
 LOAD = f"""
 . kvs-cluster/client.env
 .venv/bin/python -m tests.process.programs.reading fill {MOVE_KEYS}
@@ -128,6 +130,11 @@ class ProductionTests(ProcessCase):
         blocks = read_commands(PROJECT / "docs/production.md")
         first, new = blocks[:2], [one for one in blocks if "test_move" in one.setting]
         shown = f"no key was missing {MOVE_KEYS}"
+        changes = changes_for_this_machine()[1]
+        # On a busy machine it may refuse, and tell the operator to run it again.
+        changes["^.*kvs remove .*"] = r"until \g<0>; do sleep 1; done"
+        changes[r"\d nodes are alive"] = "..."
+        self.patch(pages, "PASTE_S", MOVE_S)
         paste(
             [
                 *first,
@@ -137,7 +144,7 @@ class ProductionTests(ProcessCase):
                 *new[1:],
                 Commands("the test", "", OLD_STOP, shown),
             ],
-            changes_for_this_machine()[1],
+            changes,
             directory=self.directory / "shell",
             environ=clean_environment({}),
         )

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from twisted_kvs.client import Client, backup
 
-PAUSE_S = 0.01
+PAUSE_S = 0.1
 """Between the requests of one client, so that a small machine can also copy."""
 ANSWER_S = 60.0
 BUSY = 503, 504
@@ -49,7 +49,9 @@ def over_http(node: str, keys: int, trust: ssl.SSLContext) -> Iterator[str]:
             http.request("GET", f"/kv-store/k/{number}", headers=headers)
             answer = http.getresponse()
             found = b'"value":%d,' % number in answer.read()
-            yield "found" if found else "busy" if answer.status in BUSY else "missing"
+            flag = " with KVS-Stale" if answer.getheader("KVS-Stale") else ""
+            wrong = "busy" if answer.status in BUSY else f"{answer.status}{flag}"
+            yield "found" if found else wrong
 
 
 def over_redis(node: str, port: int, keys: int, trust: ssl.SSLContext) -> Iterator[str]:
@@ -89,7 +91,7 @@ def read(keys: int, redis_port: int, nodes: list[str]) -> None:
         seen = dict(zip(clients, running, strict=True))
     for client, counts in seen.items():
         print(client, dict(counts))
-    if all(counts["found"] and not counts["missing"] for counts in seen.values()):
+    if all({*counts} - {"busy"} == {"found"} for counts in seen.values()):
         print("no key was missing")
 
 
