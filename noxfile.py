@@ -27,6 +27,8 @@ GATE = (
     "tests.process.test_cluster.RequestsTests.test_causal_reads",
     "tests.process.test_command",
     "tests.process.test_counting.CountingTests.test_some",
+    "tests.process.test_failover_order.FailoverOrderTests.test_join_and_removal",
+    "tests.process.test_failover_order.FailoverOrderTests.test_rolling_restarts",
     "tests.process.test_health.HealthcheckTests",
     "tests.process.test_health.StopTests.test_told_twice",
     "tests.process.test_launcher.StopTests.test_lives_and_dies_as_a_whole",
@@ -248,7 +250,8 @@ def bench(session: nox.Session) -> None:
 def gate_process(session: nox.Session) -> None:
     """Run the most telling tests with real processes; needs a C compiler."""
     switch = ("env", "KVS_PROCESS_TESTS=1", "KVS_WORST_TESTS=1", "KVS_KILLS=20")
-    run_tests(session, *switch, "KVS_RACES=40", PYTHON, *TWO_AT_ONCE, *GATE)
+    sizes = ("KVS_RACES=40", "KVS_RESTARTS=4")
+    run_tests(session, *switch, *sizes, PYTHON, *TWO_AT_ONCE, *GATE)
 
 
 @with_tools
