@@ -106,6 +106,7 @@ class FileTests(SynchronousTestCase):
             (b"key;value\r\ncolour;gr\xfcn\r\n", "CSV"),
             (b'{\n  "type": "reset"\n}\n', "indented"),
             (b'{"key": "colour", "value": "green"}\n', "bulk load"),
+            (f"[{RESET}, {key('a')}]".encode(), "a JSON array"),
             (b"hello", "no backup"),
             (b"\n", "empty"),
         ):

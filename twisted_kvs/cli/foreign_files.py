@@ -23,7 +23,10 @@ _PACKED = (
     (rb".{257}ustar", "tar"),
 )
 _EXPORT = re.compile(
-    rb'\{\s*"(header|count|kvs)"\s*:|\[\s*(\]\s*\Z|\{.*"(?i:flags|key)"\s*:)', re.DOTALL
+    rb'\{\s*"(header|count|kvs)"\s*:'
+    # Not the lines of a backup that a program has put into an array.
+    rb'|\[\s*(\]\s*\Z|\{(?!\s*"type").*"(?i:flags|key)"\s*:)',
+    re.DOTALL,
 )
 _START_REDIS = "start a Redis with it, and run: kvs import redis://HOST"
 _OF_STORES = (
