@@ -394,7 +394,7 @@ RULES = (
     Mutation(
         "R15",
         "a successor serves before it has the data of removed members",
-        (("or not leq(vv, durable)) and", "and False) and"),),
+        (("if vv is None or not leq(vv, durable)", "if False"),),
     ),
     Mutation(
         "R16",

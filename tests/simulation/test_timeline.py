@@ -212,6 +212,7 @@ class CountTests(ExcuseCase):
         history = [("reload", 0, 0, 0), ("race", 0, 0, False), ("tally", 0)]
         history += [("put", 1, 0, 0), ("advance", 50), ("repeat", 1, 1), ("renew", 0)]
         history += [("watch", 0, 0, True), ("contest", 0, 0), ("update", 0)]
+        history += [("publish", 0)]
         storm.run([*history, ("enlist", 0, 0), ("oust", 0, False), ("divide", 0, 2)])
         counted = {name.partition(":")[0] for name, _ in storm.scene.verdicts.counts}
         # A logged error fails the run, whatever has happened.
