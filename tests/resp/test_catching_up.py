@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.resp.redis_case import RedisCase
+from twisted_kvs.core.messages import Standing
 
 REPLIES: dict[str, object] = {
     "GET text": b"old",
@@ -81,23 +82,22 @@ class CatchingUpTests(RedisCase):
         self.assert_refused(reply, "TRYAGAIN this node has not caught up")
         self.assertIsNone(self.client().get(self.names[1], "text"))
 
-    def test_replica_pauses(self) -> None:
-        """A proxy waits for it while it is believed alive."""
+    def test_replica_refuses(self) -> None:
+        """A proxy waits for as long as its replica answers."""
         self.begin(2, k=1)
-        process = self.cluster.process(self.node(0))
-        assert process is not None
-        lines = {command: self.connect(1) for command in [*REPLIES][:4]}
-        self.cluster.pause(process)
-        for command, line in lines.items():
-            line.send(*command.split())
+        busy = self.patch(self.node(0).standing, "level", Standing.LAGGING)
+        self.patch(self.node(0).standing, "_settle_standing", lambda: None)
+        line = self.connect(1)
+        line.send("GET", "text")
         self.cluster.advance(2)
-        self.cluster.resume(process)
-        for command, line in lines.items():
-            self.assertEqual(line.answer(), REPLIES[command])
+        self.assertEqual(line.received(), [])
+        busy.restore()
+        self.assertEqual(line.answer(), b"old")
 
     def test_no_node_with_the_data_is_reached(self) -> None:
         """The node answers from its own store, as in any partition."""
-        self.begin(2, k=1)
-        self.storm.weather.partition(0b01)
-        self.assertIsNone(self.connect(1).ask("GET", "text", limit_s=5))
-        self.assertEqual(self.connect(1).ask("INCR", "fresh"), 1)
+        for k in (1, 2, 3):
+            self.begin(k + 1, k=k)
+            self.storm.weather.partition(1 << k)
+            self.assertIsNone(self.connect(k).ask("GET", "text", limit_s=1))
+            self.assertEqual(self.connect(k).ask("INCR", "fresh", limit_s=1), 1)

@@ -323,6 +323,11 @@ class Members:
             peer.restart_logged = now
             self._log.info("{peer} has restarted", peer=name)
 
+    def reaches(self, name: Name) -> bool:
+        """Whether no message to a peer has failed since its last answer."""
+        peer = self.peer(name)
+        return peer.failed_since is None and not peer.silent
+
     def skipped(self, name: Name) -> bool:
         """Whether clients' requests avoid a peer, because it failed a moment ago."""
         return self.peer(name).skip_until > self._runtime.now()

@@ -102,7 +102,7 @@ class OwnStanding:
         replicas = [
             name
             for name in members.replicas()
-            if name != members.me and not members.peer(name).unreachable
+            if name != members.me and members.reaches(name)
         ]
         if not members.is_replica:
             return bool(replicas)
@@ -112,7 +112,7 @@ class OwnStanding:
         if group.committer.full and group.replica.durable.vv:
             return False
         return any(
-            members.heard_lately(name) and not members.peer(name).unreachable
+            members.heard_lately(name) and members.reaches(name)
             for name in self._ahead()
         )
 

@@ -160,6 +160,10 @@ class Timeline:
                     return cause
         return None
 
+    def has_all_data(self, process: Process) -> bool:
+        """Return whether a process has caught up as one of the first K members."""
+        return process in self._replica_since
+
     def last_at(self, cause: Cause, node: Name) -> float:
         """Return when a cause has last touched a node; minus infinity if never."""
         times = self._last[cause]

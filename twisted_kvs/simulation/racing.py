@@ -55,7 +55,7 @@ class _Connected:
     sent: float = 0.0
     """When it sent its last pipeline."""
     lacked_at: float = -1.0
-    """When its node last lacked data that another node could give it (R15)."""
+    """When its node was last a proxy or a new replica, which may wait (R15)."""
 
 
 class Racing:
@@ -219,7 +219,7 @@ class Racing:
         waited = now - one.since
         if process not in self._cluster.processes:
             return False  # Its timers have run out after its end; no client sees that.
-        if process.node.standing.reaches_missing_data:
+        if not self._scene.timeline.has_all_data(process):
             one.lacked_at = now
         for reply in one.line.received():
             one.since = now

@@ -67,7 +67,8 @@ class Reconnecting:
         for _, line in lines:
             line.send(*words)
         # A read may wait at a node that lacks the data (R15).
-        plain = [words[0] == "SET" or one.node.standing.serves for one, _ in lines]
+        has_all_data = self._scene.timeline.has_all_data
+        plain = [words[0] == "SET" or has_all_data(one) for one, _ in lines]
         for (process, line), is_plain in zip(lines, plain, strict=True):
             limit_s = reply_limit_s(self._scene.timeline, sent, plain=is_plain)
             with checking("answers"):
