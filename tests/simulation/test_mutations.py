@@ -25,7 +25,7 @@ CHECKERS = {
     "divorce": "invariants",
     "funeral": "feed",
 }
-RULES = {f"R{number}" for number in range(1, 38)} | {"G2", "G5", "G8"}
+RULES = {f"R{number}" for number in range(1, 39)} | {"G2", "G5", "G8"}
 
 
 class MutationTests(SynchronousTestCase):
