@@ -143,17 +143,6 @@ class Overloaded(KVSError):
     status = 503
 
 
-class ClientLeft(Overloaded):
-    """A write has waited, and its client may have written at another node since."""
-
-    def __init__(
-        self,
-        message: str = "this node was busy or suspended, and the client may have given "
-        "up; the write was not executed",
-    ) -> None:
-        super().__init__(message)
-
-
 class Unanswered(KVSError):
     """
     The write may or may not have been made: a replica that got it did not answer.

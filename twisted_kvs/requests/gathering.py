@@ -15,13 +15,13 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.errors import ClientLeft, Overloaded
+from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.requests import WRITES_MAX
 from twisted_kvs.core.results import Result
 from twisted_kvs.storage.committer import Committer
 
 from .execution import Arrived, Execution
-from .request import TOO_BUSY, KeyRequest
+from .request import TOO_BUSY, ClientLeft, KeyRequest
 
 LONG_WAIT_S = 0.1
 """After a longer wait the process may have been suspended, and clients have left."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from twisted_kvs.core.causality import EMPTY, VersionVector
-from twisted_kvs.core.errors import MAYBE_EXECUTED, ClientLeft, KVSError, Unanswered
+from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Overloaded, Unanswered
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
 
@@ -16,6 +16,17 @@ TOO_BUSY = "overloaded: this node is too busy to begin the request in time"
 _OWN_RESERVE_S, _FORWARDED_RESERVE_S = 0.3, 0.1
 """Before its deadline a request needs time for one script that runs, or for the disk.
 A forwarded one has little time in all."""
+
+
+class ClientLeft(Overloaded):
+    """A write has waited, and its client may have written at another node since."""
+
+    def __init__(
+        self,
+        message: str = "this node was busy or suspended, and the client may have given "
+        "up; the write was not executed",
+    ) -> None:
+        super().__init__(message)
 
 
 class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
