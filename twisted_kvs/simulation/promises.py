@@ -66,7 +66,8 @@ NO_REPLICA = NO_ORDER
 """A node may reach no primary in time: 503 or ``TRYAGAIN`` for a decision."""
 
 STALE = (
-    *NO_REPLICA,
+    # That one may last beyond convergence; the acts that bring it about are listed.
+    *(cause for cause in NO_REPLICA if cause is not Cause.NEW_REPLICAS),
     Cause.DOWN,
     Cause.START,
     Cause.STOP,
