@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import re
+from contextlib import suppress
 
 from .core.errors import BadConfiguration
 
@@ -12,6 +13,7 @@ _MARKS = {
     "utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
     "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
 }
+_ASCII = re.compile(rb"[ -~\r\n]{8}")
 _PEM = re.compile(
     r"-----BEGIN [A-Z0-9 ]+-----[ -~\s]*?-----END [A-Z0-9 ]+-----", re.ASCII
 )
@@ -29,13 +31,14 @@ def decode(content: bytes) -> str:
     encoding = _encoding(content)
     if encoding is None:
         return content.decode("utf-8-sig", "surrogateescape")
-    try:
-        return content.decode(encoding)
-    except UnicodeDecodeError:
-        # This is what a shell leaves that appends a line to such a file.
-        raise BadConfiguration(
-            f"got a file that is only in part {encoding.upper()}; save it as UTF-8"
-        ) from None
+    with suppress(UnicodeDecodeError):
+        text = content.decode(encoding)
+        # Two bytes of ASCII are a valid character of UTF-16, too.
+        if not any(_ASCII.match(line.encode("utf-16-le")) for line in text.split("\n")):
+            return text
+    # This is what a shell leaves that appends a line in another encoding.
+    name = encoding.upper().removesuffix("-LE").removesuffix("-BE")
+    raise BadConfiguration(f"got a file that is only in part {name}; save it as UTF-8")
 
 
 def _encoding(content: bytes) -> str | None:

@@ -48,6 +48,26 @@ class SecretFileTests(SynchronousTestCase):
             self.assertEqual(self.start(b"# ours\nreal\n#old\n", b"real"), "")
             self.assertEqual(self.start("real\r\n".encode("utf-16"), b"real"), "")
 
+    def test_joined_files(self) -> None:
+        """A byte order mark within the file does not make a comment a secret."""
+        joined = "real\n".encode("utf-8-sig") + "# next\nnew\n".encode("utf-8-sig")
+        self.assertEqual(self.start(joined, b"real", b"new"), "")
+
+    def test_appended_in_another_encoding(self) -> None:
+        """Such a file is refused: its secrets would be others than the ones written."""
+        old, new = "a1" * 16 + "\r\n", "b2" * 16 + "\r\n"
+        for content in (
+            old.encode("utf-16") + new.encode(),
+            old.encode() + new.encode("utf-16-le"),
+            (old * 3).encode() + new.encode("utf-16-le"),
+        ):
+            with self.assertRaisesRegex(SystemExit, "UTF-16; save .* as UTF-8"):
+                self.configure(content)
+        comment = "# あいうえおかきくけこ上\nreal\n"
+        for encoding in "utf-16", "utf-16-be":
+            content = (comment + old).encode(encoding)
+            self.assertEqual(self.start(content, b"real", b"a1" * 16), "")
+
     def test_heading(self) -> None:
         """It is accepted at one more start, for the members that still sign with it."""
         self.open_store(Secrets([b"# ours"]))

@@ -33,7 +33,8 @@ class SecretLine(NamedTuple):
 
 def split_lines(text: str) -> list[str]:
     """Return the lines of a file of any system, without blanks around them."""
-    return [line.strip() for line in re.split(r"\r\n?|\n", text.removeprefix("\ufeff"))]
+    # Files that were joined have a byte order mark where each of them began.
+    return [line.lstrip("\ufeff").strip() for line in re.split(r"\r\n?|\n", text)]
 
 
 def secret_lines(text: str) -> list[SecretLine]:
