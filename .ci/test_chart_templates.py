@@ -303,6 +303,8 @@ class ValueTests(ChartCase):
         hosts = found.get_values_for_type(x509.DNSName)
         self.assertEqual([h for h in hosts if re.search(r"\d", h)], ["1.example"])
         self.assert_refused("10.1.2.300", "tls.extraNames={10.1.2.300}")
+        for no_host in "kvs.example:8080", "https://kvs.example:8080", "a.org b.org":
+            self.assert_refused("expected a host", f"tls.extraNames={{{no_host}}}")
 
     def test_user(self) -> None:
         """No pod has a fixed id with ``auto``, and any user can read its secrets."""
@@ -335,6 +337,11 @@ class SecretTests(ChartCase):
         self.assert_refused("secret kvs-tls:", "secret.name=own,tls.secretName=x")
         self.install([*installed, {"kind": "Secret", "metadata": {"name": "copy"}}])
         self.assertNotIn("Secret", str(names(self.render("secret.name=copy"))))
+
+    def test_one_name_for_both(self) -> None:
+        """The generated certificate would collide with the cluster's secret."""
+        for values in "secret.name=own,tls.secretName=own", "tls.secretName=kvs":
+            self.assert_refused("expected another name", values)
 
     def test_new_certificate(self) -> None:
         """One is generated when TLS is turned on, or the old one was deleted."""

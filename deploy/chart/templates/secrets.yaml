@@ -25,14 +25,19 @@ stringData:
 {{- $tls := .Values.tls }}
 {{- if and (ne $tls.mode "none") $tls.generate (not (include "kvs.installed" (list . "v1" "Secret" $name) | fromJson)) }}
 {{- include "kvs.checkNewCertificate" . }}
+{{- if eq $name (include "kvs.secret" .) }}
+{{- fail (printf "tls.secretName: got %s, expected another name than that of the cluster's secret" $name) }}
+{{- end }}
 {{- $client := printf "%s-client" $base }}
 {{- $names := list "localhost" $client (printf "%s.%s" $client .Release.Namespace) }}
 {{- $addresses := list "127.0.0.1" }}
 {{- range $tls.extraNames }}
-{{- if regexMatch "^[0-9.]+$|:.*:" . }}
+{{- if regexMatch "^[0-9.]+$|^[^/]*:[^/]*:" . }}
 {{- $addresses = append $addresses (trimAll "[]" .) }}
-{{- else }}
+{{- else if regexMatch "^[-_.*A-Za-z0-9]+$" . }}
 {{- $names = append $names . }}
+{{- else }}
+{{- fail (printf "tls.extraNames: got %q, expected a host name or an IP address, without scheme or port" .) }}
 {{- end }}
 {{- end }}
 {{- /* The wildcard covers the pods, however many there will be. */}}
