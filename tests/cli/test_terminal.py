@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+import sys
 from contextlib import redirect_stderr, redirect_stdout
-from io import BytesIO, TextIOWrapper
+from io import BytesIO, StringIO, TextIOWrapper
 from typing import TextIO
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -34,6 +35,10 @@ class TerminalTests(SynchronousTestCase):
         self.addCleanup(self.client.close)
         self.client.put("text", HOSTILE)
 
+    def connect(self, nodes: str, **options: str | None) -> Client:
+        """Return the client of a command."""
+        return MemoryClient(self.world, nodes, **options)
+
     def printed(
         self,
         output: BytesIO,
@@ -42,14 +47,10 @@ class TerminalTests(SynchronousTestCase):
         piped: TextIO | None = None,
     ) -> bytes:
         """Run a command; return its errors, and its output unless that is piped."""
-
-        def connect(nodes: str, **options: str | None) -> Client:
-            return MemoryClient(self.world, nodes, **options)
-
         given = [*arguments, "--node", self.world.names[0]]
         stream = TextIOWrapper(output, encoding, write_through=True)
         with redirect_stdout(piped or stream), redirect_stderr(stream):
-            self.assertRaises(SystemExit, main, given, obj=connect)
+            self.assertRaises(SystemExit, main, given, obj=self.connect)
         return output.getvalue()
 
     def test_a_terminal_gets_text(self) -> None:
@@ -95,3 +96,16 @@ class TerminalTests(SynchronousTestCase):
         """Scripts get exactly what was written."""
         piped = self.printed(BytesIO(), "get", "--raw", "text")
         self.assertEqual(piped, HOSTILE.encode())
+
+    def test_closed_streams(self) -> None:
+        """A command that needs one says so; a backup into nothing is no success."""
+        self.patch(sys, "stdin", None)
+        for arguments in ("put", "text", "-"), ("import", "-"):
+            self.assertIn(
+                b"input, which is closed", self.printed(BytesIO(), *arguments)
+            )
+        errors = StringIO()
+        with redirect_stdout(None), redirect_stderr(errors):
+            ended = self.assertRaises(SystemExit, main, ["export"], obj=self.connect)
+        self.assertEqual(ended.code, 2)
+        self.assertIn("standard output is closed", errors.getvalue())

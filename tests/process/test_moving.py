@@ -147,7 +147,7 @@ class MovingTests(CommandCase, RedisServersCase):
             self.assertIn(words, said)
         self.assertEqual(list(content(*self.ours)), [(0, b"kept")])
         self.assertEqual(self.kvs("import", f"{url}/1"), b"0 keys written\n")
-        self.assertEqual(self.said, "kvs: the source has no keys\n")
+        self.assertEqual(self.said, "kvs: the source has no keys in database 1\n")
 
     def test_full_redis_and_key_prefix(self) -> None:
         """A user gets its keys, also at maxmemory; what is left out is summed up."""
@@ -185,7 +185,9 @@ class MovingTests(CommandCase, RedisServersCase):
             self.assertEqual(self.kvs("import", url), b"1 keys written\n")
             first.shutdown(nosave=True)
             link_is("down")
-        self.assertIn("the last writes of the master", self.fails(url, status=5))
+        said = self.fails(url, status=5)
+        self.assertIn("the last writes of the master", said)
+        self.assertNotIn("keys left out", said)
 
     def test_node_of_this_store(self) -> None:
         """It is read like a Redis Cluster if it has groups."""

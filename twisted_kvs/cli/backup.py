@@ -41,7 +41,7 @@ from .progress import Progress
 from .redis_connection import RedisTls, parse_url
 from .redis_format import as_commands
 from .redis_source import read_redis
-from .terminal import echo, is_terminal
+from .terminal import echo, is_terminal, standard_input
 
 CHECKPOINT_BYTES_MAX = 2**20
 """So much of an unfinished line is kept, since it may be the checkpoint."""
@@ -97,6 +97,8 @@ def export(
         raise click.UsageError("--since and --format resp exclude each other")
     if not os.path.basename(output):
         raise click.UsageError(f"--output: got {output!r}, expected the name of a file")
+    if output == "-" and sys.stdout is None:
+        raise click.UsageError("standard output is closed; name a file with --output")
     checkpoint, head = None, []
     if since is not None:
         if os.path.realpath(since) == os.path.realpath(output):
@@ -202,9 +204,10 @@ def import_(
         raise click.UsageError("standard input or a URL cannot be combined with files")
     if is_url:
         url = parse_url(first)
-        move(read_redis(url, _tls_options(redis, is_used=url.tls)))
+        tls = _tls_options(redis, is_used=url.tls)
+        move(read_redis(url, tls), database=url.database)
     elif first == "-":
-        pieces = arriving(cast(BufferedReader, sys.stdin.buffer))
+        pieces = arriving(cast(BufferedReader, standard_input()))
         head = _first_lines(pieces)
         pieces = chain([head], pieces)
         if is_export(in_utf_8(head)):
@@ -288,9 +291,14 @@ def _restore(
 
 
 def _move(
-    load: _Load, move: Move, outcomes: Iterable[Outcome], *, as_json: bool
+    load: _Load,
+    move: Move,
+    outcomes: Iterable[Outcome],
+    *,
+    as_json: bool,
+    database: int | None = None,
 ) -> None:
-    """Load the keys of another store."""
+    """Load the keys of another store, or of one of its databases."""
     written = 0
     # So the errors of a source that refuses come before any of the cluster.
     outcomes = iter(outcomes)
@@ -302,7 +310,7 @@ def _move(
         if error.at is None and not written:
             raise
         raise type(error)(f"the import has ended early: {_reason(error)}") from None
-    move.sum_up()
+    move.sum_up(database)
     if move.error:
         raise type(move.error)(
             f"{move.error}; the import has ended after {written} keys"
@@ -310,7 +318,8 @@ def _move(
     counts = {"written": written, "left_out": move.left_out}
     click.echo(json.dumps(counts) if as_json else f"{written} keys written")
     if not move.complete:
-        raise Incomplete(f"the import is incomplete; keys left out: {move.left_out}")
+        keys = f"; keys left out: {move.left_out}" if move.left_out else ""
+        raise Incomplete(f"the import is incomplete{keys}")
 
 
 def _reason(error: KVSError) -> str:

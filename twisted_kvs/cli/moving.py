@@ -82,14 +82,19 @@ class Move:
         """Whether nothing was left out."""
         return not self._reasons
 
-    def sum_up(self) -> None:
-        """Say how much was left out for each reason, if not all of it was named."""
+    def sum_up(self, database: int | None = None) -> None:
+        """
+        Say how much was left out for each reason, if not all of it was named.
+
+        :param database: the only one that was read; None: all were.
+        """
         for why, count in self._reasons.most_common():
             if count > NAMED_MAX:
                 rest = "" if self._names_all else "; --verbose names all"
                 self._warn(f"left out {count} in all: {why}{rest}")
         if not (self._has_found or self.error):
-            self._warn("the source has no keys")
+            where = "" if database is None else f" in database {database}"
+            self._warn(f"the source has no keys{where}")
 
     def loads(self, outcomes: Iterable[Outcome]) -> Iterator[Iterable[bytes]]:
         """

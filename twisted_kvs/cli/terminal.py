@@ -11,7 +11,7 @@ import os
 import re
 import shlex
 import sys
-from typing import TextIO
+from typing import BinaryIO, TextIO
 
 import click
 
@@ -33,6 +33,13 @@ def echo(output: str | bytes, *, nl: bool = True, err: bool = False) -> None:
     if isinstance(output, str):
         output = output.encode(errors="backslashreplace")
     click.echo(output, nl=nl, err=err)
+
+
+def standard_input() -> BinaryIO:
+    """Return standard input; raise a usage error if it is closed."""
+    if sys.stdin is None:
+        raise click.UsageError("- stands for standard input, which is closed")
+    return sys.stdin.buffer
 
 
 def error_message(message: str) -> str:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 
 import click
 
@@ -16,6 +15,7 @@ from twisted_kvs.client import Value
 from twisted_kvs.client.results import JSONText
 
 from .asking import BadInput
+from .terminal import standard_input
 
 INPUT_BYTES_MAX = 16 * 2**20
 """No node takes a longer value."""
@@ -59,7 +59,7 @@ def parse_value(text: str, *, raw: bool, from_json: bool) -> Value:
             return os.fsencode(text)
     else:
         # One byte more, so that a node refuses what is too long.
-        content = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
+        content = standard_input().read(INPUT_BYTES_MAX + 1)
         if raw:
             return content
         try:
