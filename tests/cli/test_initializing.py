@@ -9,6 +9,7 @@ import subprocess
 import textwrap
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import trustme
 from click.testing import CliRunner
@@ -21,6 +22,7 @@ from twisted_kvs.cli.main import main
 from twisted_kvs.client import tls, twisted_tls
 from twisted_kvs.core.access_tokens import RIGHTS, decode_header
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
+from twisted_kvs.peers import certificates
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.service.auth_file import read_auth_file
 from twisted_kvs.service.env_file import read_env_file
@@ -244,6 +246,11 @@ class InitTests(SynchronousTestCase):
             ca = str(self.top / "ca.crt")
             self.assertEqual(len(tls.trust(ca).get_ca_certs()), 1)
             twisted_tls.trust(ca, "a")
+
+    def test_a_python_without_files_in_memory(self) -> None:
+        """Those of macOS and of uv lack ``os.memfd_create``."""
+        self.patch(certificates, "os", SimpleNamespace(path=os.path, stat=os.stat))
+        self.test_files_as_people_save_them()
 
     def operator(self) -> bytes:
         """Return the header with the token of ``client.env``."""

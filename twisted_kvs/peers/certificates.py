@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import NamedTuple
 
 from twisted.logger import Logger
@@ -165,15 +166,16 @@ def _read(files: TlsFiles) -> _Contexts:
 
 @contextmanager
 def _for_openssl(path: str) -> Iterator[str]:
-    """Give the path of a PEM file, or of a repaired copy that is only in memory."""
-    can_repair = hasattr(os, "memfd_create") and os.path.isfile(path)
-    if not (can_repair and (pem := repaired_pem(Path(path).read_bytes()))):
+    """Give the path of a PEM file, or of a repaired copy that has no name on disk."""
+    if not (os.path.isfile(path) and (pem := repaired_pem(Path(path).read_bytes()))):
         yield path
         return
-    with open(os.memfd_create("pem"), "wb") as file:
+    # Some builds of Python lack it, also on Linux.
+    in_memory = hasattr(os, "memfd_create")
+    with open(os.memfd_create("pem"), "wb") if in_memory else TemporaryFile() as file:
         file.write(pem)
-        file.flush()
-        yield f"/proc/self/fd/{file.fileno()}"
+        file.seek(0)
+        yield f"/dev/fd/{file.fileno()}"
 
 
 def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLObject:
