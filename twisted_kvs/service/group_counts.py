@@ -26,7 +26,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest, PeerError, PeerUnreachable
-from twisted_kvs.core.messages import Hello, PeerRequest
+from twisted_kvs.core.messages import Hello, Join, PeerRequest
 from twisted_kvs.core.names import split_name
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.peers.addresses import AddressBook, thread_lookup
@@ -120,7 +120,7 @@ class GroupCounts:
 
 
 class ExplainingTransport:
-    """A ``PeerTransport`` whose probes name another number of groups as their cause."""
+    """A ``PeerTransport`` whose failed probes and joins name the numbers of groups."""
 
     def __init__(self, transport: PeerTransport, counts: GroupCounts) -> None:
         self._transport, self._counts = transport, counts
@@ -137,8 +137,8 @@ class ExplainingTransport:
         asked = self._transport.ask(
             peer, request, connect_s=connect_s, total_s=total_s, version=version
         )
-        # A probe changes nothing, so it may count as one that was never sent.
-        if peer in self._counts.others and isinstance(request, Hello):
+        # These are repeated until they succeed, so they may count as never sent.
+        if peer in self._counts.others and isinstance(request, Hello | Join):
             problem = self._counts.explain(peer, self._counts.others[peer])
             asked.addErrback(_unreachable, problem)
         return asked
