@@ -122,9 +122,11 @@ class ShardTests(ShardCase):
         line = self.connect(0)
         self.port_of(0).state.drain()
         self.assert_refused(line.ask("CLUSTER", "SLOTS"), "CLUSTERDOWN this node is st")
-        self.assert_shard(1, 1, 2, 3)
-        self.cluster.advance(1)
-        self.assert_shard(3, 1, 2, 3)
+        # The first time, they hear of the drain only in the answer to their probe.
+        for _ in range(2):
+            for at in (3, 1):
+                self.assert_shard(at, 1, 2, 3)
+            self.cluster.advance(1)
 
     def test_just_after_another_client(self) -> None:
         """A client that has lost its master is not sent to it again."""
@@ -203,7 +205,9 @@ class OwnWritesTests(ShardCase):
             self.storm.weather.cut(0, 1)
             self.assertEqual(lines[0].ask("SET", "k", "new"), "OK")
             self.cluster.kill(self.names[0])
-            self.assertEqual(lines[at].ask(*command), b"new")
+            # Across the cut, no refused connection tells the next one of the death.
+            limit_s = 1.5 if command[0] == "GET" else 5.0
+            self.assertEqual(lines[at].ask(*command, limit_s=limit_s), b"new")
 
     def test_last_write_of_a_skipped_master(self) -> None:
         """The same holds if the next replica has given up on the master before."""

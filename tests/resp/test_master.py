@@ -162,17 +162,31 @@ class SwitchTests(MasterCase):
         messages: list[Any] = line.received()
         return [message[-1].split()[3].decode() for message in messages]
 
+    def test_killed_decider(self) -> None:
+        """Subscribers get a live node within a second, and then the next decider."""
+        self.open()
+        line = self.subscribe(2)
+        self.cluster.kill(self.names[0])
+        first = self.heard(line, 1.1)
+        self.assertTrue(first)
+        hosts = first + self.heard(line, 1)
+        self.assertIn(hosts, (["10.1.0.1"], ["10.1.0.2", "10.1.0.1"]))
+
     def test_dead_decider(self) -> None:
-        """Subscribers get a live node at once, and later the next decider."""
+        """Subscribers get a live node after one probe, and later the next decider."""
         self.open()
         line, by_pattern = self.subscribe(2), self.connect(2)
         by_pattern.ask("PSUBSCRIBE", "*")
         self.cluster.kill(self.names[0])
-        self.cluster.advance(1.1)
+        # A refused connection would name the next decider at once.
+        for at in (1, 2, 3):
+            self.storm.weather.cut(0, at)
+        self.cluster.advance(2.1)
         told = [b"+switch-master", b"kvs 10.1.0.0 6379 10.1.0.2 6379"]
         self.assertEqual(line.received(), [[b"message", *told]])
         self.assertEqual(by_pattern.received(), [[b"pmessage", b"*", *told]])
-        self.assertEqual(self.heard(line, 10), ["10.1.0.1"])
+        # They hear of this node again if it believes the decider dead before that.
+        self.assertIn(self.heard(line, 10), (["10.1.0.1"], ["10.1.0.2", "10.1.0.1"]))
 
     def test_frozen_decider(self) -> None:
         """A decider that is silent without closing its connections is replaced, too."""

@@ -90,13 +90,14 @@ class Master:
             if name == node.me:
                 break
             if name in self._usable(reached):
-                if await self._has_answered(name):
+                if not await self._has_answered(name):
+                    silent.add(name)
+                # Its answer may say that it drains, or that it was removed.
+                elif name in self._usable(reached):
                     master = name
                     break
-                silent.add(name)
         usable = self._usable(reached)
-        # The master may have begun to drain, or have been removed, during its probe.
-        order = [master if master in usable else node.me, *sorted(usable)]
+        order = [master, *sorted(usable)]
         return {name: usable[name] for name in order if name not in silent}
 
     def _usable(self, reached: Address) -> dict[Name, Address]:
