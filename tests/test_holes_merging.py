@@ -157,7 +157,7 @@ class RemovedNodeTests(MergingCase):
 
     def test_increments_behind_the_horizon(self) -> None:
         """After more than a day they may be ignored, but not silently."""
-        self.setUp(removed_dial_s=10.0)
+        self.setUp(removed_dial_s=ORDINARY.leaving_s)
         with capturedLogs() as events:
             self.count_meanwhile()
         self.assert_everywhere("GET k", b"14")

@@ -77,6 +77,8 @@ class DatabaseTests(BackupCase):
             path = f"{quote(name)}?db=3"
             self.assertEqual(self.http(PROXY, "GET", f"/v1/raw/{path}").body, b"in 3")
             self.http(PROXY, "PUT", f"/v1/raw/{path}", b"new", content_type="a/b")
+            # A plain HTTP write may be answered before the primary has it.
+            self.cluster.advance(0.1)
             self.assertEqual(self.redis.ask("GET", name), b"new")
             self.assertEqual(len(self.get(f"/v1/versions/{path}")["versions"]), 1)
             [state] = self.get(f"/v1/keys?db=0&key={quote(name)}")["keys"]
