@@ -58,6 +58,9 @@ class Messaging:
         began, awake = self._scene.cluster.clock.seconds(), crowd.awake()
         if not awake:
             return
+        for one in self._subscriptions.values():
+            if one.line.closed and one.process in awake:
+                one.line.hang_up()  # Else its node would go on counting it.
         for process in awake:
             for words in SUBSCRIPTIONS[: rng.choice((1, 1, 2))]:
                 self._subscribe(process, words)
@@ -84,8 +87,6 @@ class Messaging:
         old = self._subscriptions.get((process.boot_id, words))
         if old is not None and not old.line.closed:
             return
-        if old is not None:
-            old.line.hang_up()  # Else its node would go on counting it.
         line, sent = self._racing.line(process), self._scene.cluster.clock.seconds()
         reply = line.ask(*words)
         if not self._scene.witness.refusals.check(

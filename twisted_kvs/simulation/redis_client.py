@@ -29,6 +29,7 @@ class RedisLine:
         self.protocol = port.buildProtocol(None)
         self.protocol.makeConnection(self.transport)
         self._at = 0
+        self._has_hung_up = False
 
     @property
     def closed(self) -> bool:
@@ -72,7 +73,10 @@ class RedisLine:
         return found[0]
 
     def hang_up(self) -> None:
-        self.protocol.connectionLost(Failure(ConnectionDone()))
+        """Close the connection, unless that was done."""
+        if not self._has_hung_up:
+            self._has_hung_up = True
+            self.protocol.connectionLost(Failure(ConnectionDone()))
 
 
 def encode_command(*args: str | bytes | int) -> bytes:
