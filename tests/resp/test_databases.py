@@ -81,17 +81,17 @@ class DatabaseTests(RedisCase):
         self.zero.send("FLUSHDB")
         self.cluster.advance(0.1)
         disk.delay_s = usual
-        self.cluster.advance(5)
+        self.cluster.advance(min(commit_s, self.cluster.settings.redis_wait_s) + 3)
         return self.zero.received()
 
     def test_flush_outlasts_a_slow_commit(self) -> None:
-        """It goes on after a commit that would end another command with an error."""
+        """It goes on after a commit that would end an HTTP request with an error."""
         self.assertEqual(self.flush_slowly(2), ["OK"])
         self.assertEqual(self.zero.ask("DBSIZE"), 0)
 
     def test_flush_gives_up(self) -> None:
-        """It does not report success while its deletes are not on disk."""
-        [reply] = self.flush_slowly(60)
+        """It waits for the disk as long as other commands, and reports no success."""
+        [reply] = self.flush_slowly(600)
         self.assert_refused(reply, "UNKNOWN")
 
     def test_select_in_a_transaction(self) -> None:

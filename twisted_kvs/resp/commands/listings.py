@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
@@ -30,7 +29,7 @@ from twisted_kvs.resp.wire import encode
 LISTED_KEYS_MAX = 1_000_000
 """Limit for KEYS, whose answer is one reply."""
 FLUSH_REPEATS = 3
-"""Of one part.  Else a single slow commit of hundreds would leave the rest of a cache,
+"""Of one part.  Else a single lost answer of hundreds would leave the rest of a cache,
 and libraries do not clear it again."""
 
 
@@ -198,8 +197,13 @@ async def flush(client: RedisClient, args: Args, *, everywhere: bool = False) ->
 
 async def _delete(client: RedisClient, database: int, names: list[bytes]) -> None:
     call = replace(client.call(b"DEL", names), database=database)
-    for _ in range(FLUSH_REPEATS):
-        with suppress(Unanswered):
+    runtime = client.shared.node.runtime
+    until = runtime.now() + runtime.settings.redis_wait_s
+    for left in range(FLUSH_REPEATS, -1, -1):
+        try:
             await run_in_parts(client, call)
+        except Unanswered:
+            if not left or runtime.now() >= until:
+                raise
+        else:
             return
-    await run_in_parts(client, call)
