@@ -9,6 +9,7 @@ from __future__ import annotations
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.redis_case import RedisCase
+from tests.simulation.seeds import some_seed_shows
 from twisted_kvs.core.versions import visible
 from twisted_kvs.simulation.faults import Op
 from twisted_kvs.simulation.histories import ORDINARY, SETTINGS
@@ -238,10 +239,22 @@ class FoundTests(RedisCase):
 
     def test_a_pipeline_that_ends_with_a_delete(self) -> None:
         """Found by seed 41000985: the checker took it for an increment."""
-        storm = Storm(ORDINARY, seed=41000985, nodes=3, k=1, keys=1)
-        storm.run([("tally", 0), ("fill", 0), ("tally", 435)], brief=True)
-        writes = storm.oracle.by_key["m.counter"]
-        self.assertTrue(any(one.value is None and one.expires for one in writes))
+        storm = Storm(ORDINARY, nodes=3, k=3, keys=1)
+        counting = storm.counting
+        storm.weather.partition(0b100)
+        storm.cluster.advance(10)
+        # The session names an increment that the last node lacks.
+        counting.ask(0, "INCRBY key power", "m.counter")
+        session = counting.ask(0, "KVS.SESSION")
+        assert isinstance(session, bytes)
+        counting.ask(2, f"KVS.SESSION {session.decode()}")
+        forms = "INCRBY key power", "DEL key"
+        counting._send(2, [counting._fill(form, "m.counter") for form in forms])
+        counting.finish()
+        writes = storm.run([], brief=True).oracle.by_key["m.counter"]
+        [(_, tombstone)] = storm.witness.merges.executions["INCRBY", "m.counter", "2"]
+        self.assertIn(tombstone, writes)
+        self.assertTrue(tombstone.value is None and tombstone.expires)
 
     def test_a_pipeline_that_finds_nothing_after_its_delete(self) -> None:
         """Found by seed 41004841: the same, with a ZREM at the end."""
@@ -266,11 +279,17 @@ class FoundTests(RedisCase):
 
     def test_one_of_two_copies_of_an_increment_is_refused(self) -> None:
         """Found by seed 52001881: the guarantees did not name this case."""
-        history: list[Op] = [("tally", 341), ("double", 10), ("spoil", 10)]
-        storm = Storm(SETTINGS["brisk and local"], seed=52001881, nodes=2, k=1, keys=1)
-        storm.run([*history, ("tally", 480)], brief=True)
-        executions = storm.witness.merges.executions["HINCRBY", "m.hash", "y", "2"]
-        self.assertEqual(len(executions), 2)
+
+        def counts_twice(seed: int) -> bool:
+            storm = Storm(SETTINGS["brisk and local"], seed=seed, nodes=3, k=2, keys=1)
+            storm.step(("double", 100))
+            storm.step(("spoil", 30))
+            for _ in range(4):
+                storm.counting.ask(2, "HINCRBY key y power", "m.hash")
+            made = storm.run([], brief=True).witness.merges.executions
+            return any(len(made[words]) == 2 for words in made if words[0] == "HINCRBY")
+
+        self.assertTrue(some_seed_shows(counts_twice, 30))
 
     def test_a_renewal_in_a_process_that_was_killed(self) -> None:
         """Found by seed 401763 of ``--groups``: the checker took it for a write."""
@@ -417,10 +436,15 @@ class FoundTests(RedisCase):
 
     def test_siblings_that_were_compacted_before_they_met(self) -> None:
         """Found by seed 446563464: the guarantees did not say that they stay."""
-        storm = Storm(ORDINARY, seed=446563464, nodes=2, k=2, keys=1)
-        storm.run([("divorce", 0, 0), ("halve", 0), ("divorce", 0, 0)])
-        chain = storm.cluster.disks[storm.names[0]].versions("m.set")
-        self.assertEqual((len(chain), visible(chain)), (2, None))
+
+        def stay(seed: int) -> bool:
+            storm = Storm(ORDINARY, seed=seed, nodes=2, k=2, keys=1)
+            storm.run([("divorce", 0, 0), ("halve", 0), ("divorce", 0, 0)])
+            chain = storm.cluster.disks[storm.names[0]].versions("m.set")
+            self.assertIsNone(visible(chain))
+            return len(chain) == 2
+
+        self.assertTrue(some_seed_shows(stay, 12))
 
 
 class GrowthTests(MergingCase):

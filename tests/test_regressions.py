@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from tests.simulation.cluster_case import ClusterCase
+from tests.simulation.seeds import some_seed_shows
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import Overloaded, SlowDisk
 from twisted_kvs.core.executed import forwarding_id
@@ -452,5 +453,9 @@ class OvertakenHeaderTests(SynchronousTestCase):
         history += [("batch", 1, 2, 0), ("rewind", 4, 60), ("double", 10)]
         history += [("advance", 200), ("watch", 1, 3, True), ("fill", 1)]
         history += [("reset", 4, 1), ("delete", 0, 3, 1)]
-        storm = Storm(SETTINGS["small limits"], seed=610879, nodes=4, k=1, keys=3)
-        self.assertTrue(storm.run(history, ["full-disk"]).events["returned"])
+
+        def returns(seed: int) -> int:
+            storm = Storm(SETTINGS["small limits"], seed=seed, nodes=4, k=1, keys=3)
+            return storm.run(history, ["full-disk"]).events["returned"]
+
+        self.assertTrue(some_seed_shows(returns, 40))

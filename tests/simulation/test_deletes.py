@@ -359,6 +359,8 @@ class GrowthTests(DeleteCase):
         client = self.client()
         client.put(self.names[1], "probe", "v")
         put = len(client.token)
+        # The write is answered when one other replica has it.
+        self.cluster.advance(0.1)
         client.get(self.names[1], "probe")
         node = self.node(0)
         told = HelloAnswer(

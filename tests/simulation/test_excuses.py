@@ -284,9 +284,19 @@ class LateWriteTests(ClusterCase):
 
     def test_it_is_lost_with_its_copy(self) -> None:
         """Found by seed 243938940: the checker took another write for the copy."""
-        storm = Storm(SMALL, seed=243938940, nodes=4, k=3, keys=3)
-        history = [("recopy", 0, 0), ("lose", 20), ("advance", 200), ("view", 0, 3)]
-        storm.run([*history, ("exile", 2, 0), ("wipe", 2)])
-        self.assertTrue(storm.events["returned"])
+        storm = Storm(SMALL, nodes=4, k=3, keys=3)
+        cluster, weather, events = storm.cluster, storm.weather, storm.events
+        client = cluster.client()
+        weather.partition(0b0100)
+        client.put(storm.names[2], "key", "late")
+        client.put(storm.names[0], "other", "names it")
+        weather.view(0, 2)
+        cluster.advance(60, until=lambda: events["given up"] > 0)
+        cluster.advance(2)
+        weather.heal()
+        weather.join(0, 2)
+        cluster.advance(20, until=lambda: events["returned"] > 0)
+        self.assertEqual((events["returned"], storm.oracle.gone), (1, set()))
+        storm.run([("wipe", 2)])
         lost = {storm.oracle.writes[dot].key for dot in storm.oracle.gone}
-        self.assertEqual(lost, {"k1"})
+        self.assertEqual(lost, {"key"})

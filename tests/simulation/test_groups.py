@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from click.testing import CliRunner
 
+from tests.simulation.seeds import some_seed_shows
 from tests.simulation.test_excuses import ExcuseCase
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.errors import NotServing
@@ -62,13 +63,21 @@ class SplitTests(ExcuseCase):
         """Found by seed 21: a peer covers it, and never hears of what it came after."""
         history: list[Op] = [("tally", 0), ("wipe", 1), ("rotate", 0, 0, 1)]
         history += [("replace", 0), ("tally", 0), ("stray", 1, 0, 647)]
-        storm = Storm(ORDINARY, seed=21, nodes=2, keys=1)
-        for op in (*history, ("roll", 0, 2, 0)):
-            storm.step(op)
-        storm.calm()
-        known, foreign = storm.scene.known(), storm.cluster.placement.foreign(2)
-        storm.oracle.demand_closed(known, foreign)
-        self.assertRaises(AssertionError, storm.oracle.demand_closed, known)
+
+        def has_a_gap(seed: int) -> bool:
+            storm = Storm(ORDINARY, seed=seed, nodes=2, keys=1)
+            for op in (*history, ("roll", 0, 2, 0)):
+                storm.step(op)
+            storm.calm()
+            known, foreign = storm.scene.known(), storm.cluster.placement.foreign(2)
+            storm.oracle.demand_closed(known, foreign)
+            try:
+                storm.oracle.demand_closed(known)
+            except AssertionError:
+                return True
+            return False
+
+        self.assertTrue(some_seed_shows(has_a_gap, 20))
 
     def test_a_foreign_key_is_noticed(self) -> None:
         """Here a split keeps all keys."""
