@@ -25,7 +25,6 @@ from tests.process.harness import clean_environment, wait_until
 from tests.process.redis_servers import IN_MEMORY
 from tests.process.timing import PATIENCE_S, limit_s
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.simulation.racing import ORDER_S
 
 from .test_applications import CHOSEN, HERE
 
@@ -35,6 +34,8 @@ ROUNDS = 30
 """So many good rounds in a row show that a client goes on."""
 REFRESH_S = 1.0
 """redis-py asks for the master at most once in this time, also after its start."""
+ORDER_S = 0.4
+"""The order ends if the primary is silent for so long."""
 DISORDER_S = 5.0
 """No order is promised for so long after a partition."""
 AFTER_KILL_S = limit_s(2.0)
