@@ -7,6 +7,7 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred
 
 from tests.resp.test_order import NODES, OrderCase
+from twisted_kvs.core.messages import Refused
 from twisted_kvs.simulation.cluster import STOPPED_S, Process
 from twisted_kvs.simulation.redis_client import RedisLine, encode_command
 
@@ -163,6 +164,25 @@ class SlownessTests(FailoverCase):
             reply = self.lines[at].ask("SETNX", at, "v", limit_s=3.2)
             self.assert_refused(reply, "UNKNOWN")
             self.assertNotIn("Idempotency", str(reply))
+
+    def test_overloaded_replicas_beside_a_silent_primary(self) -> None:
+        """A proxy asks them again instead of passing on their refusal."""
+        self.lines[3].ask("SET", "k", "v")
+        self.cluster.advance(0.1)
+        self.storm.weather.partition(1 << self.first)
+
+        async def refuse(*_: object) -> Refused:
+            return Refused(503, "overloaded")
+
+        others = [self.node(at)._forwarded for at in {0, 1, 2} - {self.first}]
+        patches = [self.patch(one, "answer", refuse) for one in others]
+        lines = self.connect(3), self.connect(3)
+        lines[0].send("GET", "k")
+        lines[1].send("EXPIRE", "k", 100)
+        self.cluster.advance(1.5)
+        for patch in patches:
+            patch.restore()
+        self.assertEqual([line.answer() for line in lines], [b"v", 1])
 
     def test_a_short_pause(self) -> None:
         """No other replica decides meanwhile."""

@@ -24,6 +24,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.errors import (
     MAYBE_EXECUTED,
+    Overloaded,
     PeerError,
     PeerTimedOut,
     PeerUnreachable,
@@ -152,14 +153,20 @@ class Forwarder:
         Let a replica answer a read.
 
         :returns: its result; None if no replica has answered in time.
-        :raises Overloaded: if all replicas refused because of overload.
+        :raises Overloaded: if all replicas refused an HTTP client because of overload.
         """
-        return await HedgedRead[Result](
+        read = HedgedRead[Result](
             self.runtime,
             lambda name, limit_s: self.try_one(name, request, limit_s),
             targets=targets,
             within_s=self.left(request),
-        ).answer()
+        )
+        try:
+            return await read.answer()
+        except Overloaded:
+            if request.waits:
+                return None
+            raise
 
     async def write(
         self, request: KeyRequest, targets: list[Name]
@@ -167,7 +174,7 @@ class Forwarder:
         """
         Let a replica execute a write; return the request if none has done so in time.
 
-        :raises Overloaded: if all replicas refused because of overload.
+        :raises Overloaded: if all replicas refused an HTTP client because of overload.
         :raises Unanswered: if one may have executed it, and it must not be repeated.
         """
         limits = iter(self.runtime.settings.write_try_s)
@@ -197,7 +204,7 @@ class Forwarder:
                 silence = SlowDisk(answer.message)
             request = self.to_repeat(request, silence, name, sent_at)
             limit, asked = next(limits, None), asked + 1
-        if request.unanswered_at is None:
+        if not request.waits:
             raise_if_overloaded(refusals, asked)
         return request
 
