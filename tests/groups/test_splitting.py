@@ -151,6 +151,7 @@ class SplitTests(SplitCase):
                 )
                 copy = Path(shutil.copytree(kept.root, self.mktemp()))
                 [(format_,)] = run_sql(copy, "PRAGMA user_version")
+                assert isinstance(format_, int)
                 formats.add(format_)
                 split.prepare(2)
                 self.assert_holds(split, 2, kept.held(1))

@@ -279,7 +279,7 @@ class Races:
         clients: Sequence[tuple[Callable[[Racer], None], Racer]],
     ) -> None:
         history.racers += [racer for _, racer in clients]
-        for running in [self._pool.submit(*client) for client in clients]:
+        for running in [self._pool.submit(work, racer) for work, racer in clients]:
             running.result()
 
 

@@ -69,7 +69,7 @@ class PipelineTests(RedisCase):
 
     def test_a_get_stays_behind_a_set(self) -> None:
         """Of two clients that set their flag and read the other's, one sees it."""
-        paddings = [], [f"SET pad{n} x" for n in range(2 * FEW_WRITES)]
+        paddings = [[f"SET pad{n} x" for n in range(k)] for k in (0, 2 * FEW_WRITES)]
         for n, (one, two, pad) in enumerate(product((0, 1, 3), (0, 1, 3), paddings)):
             first, second = self.line(one), self.line(two)
             self.write(first, *pad, f"SET a{n} 1", f"GET b{n}")

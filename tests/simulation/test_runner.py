@@ -17,7 +17,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.cli.main import main
 from twisted_kvs.core import messages
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.simulation import histories
+from twisted_kvs.simulation import histories, runner
 from twisted_kvs.simulation.faults import FAULTS, MESSAGES, Op
 from twisted_kvs.simulation.histories import Plan, draw, run, shrink, shrunk
 from twisted_kvs.simulation.queues import check_queues
@@ -325,6 +325,7 @@ class CommandTests(SynchronousTestCase):
 
     def test_an_interrupted_run_says_so(self) -> None:
         """It reports the histories so far, and no broken promise."""
+        self.patch(runner, "BATCH", 1)
         told: list[str] = []
         interrupt = threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGINT))
         interrupt.start()

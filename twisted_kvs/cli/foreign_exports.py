@@ -79,8 +79,11 @@ def read_export(
     if text.startswith("{"):
         return _of_etcd(name, _decode(name, "etcd", text, _EtcdAnswer))
     is_answer = re.search(r'"Key"\s*:', text[:4096])
-    form = list[_ConsulAnswer] if is_answer else list[_ConsulKey]
-    keys = _decode(name, "Consul", text, form)
+    keys: Sequence[_ConsulKey]
+    if is_answer:
+        keys = _decode(name, "Consul", text, list[_ConsulAnswer])
+    else:
+        keys = _decode(name, "Consul", text, list[_ConsulKey])
     values = _consul_values(name, keys)
     # Scripts that write such files for Consul leave the flags out.
     if keys and all(one.flags is None for one in keys):
