@@ -88,6 +88,16 @@ class ScriptTests(BusyCase):
         self.assertLess(self.longest_turn_s, 2 * SCRIPT_S)
         self.assertFalse(any(line.closed for line in lines))
 
+    def test_the_primary_steps_down(self) -> None:
+        """The scripts that still wait for their turn run at its successor."""
+        lines = self.crowd(self.lines(20))
+        self.cluster.advance(3 * SCRIPT_S)
+        self.node(0).takeover.leave()
+        stepped_down = self.cluster.clock.seconds()
+        self.assertEqual(sorted(self.replies(lines)), [[n] for n in range(1, 21)])
+        # Only the first primary is slow.
+        self.assertLess(self.cluster.clock.seconds() - stepped_down, 5 * SCRIPT_S)
+
     def test_scripts_that_only_read(self) -> None:
         """They share the budget, too."""
         lines = self.lines(30)

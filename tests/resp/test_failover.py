@@ -156,6 +156,15 @@ class SlownessTests(FailoverCase):
         }
         self.assertEqual(writers, {self.names[self.first]})
 
+    def test_a_plain_write_waits_for_a_slow_disk(self) -> None:
+        """The primary confirms that it works on it, so no other replica is asked."""
+        self.cluster.disks[self.names[self.first]].delay_s = 2.5, 2.5
+        self.lines[3].send("SET", "k", "v")
+        self.cluster.advance(2)
+        self.assertEqual(self.lines[3].received(), [])
+        self.cluster.advance(5)
+        self.assertEqual(self.lines[3].received(), ["OK"])
+
     def test_a_disk_that_hangs(self) -> None:
         """The wait has a limit."""
         self.begin(redis_wait_s=3.0)

@@ -10,6 +10,7 @@ from tests.simulation.broken_merges import PROXY_REPORTS_CLOCK
 from tests.simulation.mutation import Mutation
 
 _STAYS = "stays = self.readonly and needs is Needs.READS"
+_HANDOVER = "tests.resp.test_failover.HandoverTests"
 _PEER = (
     "        # If it gets no answer, the result of such a request may stay unknown.\n"
 )
@@ -147,17 +148,24 @@ STEPS = (
     Mutation(
         "R38",
         "a stopping primary goes on deciding",
-        (("        if members.alone:\n            return\n", "        return\n"),),
+        (
+            (
+                "return self._leads\n",
+                "return self._leads or (self._resigned and self.last_decision > 0)\n",
+            ),
+        ),
     ),
     Mutation(
         "R38",
         "a replica takes over although a member objects",
         (("if answer.objects:", "if False:"),),
+        test=f"{_HANDOVER}.test_one_link_is_cut",
     ),
     Mutation(
         "R38",
         "a replica takes over without the writes of its predecessor",
         (("if not answer.vectors or await", "if answer or await"),),
+        test=f"{_HANDOVER}.test_writes_that_only_a_removed_primary_has",
     ),
     Mutation(
         "R38",
@@ -168,6 +176,7 @@ STEPS = (
                 "if False:",
             ),
         ),
+        test="tests.resp.test_busy_node.ScriptTests.test_the_primary_steps_down",
     ),
     Mutation(
         "R30",
@@ -178,6 +187,8 @@ STEPS = (
         "R30",
         "a busy primary is taken for a silent one",
         (("awaited.silent_ticks = 0", "pass"),),
+        test="tests.resp.test_failover.SlownessTests"
+        ".test_a_plain_write_waits_for_a_slow_disk",
     ),
     Mutation(
         "R33",
