@@ -194,6 +194,6 @@ STEPS = (
         "R33",
         "an increment is repeated at the next primary",
         (("if self._stock.is_repeat:", "if False:"),),
-        merging=True,
+        test="tests.resp.test_failover.RepeatTests.test_what_can",
     ),
 )

@@ -29,8 +29,14 @@ class Handovers:
     @operation
     def restart_primary(self, draw: int, drains: bool) -> None:
         """The primary is stopped in order and started again, as in a rolling update."""
+
+        def race_again() -> None:
+            # The first race may end before the successor has taken over.
+            if drains:
+                self._race(draw)
+
         primary = self._begin_race(draw)
-        self._weather.stop(primary, drains)
+        self._weather.stop_during(primary, race_again, drains=drains)
         self._weather.start(primary)
         self._end_race(draw)
 
@@ -55,14 +61,17 @@ class Handovers:
         """Let Redis and HTTP clients begin to race; return the primary, or any node."""
         self._racing.finish()
         self._lulls.lull()
+        self._race(draw)
+        nodes, names = self._scene.cluster.nodes, self._scene.names
+        leading = [n for n in names if n in nodes and nodes[n].deciders.leads]
+        return names.index(leading[0]) if leading else draw
+
+    def _race(self, draw: int) -> None:
         if draw % 2:
             self._racing.script(draw, apart=True)
         else:
             self._racing.race(draw, 0, apart=True)
         self._clients.contest(0, draw)
-        nodes, names = self._scene.cluster.nodes, self._scene.names
-        leading = [n for n in names if n in nodes and nodes[n].deciders.leads]
-        return names.index(leading[0]) if leading else draw
 
     def _end_race(self, draw: int) -> None:
         self._clients.contest(0, draw + 1)

@@ -6,6 +6,8 @@ The weather: every fault as an operation on a simulated cluster.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Name
@@ -244,11 +246,17 @@ class Weather:
     @operation
     def stop(self, node: int, drains: bool = False) -> None:
         """A process is stopped in order: it answers all requests that it has taken."""
+        self.stop_during(node, lambda: None, drains=drains)
+
+    def stop_during(self, node: int, work: Callable[[], None], *, drains: bool) -> None:
+        """Stop a process in order, and call ``work`` as soon as it was told to stop."""
         process = self.scene.main(self.at(node))
         if process is None or process.paused_at is not None:
             return
         self.scene.timeline.stops(process)
-        self.cluster.wait(self.cluster.stop(process, drains=drains), limit_s=STOPPED_S)
+        stopped = self.cluster.stop(process, drains=drains)
+        work()
+        self.cluster.wait(stopped, limit_s=STOPPED_S)
         assert not self.clients.is_asked(process), (
             "a node that stops answers what it took"
         )
