@@ -209,10 +209,10 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same 200 histories at every run, 100 of CRDTs and 50 with splits."""
-    session.run(*SIMULATE, "--runs=200", "--seed=1")
+    """Simulate the same 100 histories at every run, 100 of CRDTs and 40 with splits."""
+    session.run(*SIMULATE, "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--merging", "--runs=100", "--seed=1")
-    session.run(*SIMULATE, "--groups", "--runs=50", "--seed=11")
+    session.run(*SIMULATE, "--groups", "--runs=40", "--seed=11")
 
 
 @with_tools

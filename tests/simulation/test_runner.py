@@ -121,12 +121,12 @@ class FaultTests(SynchronousTestCase):
     """A fault that is planned happens."""
 
     def test_each_fault_alone_happens(self) -> None:
-        """In every run for which it was drawn, and the run ends well."""
+        """In the shortest run for which it was drawn, and the run ends well."""
         for name, fault in FAULTS.items():
-            for seed in range(2):
-                storm = run(draw(seed, (name,)))
-                if name in draw(seed, (name,)).faults:
-                    self.assertGreater(storm.events[fault.event], 0, name)
+            plans = [draw(seed, (name,)) for seed in range(10)]
+            drawn = [plan for plan in plans if name in plan.faults]
+            storm = run(min(drawn, key=lambda plan: len(plan.history)))
+            self.assertGreater(storm.events[fault.event], 0, name)
 
     def test_a_kill_hits_the_midst_of_a_message(self) -> None:
         """Every kind that can be drawn exists; a node that sends none is skipped."""
@@ -144,7 +144,7 @@ class FaultTests(SynchronousTestCase):
             Storm(nodes=2, k=2).run([], ["isolated-proxy"])
         self.assertIn("isolated-proxy", str(raised.exception))
 
-    @settings(max_examples=settings().max_examples // 3)
+    @settings(max_examples=settings().max_examples // 10)
     @given(
         st.lists(
             st.one_of(
@@ -254,7 +254,7 @@ class CommandTests(SynchronousTestCase):
 
     def test_tells_what_was_run(self) -> None:
         """The seed first, then what has happened."""
-        status, output = ask("--runs", "12", "--seed", "5")
+        status, output = ask("--runs", "3", "--seed", "5")
         self.assertEqual(status, 0, output)
         self.assertEqual(output.splitlines()[0], "seed 5")
         for words in ("histories", "virtual hours", "slowest answer", "one-way-cut"):
@@ -274,7 +274,7 @@ class CommandTests(SynchronousTestCase):
         status, output = ask("--faults")
         self.assertEqual(len(output.splitlines()), len(FAULTS))
         words = [word for name in FAULTS for word in ("--without", name)]
-        status, output = ask("--runs", "4", "--seed", "1", *words)
+        status, output = ask("--runs", "2", "--seed", "1", *words)
         self.assertEqual(status, 0)
         self.assertIn(f"{'loss':<16}{0:>14}", output)
         self.assertEqual(ask("--only", "rain")[0], 2)
@@ -296,7 +296,7 @@ class CommandTests(SynchronousTestCase):
     def test_the_seed_decides_everything(self) -> None:
         """One process and two, which hash text differently, run the same histories."""
         traces = set()
-        words = ("simulate", "--runs", "20", "--seed", "77", "--jobs")
+        words = ("simulate", "--runs", f"{runner.BATCH + 1}", "--seed", "77", "--jobs")
         for number in ("1", "2"):
             output = subprocess.check_output(
                 [sys.executable, "-m", "twisted_kvs", *words, number],

@@ -33,7 +33,7 @@ from .histories import Plan, checker_of, draw, draw_merging, run, shrink
 from .storm import Storm
 from .violation import Violation
 
-BATCH = 25
+BATCH = 5
 """Runs that a process does before it reports their results."""
 TELL_S = 5.0
 """Time between two lines of progress."""
