@@ -228,6 +228,7 @@ def histories(session: nox.Session) -> None:
     """Run the tests that repeat most, with five times their usual number of rounds."""
     names = (
         "tests.simulation.test_convergence",
+        "tests.simulation.test_mutations",
         "tests.simulation.test_racing",
         "tests.requests.test_deciding",
     )

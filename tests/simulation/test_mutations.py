@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted.python.reflect import namedAny
+from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.mutation import Mutation
@@ -68,8 +69,9 @@ class MutationTests(SynchronousTestCase):
             self.assertTrue(names and names <= OPERATIONS.keys(), words)
 
     def test_each_story_catches_what_it_is_for(self) -> None:
-        """With each story alone, some history reveals its hole."""
-        for story, hole in STORIES.items():
+        """Each story alone reveals its hole; only the profile ``long`` tries all."""
+        step = max(1, 500 // settings().max_examples)
+        for story, hole in list(STORIES.items())[::step]:
             caught = check(named(hole), seed=1, limit=300)
             by_rule = CHECKERS.get(caught.mutation.rule, "stability")
             wanted = CHECKERS.get(story, by_rule)
