@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from twisted.python.reflect import namedAny
 from hypothesis import settings
+from twisted.python.reflect import namedAny
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.mutation import Mutation
