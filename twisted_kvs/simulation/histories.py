@@ -70,6 +70,8 @@ ALWAYS_AGAIN: tuple[Op, ...] = (
     ("repeat", 1, 0),
     ("contest", 0, 0),
     ("everywhere", 0),
+    ("burst", 0, 1, 0),
+    ("tie", 0, 0, 0),
 )
 """Stories have clients of their own; these operations stand for them."""
 ORDINARY = Settings(lost_after_s=3.0)
