@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import NoReturn
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from tests.resp.test_order import NODES, OrderCase
 from twisted_kvs.core.messages import Refused
+from twisted_kvs.requests.catching_up import Postponed
+from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.simulation.cluster import STOPPED_S, Process
 from twisted_kvs.simulation.redis_client import RedisLine, encode_command
 
@@ -253,6 +257,17 @@ class RepeatTests(FailoverCase):
         self.cluster.advance(0.9)
         self.cluster.resume(self.process(3))
         self.assert_refused(line.answer(), "UNKNOWN")
+
+    def test_the_asked_node_is_removed_meanwhile(self) -> None:
+        """Found by `kvs simulate`: its refusal denied an increment that counts."""
+        node = self.node(3)
+
+        async def postpone(request: KeyRequest) -> NoReturn:
+            self.storm.weather.view(3, 3)
+            raise Postponed(replace(request, unanswered_at=node.runtime.now()))
+
+        self.patch(node.writes, "_ask_others", postpone)
+        self.assert_refused(self.lines[3].ask("INCR", "n"), "UNKNOWN")
 
     def test_a_silent_death(self) -> None:
         """The command runs at the next primary when the first one is believed dead."""

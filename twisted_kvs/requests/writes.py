@@ -163,7 +163,10 @@ class WriteRequests:
 
     async def _try(self, request: KeyRequest) -> Result:
         """Let a serving replica execute a request, or execute it here."""
-        await self._forwarder.ready()
+        try:
+            await self._forwarder.ready()
+        except KVSError as error:
+            raise request.worded(error) from None
         # A replica that answers too late may still push the write that it executed.
         request = self._forwarder.with_id(request)
         if self._execution.find(request) is None:
