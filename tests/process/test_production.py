@@ -131,7 +131,7 @@ class ProductionTests(ProcessCase):
         first, new = blocks[:2], [one for one in blocks if "test_move" in one.setting]
         shown = f"no key was missing {MOVE_KEYS}"
         changes = changes_for_this_machine()[1]
-        # On a busy machine it may refuse, and tell the operator to run it again.
+        # On a busy machine, `kvs remove` may refuse and must be run again.
         changes["^.*kvs remove .*"] = r"until \g<0>; do sleep 1; done"
         changes[r"\d nodes are alive"] = "..."
         self.patch(pages, "PASTE_S", MOVE_S)
