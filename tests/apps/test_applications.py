@@ -47,7 +47,7 @@ def find_programs(*patterns: str) -> list[Path]:
 
 
 class ApplicationTests(CuttableCase):
-    """One cluster with default settings serves all programs, one after the other."""
+    """One cluster serves all programs, one after the other."""
 
     skip = None if CHOSEN else "needs other software; KVS_APP_TESTS turns it on"
 
@@ -60,7 +60,9 @@ class ApplicationTests(CuttableCase):
             servers = [self.start_redis(names[0])]
             programs = [path for path in programs if path.stem not in NEED_NODES]
         else:
-            servers = self.start_cuttable(names)
+            # A script that clears a cache takes 0.1 s on a quiet machine.  Under the
+            # default limit, the result would depend on the speed of this one.
+            servers = self.start_cuttable(names, KVS_SCRIPT_CPU_S="1")
         faults = []
         for number, program in enumerate(programs):
             at = number % len(servers)
@@ -70,7 +72,9 @@ class ApplicationTests(CuttableCase):
                 is_good = code != 0 and "is not supported: " in printed
             print(program.relative_to(HERE), "passed" if is_good else "FAILED")
             if not is_good:
-                faults.append(f"{program} has ended with {code}:\n{printed[-3000:]}")
+                # Long reports get cut, and the last line has the cause.
+                cause = printed.strip().rpartition("\n")[2]
+                faults.append(f"{program}: {code}, {cause}\n{printed[-3000:]}")
         if faults:
             self.fail("\n".join(faults))
 

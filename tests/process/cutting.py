@@ -13,11 +13,11 @@ CUTTABLE = ("-m", "twisted_kvs.cli.demo_node")
 class CuttableCase(RedisServersCase):
     """Each node reads from its standard input whom it cannot reach."""
 
-    def start_cuttable(self, names: list[str]) -> list[Address]:
+    def start_cuttable(self, names: list[str], **settings: str) -> list[Address]:
         """Start a cluster, and return its ports for Redis clients."""
         self._orders: dict[NodeProcess, int] = {}
         self._alone: NodeProcess | None = None
-        ports = self.prepare_nodes(names, command=CUTTABLE)
+        ports = self.prepare_nodes(names, command=CUTTABLE, **settings)
         self.addCleanup(self._kill_all)
         for node in self.nodes:
             self.start(node)

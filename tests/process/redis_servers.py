@@ -65,7 +65,7 @@ class RedisServersCase(ProcessCase):
             node.discard()
 
     def prepare_nodes(
-        self, names: list[str], *, command: Sequence[str] = TWISTD
+        self, names: list[str], *, command: Sequence[str] = TWISTD, **settings: str
     ) -> list[Address]:
         """Do that without starting the nodes."""
         ports = []
@@ -86,5 +86,6 @@ class RedisServersCase(ProcessCase):
                 VIEW=view,
                 KVS_REDIS_LISTEN=listen,
                 KVS_DATA_DIR=data,
+                **settings,
             )
         return ports

@@ -190,6 +190,12 @@ class SettingTests(RedisCase):
         for command in ("EVAL", GET, 0), ("EVALSHA", "x", 0), ("SCRIPT", "LOAD", GET):
             self.assert_refused(line.ask(*command), "KVS_REDIS_SCRIPTS")
 
+    def test_time_limit(self) -> None:
+        """The time limit is a setting, which its error names."""
+        self.start(1, k=1, script_cpu_s=0.02)
+        reply = self.connect().ask("EVAL", "while true do end", 0)
+        self.assert_refused(reply, "20 ms of CPU time (KVS_SCRIPT_CPU_S)")
+
 
 class ScriptAccessTests(OneNodeCase):
     """A script may do what the token of its client allows."""

@@ -173,6 +173,9 @@ class Settings:
     at the replica that decides (R23)."""
     redis_scripts: bool = True
     """Whether Lua scripts may run at this node, and its clients may send them."""
+    script_cpu_s: float = 0.25
+    """CPU time of a Lua script and its commands, or of all scripts of a transaction.
+    The node does nothing else meanwhile."""
 
     def __post_init__(self) -> None:
         """

@@ -31,11 +31,10 @@ from twisted_kvs.core.errors import (
     Overloaded,
     TooLarge,
 )
+from twisted_kvs.core.settings import Settings
 
 from .worker import HEADER, MEMORY_BYTES, OUT_OF_MEMORY
 
-CPU_S = 0.25
-"""Limit for the scripts of a step and their commands; the node does nothing else."""
 WAIT_S = 2
 """Limit for waiting, if the process gets no CPU time."""
 MESSAGE_BYTES_MAX = 8 * 2**20
@@ -46,7 +45,6 @@ _FIRST_BYTES = 400
 _UNWINDING_S = 0.01
 """For a script that is told to end."""
 _decode = msgpack.Decoder(list[object]).decode
-_TOO_SLOW = f"the script has taken more than {CPU_S * 1000:.0f} ms of CPU time"
 
 
 def _limit(why: str) -> TooLarge:
@@ -122,8 +120,8 @@ class LuaProcess:
 
     _log = Logger()
 
-    def __init__(self, *, enabled: bool) -> None:
-        self._enabled = enabled
+    def __init__(self, settings: Settings) -> None:
+        self._enabled, self._cpu_s = settings.redis_scripts, settings.script_cpu_s
         self.spent_s = 0.0
         """The CPU time that scripts and their commands have taken so far."""
         self._child: _Child | None = None
@@ -176,7 +174,7 @@ class LuaProcess:
         self._check_time(since_s, until)
         began = time.thread_time()
         while True:
-            answer = self._ask(message, since_s + CPU_S - self.spent_s)
+            answer = self._ask(message, since_s + self._cpu_s - self.spent_s)
             try:
                 match answer:
                     case [b"result", result]:
@@ -196,10 +194,16 @@ class LuaProcess:
                 began = now
 
     def _check_time(self, since_s: float, until: float) -> None:
-        if self.spent_s - since_s > CPU_S:
-            raise _limit(_TOO_SLOW)
+        if self.spent_s - since_s > self._cpu_s:
+            raise self._too_slow()
         if time.monotonic() > until:
             raise _starved()
+
+    def _too_slow(self) -> TooLarge:
+        return _limit(
+            f"the script has taken more than {self._cpu_s * 1000:.0f} ms of CPU time "
+            "(KVS_SCRIPT_CPU_S)"
+        )
 
     def _serve(
         self, request: list[object], call: Callable[[list[bytes], int], object]
@@ -232,7 +236,7 @@ class LuaProcess:
         if isinstance(error, BlockingIOError):
             return _starved()
         if status == -signal.SIGPROF:
-            return _limit(_TOO_SLOW)
+            return self._too_slow()
         if status == OUT_OF_MEMORY:
             return _limit(f"the script needs more than {MEMORY_BYTES} bytes of memory")
         self._log.warn(

@@ -267,8 +267,7 @@ class SimulatedCluster:
                 seeds=Seeds(self.seeds.get(name, ())),
                 on_minted=lambda batch, before: self.minted(process, batch, before),
                 lua=SimulatedLua(
-                    lambda seconds: self.work(process, seconds),
-                    enabled=self.settings.redis_scripts,
+                    lambda seconds: self.work(process, seconds), self.settings
                 ),
             )
             opened.append(SimulatedPorts(node, self.network, beside=beside))

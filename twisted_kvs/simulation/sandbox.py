@@ -12,6 +12,7 @@ from functools import lru_cache
 
 from msgspec import msgpack
 
+from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.lua.worker import OUT_OF_MEMORY, load_sandbox
 
@@ -30,9 +31,9 @@ class _Ended(Exception):
 class SimulatedLua(LuaProcess):
     """Runs the scripts of ``LUA`` at once; only a process could end any other one."""
 
-    def __init__(self, work: Callable[[float], None], *, enabled: bool) -> None:
+    def __init__(self, work: Callable[[float], None], settings: Settings) -> None:
         """:param work: holds the node for so many seconds of virtual time."""
-        super().__init__(enabled=enabled)
+        super().__init__(settings)
         self._work = work
 
     def run(
