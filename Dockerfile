@@ -1,4 +1,4 @@
-# A node as a container (how to publish the image: docs/releasing.md):
+# A node as a container (how to publish the image: docs/internals/releasing.md):
 #
 #   docker build -t twisted-kvs .
 #   docker run -p 8081:8080 --net=mynet --ip=10.0.0.21 \

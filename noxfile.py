@@ -375,7 +375,7 @@ def manifests(session: nox.Session) -> None:
 
 @nox.session(venv_backend="none", requires=["tools", "image"])
 def gate_containers(session: nox.Session) -> None:
-    """Run the commands of docs/deployment.md: four containers that are cut apart."""
+    """Run the commands of docs/operations/deployment.md: four containers, cut apart."""
     test = "tests.containers.test_documentation"
     run_tests(session, *IN_DOCKER, PYTHON, *TRIAL, test)
 

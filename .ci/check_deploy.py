@@ -158,14 +158,14 @@ def check_pod(pods: Object) -> None:
     told = f"secret generic {secrets[secret]['secretName']}" + "".join(
         f" --from-file={path.removeprefix('/run/kvs/')}" for path in files
     )
-    assert told in (PROJECT / "docs/kubernetes.md").read_text("utf-8"), told
+    assert told in (PROJECT / "docs/operations/kubernetes.md").read_text("utf-8"), told
     assert {"name": "KVS_OPEN_UNTIL_AUTH", "value": "true"} in container["env"]
     # What a node without an auth file tells its operator to do.
     command, patched = ADD_FILE.split(" -p ")
     assert command == f"kubectl patch secret {secrets[secret]['secretName']}"
     [added] = yaml.safe_load(patched.strip('"'))["stringData"]
     assert f"/run/kvs/{added}" in files
-    assert ADD_FILE in (PROJECT / "docs/security.md").read_text("utf-8")
+    assert ADD_FILE in (PROJECT / "docs/operations/security.md").read_text("utf-8")
 
 
 def patch(old: Any, new: Any) -> Any:
@@ -198,7 +198,7 @@ def check_tls(stateful_set: Object, versions: list[str]) -> None:
     for file in map(Path, (tls.certificate, tls.key, tls.authorities)):
         assert file.parent == Path(mounts["tls"]), file
         told += f" --from-file={file.name}"
-    assert told in (PROJECT / "docs/tls.md").read_text("utf-8"), told
+    assert told in (PROJECT / "docs/operations/tls.md").read_text("utf-8"), told
 
 
 def check_network(objects: dict[str, Object], services: list[Object]) -> None:

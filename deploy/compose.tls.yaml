@@ -1,4 +1,4 @@
-# TLS for the nodes of compose.yaml; docs/tls.md says how to make the files:
+# TLS for the nodes of compose.yaml; docs/operations/tls.md says how to make the files:
 #
 #   docker-compose -f compose.yaml -f deploy/compose.tls.yaml up -d
 #

@@ -1,4 +1,4 @@
-# Adds TLS to the StatefulSet; docs/tls.md has the commands and the secret.  The nodes
+# Adds TLS to the StatefulSet; docs/operations/tls.md has the commands and the secret.  The nodes
 # still accept plain text: clients change over before KVS_TLS becomes "require".
 spec:
   template:

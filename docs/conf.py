@@ -16,7 +16,7 @@ from sphinx.application import Sphinx
 
 project = "twisted-kvs"
 root_doc = "docs/index"
-include_patterns = ["*.md", "bench/README.md", "docs/*.md"]
+include_patterns = ["*.md", "bench/README.md", "docs/index.md", "docs/*/**.md"]
 exclude_patterns = [".*", "build"]
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
 # Headings down to this level can be linked to.

@@ -25,7 +25,8 @@ PAGES = [
     PROJECT / "CONTRIBUTING.md",
     PROJECT / "CHANGELOG.md",
     PROJECT / "bench/README.md",
-    *sorted(PROJECT.glob("docs/*.md")),
+    PROJECT / "docs/index.md",
+    *sorted(PROJECT.glob("docs/*/**/*.md")),
 ]
 MARK_OR_BLOCK = re.compile(
     r"^<!-- run: (?P<setting>.*) -->$|^ *```(?P<kind>.*)\n(?P<text>(?s:.*?))^ *```$",

@@ -114,7 +114,7 @@ class PageTests(SynchronousTestCase):
     def test_ten_commands(self) -> None:
         """On each way to production, an application writes with the tenth command."""
         init, terminal, scp, systemd, docker, application, *_ = read_commands(
-            PROJECT / "docs/production.md"
+            PROJECT / "docs/guide/production.md"
         )
         self.assertIn("kvs.put(", application.text)
         for start in ([terminal], [scp, systemd], [scp, docker]):

@@ -3,7 +3,7 @@ The known ways to get deletes and compaction wrong, as short histories on the re
 
 A history fails when the rule that prevents it is broken; where it is cheap, the naive
 rule stands beside it and is seen to go wrong.  The numbers are those of
-``docs/protocol.md``.
+``docs/internals/protocol.md``.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """
 The known ways to get replication wrong, continued: writes that no member has.
 
-The numbers are those of ``docs/protocol.md``.  The last of three replicas takes a write
-that no other node has; then its disk is gone, or it is removed.
+The numbers are those of ``docs/internals/protocol.md``.  The last of three replicas
+takes a write that no other node has; then its disk is gone, or it is removed.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@ The known ways to get replication wrong, continued: names, proxies, lost and new
 
 A history fails when the rule that prevents it is broken; where it is cheap, the naive
 rule stands beside it and is seen to go wrong.  The numbers are those of
-``docs/protocol.md``; x(10) is x with timestamp 10.  Holes of deletes and compaction are
-in ``test_holes_deletes.py``: H4, H11, H16, H17, H18, H20.
+``docs/internals/protocol.md``; x(10) is x with timestamp 10.  Holes of deletes and
+compaction are in ``test_holes_deletes.py``: H4, H11, H16, H17, H18, H20.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains the chart.
+# docs/operations/kubernetes.md explains the chart.
 
 # Names begin with that of the release.  nameOverride is added to it, fullnameOverride replaces it.
 # Set them only at the installation: another name is another cluster.
@@ -62,7 +62,7 @@ backup:
   size: 10Gi
   className: ""
 
-# Variables of the nodes: docs/configuration.md.
+# Variables of the nodes: docs/reference/configuration.md.
 env:
   # A pod that is told to stop is not ready, but answers for so long.  In this time all machines
   # learn to send clients elsewhere.

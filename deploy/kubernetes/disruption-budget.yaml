@@ -1,4 +1,4 @@
-# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/operations/kubernetes.md.
 # Draining machines evicts one node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,4 +1,4 @@
-# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/operations/kubernetes.md.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

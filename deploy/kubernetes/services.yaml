@@ -1,4 +1,4 @@
-# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/operations/kubernetes.md.
 # Gives each pod a host name.  Pods that are not ready have one, too: a node must reach others to
 # become ready.
 apiVersion: v1

@@ -1,4 +1,4 @@
-# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/operations/kubernetes.md.
 # A pod keeps its name and its volume, so a node keeps its identity and its data at any IP address.
 apiVersion: apps/v1
 kind: StatefulSet

@@ -1,6 +1,6 @@
-# Alerts for Prometheus; docs/operations.md says what to do about each.  The job that
-# scrapes the nodes must be named kvs.  A machine with groups has each metric once for
-# each group, but raises one alert.
+# Alerts for Prometheus; `see` names the page that says what to do about each.  The job
+# that scrapes the nodes must be named kvs.  A machine with groups has each metric once
+# for each group, but raises one alert.
 groups:
   - name: kvs
     rules:
@@ -11,7 +11,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          see: docs/operations.md#a-node-does-not-start
+          see: docs/operations/troubleshooting.md#a-node-does-not-start
       - alert: KvsNotReady
         expr: min without (group) (kvs_ready) == 0
         for: 1m
@@ -19,7 +19,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} is not ready for clients; /health/ready says why"
-          see: docs/operations.md#health-checks
+          see: docs/operations/monitoring.md#health-checks
       - alert: KvsGroupSilent
         expr: kvs_group_up == 0
         for: 1m
@@ -27,7 +27,7 @@ groups:
           severity: critical
         annotations:
           summary: "The process of group {{ $labels.group }} of {{ $labels.instance }} does not answer"
-          see: docs/operations.md#a-group-does-not-answer
+          see: docs/operations/troubleshooting.md#a-group-does-not-answer
       - alert: KvsGroupCountsDiffer
         expr: max without (group) (kvs_group_count_mismatches) > 0
         for: 1m
@@ -35,7 +35,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} and another member have different values of KVS_GROUPS"
-          see: docs/operations.md#machines-have-different-numbers-of-groups
+          see: docs/operations/troubleshooting.md#machines-have-different-numbers-of-groups
       - alert: KvsMemberDown
         expr: max without (group) (kvs_members - kvs_members_alive) > 0
         for: 1m
@@ -43,28 +43,28 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} believes that a member is down"
-          see: docs/operations.md#a-member-is-gone-for-good
+          see: docs/operations/troubleshooting.md#a-member-is-gone-for-good
       - alert: KvsDiskFull
         expr: max without (group) (kvs_disk_full) == 1
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has a full disk and takes no writes"
-          see: docs/operations.md#the-disk-is-full
+          see: docs/operations/troubleshooting.md#the-disk-is-full
       - alert: KvsValueDamaged
         expr: sum without (group) (kvs_damaged_values) > 0
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has a damaged value on its disk"
-          see: docs/operations.md#a-value-is-damaged
+          see: docs/operations/troubleshooting.md#a-value-is-damaged
       - alert: KvsDataDiffers
         expr: sum without (group) (increase(kvs_hash_mismatches_total[5m])) > 0
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has other data than another replica: this is a bug"
-          see: docs/operations.md#replicas-have-different-data
+          see: docs/operations/troubleshooting.md#replicas-have-different-data
       - alert: KvsReplicationLag
         expr: max without (group) (kvs_replication_lag_seconds) > 10
         for: 1m
@@ -72,7 +72,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} waits for {{ $labels.peer }} to confirm writes"
-          see: docs/operations.md#alerts
+          see: docs/operations/monitoring.md#alerts
       - alert: KvsClockWrong
         expr: max without (group) (abs(kvs_clock_ahead_seconds)) > 1
         for: 5m
@@ -80,7 +80,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} and {{ $labels.peer }} have different clocks"
-          see: docs/operations.md#clocks-are-wrong
+          see: docs/operations/troubleshooting.md#clocks-are-wrong
       - alert: KvsAuthFilesDiffer
         expr: max without (group) (kvs_auth_file_mismatches) > 0
         for: 10m
@@ -88,7 +88,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} accepts other tokens than another node"
-          see: docs/operations.md#nodes-have-different-auth-files
+          see: docs/operations/troubleshooting.md#nodes-have-different-auth-files
       - alert: KvsOverloaded
         expr: sum without (group) (rate(kvs_requests_total{status="503",kind!="health"}[5m])) > 1
         for: 5m
@@ -96,7 +96,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} refuses requests"
-          see: docs/operations.md#clients-get-503
+          see: docs/operations/troubleshooting.md#clients-get-503
       - alert: KvsStaleAnswers
         expr: sum without (group) (rate(kvs_stale_answers_total[5m])) > 0
         for: 10m
@@ -104,7 +104,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} gives answers that may be stale"
-          see: docs/operations.md#answers-are-marked-kvs-stale
+          see: docs/operations/troubleshooting.md#answers-are-marked-kvs-stale
       - alert: KvsCompactionBlocked
         expr: max without (group) (kvs_compaction_blocked_seconds) > 3600
         for: 1h
@@ -112,7 +112,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot compact because of {{ $labels.peer }}"
-          see: docs/operations.md#compaction-is-blocked
+          see: docs/operations/troubleshooting.md#compaction-is-blocked
       - alert: KvsWritesMissing
         expr: max without (group) (kvs_missing_writers) > 0
         for: 1h
@@ -120,7 +120,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot compact: writes are missing on every member"
-          see: docs/operations.md#compaction-is-blocked
+          see: docs/operations/troubleshooting.md#compaction-is-blocked
       - alert: KvsCertificateExpires
         expr: min without (group) (kvs_certificate_expires_timestamp_seconds) - time() < 1209600
         for: 1h
@@ -128,4 +128,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has a TLS certificate that expires within two weeks"
-          see: docs/operations.md#alerts
+          see: docs/operations/monitoring.md#alerts

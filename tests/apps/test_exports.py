@@ -16,7 +16,7 @@ VALUES = {"app/empty": b"", "app/größe": b"\0\xff", "app/json": b'{"a":\n"<1>"
 
 
 class RealExportTests(CommandCase, RedisServersCase):
-    """The commands of ``docs/moving.md``, with servers on loopback."""
+    """The commands of ``docs/operations/backup-and-migration.md``, on loopback."""
 
     skip = (
         None

@@ -1,4 +1,4 @@
-"""The table of applications in ``docs/redis.md`` says only what the programs show."""
+"""The table of applications in ``docs/guide/redis.md`` says only what programs show."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from .test_applications import HERE, find_programs
 
 PROJECT = HERE.parent.parent
-LINK = re.compile(r"\[(.*?)\]\(\.\./tests/apps/(.*?)\)")
+LINK = re.compile(r"\[(.*?)\]\(\.\./\.\./tests/apps/(.*?)\)")
 
 
 class Row(NamedTuple):
@@ -26,7 +26,7 @@ class Row(NamedTuple):
 
 def read_table() -> list[Row]:
     """Return the rows; one that names several programs is repeated for each."""
-    page = (PROJECT / "docs/redis.md").read_text("utf-8")
+    page = (PROJECT / "docs/guide/redis.md").read_text("utf-8")
     section = page.partition("## Applications\n")[2].partition("\n## ")[0]
     rows = []
     for line in re.findall(r"^\|.*", section, re.MULTILINE)[2:]:

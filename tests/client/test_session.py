@@ -376,7 +376,7 @@ class ErrorTests(SessionCase):
 
     def test_every_code_has_a_class(self) -> None:
         """Each error that the documentation lists can be caught by its own class."""
-        rows = ROW.findall((PROJECT / "docs/api.md").read_text("utf-8"))
+        rows = ROW.findall((PROJECT / "docs/reference/http-api.md").read_text("utf-8"))
         self.assertGreater(len(rows), 15)
         kinds = set()
         for status, code in rows:

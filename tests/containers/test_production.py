@@ -23,7 +23,7 @@ class ProductionContainerTests(ContainerCase):
 
     def test_page(self) -> None:
         """A node starts, is healthy, and an application writes to it."""
-        blocks = read_commands(PROJECT / "docs/production.md")
+        blocks = read_commands(PROJECT / "docs/guide/production.md")
         [docker] = [block for block in blocks if "docker run" in block.text]
         [application] = [block for block in blocks if "kvs.put(" in block.text]
         [node], name = free_names(1), f"{PREFIX}-production"

@@ -1,4 +1,4 @@
-"""Backups and the rotation of tokens, with the commands of docs/kubernetes.md."""
+"""Backups and token rotation, with the commands of docs/operations/kubernetes.md."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class OperatingTests(KubernetesCase):
         self, text: str, changes: dict[str, str] | None = None, *, more: str = ""
     ) -> Path:
         """Run the page's block with this text, then that with ``more``; say where."""
-        page = read_commands(PROJECT / "docs" / "kubernetes.md")
+        page = read_commands(PROJECT / "docs/operations/kubernetes.md")
         parts = filter(None, (text, more))
         blocks = [block for part in parts for block in page if part in block.text]
         self.assertTrue(blocks, text)

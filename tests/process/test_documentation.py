@@ -60,7 +60,7 @@ class DemoTests(ProcessCase):
         made = self.run_page(page)
         self.assert_valid(made, "localhost", "127.0.0.1")
 
-        text = (PROJECT / "docs" / TLS).read_text("utf-8")
+        text = (PROJECT / "docs/operations" / TLS).read_text("utf-8")
         [names] = re.findall(r"^names=.*kvs-client.*$", text, re.MULTILINE)
         making = page[0].text.replace("names=DNS:localhost,IP:127.0.0.1", names)
         pods = made.with_name("pods")

@@ -127,7 +127,7 @@ class ProductionTests(ProcessCase):
 
     def test_move(self) -> None:
         """While the cluster moves to new machines, no read misses a stored key."""
-        blocks = read_commands(PROJECT / "docs/production.md")
+        blocks = read_commands(PROJECT / "docs/guide/production.md")
         first, new = blocks[:2], [one for one in blocks if "test_move" in one.setting]
         shown = f"no key was missing {MOVE_KEYS}"
         changes = changes_for_this_machine()[1]

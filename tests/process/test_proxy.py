@@ -76,7 +76,7 @@ class ProxyTests(CommandCase):
     def test_configuration_of_the_documentation(self) -> None:
         """Any key, large values, bulk loads and long payloads pass."""
         name, names = self.start(3)
-        page = (PROJECT / "docs/deployment.md").read_text("utf-8")
+        page = (PROJECT / "docs/operations/deployment.md").read_text("utf-8")
         blocks = MARK_OR_BLOCK.finditer(page)
         [servers] = (part["text"] for part in blocks if part["kind"] == "nginx")
         servers = servers.replace("listen 8080", f"listen {name}")

@@ -2,8 +2,8 @@
 Random commands get the same replies from our nodes as from a real Redis.
 
 ``KVS_ORACLE_SEED`` chooses other histories, and ``KVS_ORACLE_HISTORIES`` how many.
-``_comparable`` leaves out only what ``docs/redis.md`` names as a difference, or what
-differs between two runs of Redis.
+``_comparable`` leaves out only what ``docs/reference/redis-compatibility.md`` names as
+a difference, or what differs between two runs of Redis.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ class ExampleTests(ProcessCase):
 
     def run_example(self, nodes: list[tuple[str, int]], **variables: str) -> str:
         """Run the example; return the value and the master, or else the error."""
-        page = (PROJECT / "docs" / "redis.md").read_text()
+        page = (PROJECT / "docs/guide/redis.md").read_text()
         blocks = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
         [example] = [block for block in blocks if "Sentinel(" in block]
         example, count = re.subn(r"(?m)^nodes = .*", f"nodes = {nodes}", example)

@@ -45,7 +45,7 @@ from twisted_kvs.web import bodies
 from twisted_kvs.web.batches import KeyWrite
 
 FILE = Path(__file__).with_name("surface.txt")
-REFERENCE = PROJECT / "docs/reference.md"
+REFERENCE = PROJECT / "docs/reference/python-api.md"
 MEMBER = "10.0.0.24:8080"
 COMMANDS = (
     *("put k v", "get k", "why k", "resolve k w", "delete k"),

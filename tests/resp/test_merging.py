@@ -1,4 +1,4 @@
-"""Counters, hashes, sets and sorted sets do what docs/merging.md says."""
+"""Counters, hashes and (sorted) sets do what docs/reference/merge-tables.md says."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ConflictTests(RedisCase):
 
     def test_each_row(self) -> None:
         """Both sides show the result that the page names."""
-        page = (PROJECT / "docs/merging.md").read_text("utf-8")
+        page = (PROJECT / "docs/reference/merge-tables.md").read_text("utf-8")
         rows = ROW.findall(page)
         self.assertEqual(len(rows), len(re.findall(r"^\|.*` is ", page, re.MULTILINE)))
         self.assertGreater(len(rows), 30)

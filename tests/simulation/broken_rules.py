@@ -1,5 +1,6 @@
 """
-One or more ways to break each rule of ``docs/protocol.md`` from R1 to R23, as patches.
+One or more ways to break each rule of ``docs/internals/protocol.md`` from R1 to R23, as
+patches.
 
 ``python -m tests.simulation.mutations`` prints the checker that notices each.
 """

@@ -1,4 +1,4 @@
-"""A way to break a rule of ``docs/protocol.md``."""
+"""A way to break a rule of ``docs/internals/protocol.md``."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from tests.test_documentation import anchors
 
 ALERTS = PROJECT / "deploy/monitoring/alerts.yaml"
 DASHBOARD = PROJECT / "deploy/monitoring/dashboard.json"
-OPERATIONS = PROJECT / "docs/operations.md"
+MONITORING = PROJECT / "docs/operations/monitoring.md"
 METRIC = re.compile(r"\b((?:kvs|process)_\w+)(?:{(.*?)})?")
 MATCHER = re.compile(r'(\w+)(=~|!=|=)"(.*?)"')
 GROUPED = re.compile(r"\bby \((.*?)\) \((.*)\)")
@@ -82,8 +82,8 @@ class MonitoringTests(MachinesCase):
         expressions = alert_expressions()
         for expression in expressions:
             self.assert_exists(expression)
-        page = OPERATIONS.read_text("utf-8")
-        table = page.partition("### Alerts\n")[2].partition("\n## ")[0]
+        page = MONITORING.read_text("utf-8")
+        table = page.partition("## Alerts\n")[2].partition("\n## ")[0]
         cells = re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE)
         self.assertEqual(
             [each for cell in cells for each in re.findall("`(.+?)`", cell)],
@@ -93,9 +93,10 @@ class MonitoringTests(MachinesCase):
     def test_alerts_lead_to_the_documentation(self) -> None:
         """Each alert names a heading that says what to do."""
         text = ALERTS.read_text("utf-8")
-        found = re.findall(r"see: docs/operations\.md#(.+)", text)
+        found = re.findall(r"see: (docs/\w+/.+)#(.+)", text)
         self.assertEqual(len(found), len(alert_expressions()))
-        self.assertLessEqual(set(found), anchors(OPERATIONS))
+        for page, anchor in found:
+            self.assertIn(anchor, anchors(PROJECT / page))
 
     def test_dashboard(self) -> None:
         """The dashboard uses metrics and labels that exist."""

@@ -1,5 +1,5 @@
 """
-Checks what subscribers get against ``docs/messages.md`` (R36).
+Checks what subscribers get against ``docs/reference/pubsub.md`` (R36).
 
 Every message has another text.  No event excuses a message that comes twice, out of the
 order of its node, or although its command has failed.

@@ -1,5 +1,6 @@
 """
-What excuses a broken promise: the events of ``docs/guarantees.md``, and their causes.
+What excuses a broken promise: the events of ``docs/guide/guarantees.md``, and their
+causes.
 
 ``Timeline`` records what the simulator has done to a cluster, to which node, and when.
 A checker asks it for a cause, and tells ``Verdicts`` the answer::

@@ -3,7 +3,7 @@ Checks of values that merge (R32 to R34), against the specification in ``ledger.
 
 Whenever a node changes, each value must show exactly the effects of the writes that its
 VV covers, and have the TTL that ``lifetimes.py`` allows.  ``bounds`` has the
-exceptions, each for single effects; ``docs/guarantees.md`` names each of them.
+exceptions, each for single effects; ``docs/guide/guarantees.md`` names each of them.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """
-Which causes weaken which promise of ``docs/guarantees.md``, and for how long.
+Which causes weaken which promise of ``docs/guide/guarantees.md``, and for how long.
 
 This is the only place that lists excuses of one winner, one order, fresh answers and
 refusals.  Excuses that concern single writes are in ``late_writes.py``.

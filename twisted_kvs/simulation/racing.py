@@ -1,8 +1,9 @@
 """
 Redis clients at all nodes that race for a key or two (R30, R31).
 
-While ``docs/guarantees.md`` promises one order, ``one_redis.py`` must find it.  With
-faults, each command is still answered within a second, and plain ones without an error.
+While ``docs/guide/guarantees.md`` promises one order, ``one_redis.py`` must find it.
+With faults, each command is still answered within a second, and plain ones without an
+error.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How long a Redis client may wait for a reply, by ``docs/guarantees.md``."""
+"""How long a Redis client may wait for a reply, by ``docs/guide/guarantees.md``."""
 
 from __future__ import annotations
 

@@ -150,8 +150,8 @@ class StreamTests(StreamCase):
             self.assertEqual((feed.closed, client.lost), (1, False))
 
     def test_the_example_of_the_documentation(self) -> None:
-        """The operation in docs/architecture.md sends a line each second."""
-        page = (PROJECT / "docs/architecture.md").read_text("utf-8")
+        """The operation in docs/internals/architecture.md sends a line each second."""
+        page = (PROJECT / "docs/internals/architecture.md").read_text("utf-8")
         [example] = (p["text"] for p in MARK_OR_BLOCK.finditer(page) if p["kind"])
         names: dict[str, Any] = {"Stream": Stream, "HttpRequest": HttpRequest}
         names |= {"reactor": self.net, "deferLater": deferLater}
