@@ -8,6 +8,8 @@ between them and the files beside docs/ work on the site and on GitHub.
 from __future__ import annotations
 
 import re
+import runpy
+from pathlib import Path
 from typing import Any
 
 from docutils.nodes import document
@@ -40,6 +42,8 @@ python_use_unqualified_type_names = True
 nitpick_ignore_regex = [("py:class", ".*")]
 
 html_theme = "furo"
+html_static_path = ["static"]
+html_css_files = ["tables.css"]
 html_title = project
 html_copy_source = False
 html_show_copyright = False
@@ -64,7 +68,15 @@ def shorten_signature(*event: Any) -> tuple[str, str] | None:
     return made.sub(r"\1\2", arguments), made.sub(r"\1\2", returned or "")
 
 
+def redirect_old_pages(app: Sphinx, error: Exception | None) -> None:
+    """Let links to the former addresses of pages lead to the new ones."""
+    if error is None:
+        redirects = runpy.run_path(str(Path(app.confdir, "redirects.py")))
+        redirects["write_redirects"](Path(app.outdir))
+
+
 def setup(app: Sphinx) -> None:
-    """Have pages and signatures changed before they are shown."""
+    """Have pages and signatures changed before they are shown, and add redirects."""
     app.connect("doctree-read", unlink_directories)
     app.connect("autodoc-process-signature", shorten_signature)
+    app.connect("build-finished", redirect_old_pages)

@@ -89,6 +89,14 @@ class PageTests(SynchronousTestCase):
                     broken.append(f"{page.name}: {link}")
         self.assertEqual(broken, [])
 
+    def test_index(self) -> None:
+        """The index links each page of the four parts."""
+        docs = PROJECT / "docs"
+        listed = {docs / link for link in links(docs / "index.md")}
+        pages = set(docs.glob("*/*.md"))
+        self.assertLessEqual(pages, listed)
+        self.assertLessEqual(pages, set(PAGES))
+
     def test_names(self) -> None:
         """Files, classes, functions and settings that a page names exist."""
         paths = {path for root in ROOTS for path in (PROJECT / root).rglob("*.py")}
