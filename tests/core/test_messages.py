@@ -1,10 +1,18 @@
-"""What a replica asks its storage to do."""
+"""The limits and the tags of messages between nodes."""
 
 from __future__ import annotations
 
+from typing import get_args
+
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.messages import MESSAGE_BYTES_MAX, Standing
+from twisted_kvs.core.messages import (
+    MESSAGE_BYTES_MAX,
+    PeerAnswer,
+    PeerRequest,
+    Standing,
+)
+from twisted_kvs.core.results import Result
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
@@ -25,4 +33,34 @@ class LimitTests(SynchronousTestCase):
         ordered = sorted(Standing)
         self.assertEqual(
             ordered, [Standing.LAGGING, Standing.PROVISIONAL, Standing.SERVING]
+        )
+
+
+class TagTests(SynchronousTestCase):
+    """Nodes of other releases know a message by its tag, not by its class."""
+
+    def assert_tags(self, union: object, tags: str) -> None:
+        found = [kind.__struct_config__.tag for kind in get_args(union)]
+        self.assertEqual(sorted(found), tags.split())
+
+    def test_requests(self) -> None:
+        """Requests keep their tags."""
+        self.assert_tags(
+            PeerRequest,
+            "CountSubscribers Exchange Forward ForwardGets Hello Join NextPart "
+            "Publish Pull Push Tell",
+        )
+
+    def test_answers(self) -> None:
+        """Answers keep their tags."""
+        self.assert_tags(
+            PeerAnswer,
+            "ExchangeAnswer Forwarded HelloAnswer JoinAnswer PartAnswer PublishAnswer "
+            "PullAnswer PushAnswer Refused SubscriberCounts TellAnswer",
+        )
+
+    def test_results(self) -> None:
+        """The results of forwarded requests keep their tags."""
+        self.assert_tags(
+            Result, "Changed Examined Followed Listed Read Rejected Replied"
         )

@@ -22,7 +22,7 @@ _WITHOUT_KEY = frozenset(
 )
 
 
-class Forward(PeerMessage, frozen=True, kw_only=True):
+class Forward(PeerMessage, frozen=True, kw_only=True, tag="Forward"):
     """
     A client's request that a node forwards.  The receiver answers or refuses it (R13).
     """
@@ -57,13 +57,13 @@ class Get(msgspec.Struct, frozen=True, array_like=True, gc=False):
     bare: bool = False
 
 
-class ForwardGets(PeerMessage, frozen=True):
+class ForwardGets(PeerMessage, frozen=True, tag="ForwardGets"):
     """Forwards GETs.  The receiver answers those for which it need not wait."""
 
     gets: Annotated[list[Get], msgspec.Meta(min_length=1, max_length=GETS_MAX)]
 
 
-class Forwarded(PeerMessage, frozen=True):
+class Forwarded(PeerMessage, frozen=True, tag="Forwarded"):
     """Answers Forward with one result, and ForwardGets with one for each GET."""
 
     lamport: Natural

@@ -151,7 +151,7 @@ class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True
     """Where the sender has given up writes (R28); its claim covers these."""
 
 
-class Hello(PeerMessage, frozen=True):
+class Hello(PeerMessage, frozen=True, tag="Hello"):
     """Opens an exchange by comparing digests.  Also serves as a probe."""
 
     header: Header
@@ -162,7 +162,7 @@ class Hello(PeerMessage, frozen=True):
     """Requests that the sender has forwarded, and whose answers it waits for (R30)."""
 
 
-class HelloAnswer(PeerMessage, frozen=True):
+class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
     """Answers Hello."""
 
     header: Header
@@ -174,7 +174,7 @@ class HelloAnswer(PeerMessage, frozen=True):
     """Those of the awaited requests that the sender has got and not answered yet."""
 
 
-class Exchange(PeerMessage, frozen=True, kw_only=True):
+class Exchange(PeerMessage, frozen=True, kw_only=True, tag="Exchange"):
     """Second step of an exchange: gives a delta and asks for one (R19)."""
 
     header: Header
@@ -190,7 +190,7 @@ class Exchange(PeerMessage, frozen=True, kw_only=True):
     """False if the sender takes no delta: a proxy never pulls."""
 
 
-class ExchangeAnswer(PeerMessage, frozen=True, kw_only=True):
+class ExchangeAnswer(PeerMessage, frozen=True, kw_only=True, tag="ExchangeAnswer"):
     """Answers Exchange when the delta that came with it is durable."""
 
     header: Header
@@ -200,7 +200,7 @@ class ExchangeAnswer(PeerMessage, frozen=True, kw_only=True):
     or if several parts are needed and cannot be sent now."""
 
 
-class Pull(PeerMessage, frozen=True, kw_only=True):
+class Pull(PeerMessage, frozen=True, kw_only=True, tag="Pull"):
     """Asks for a delta without waiting for gossip (R7, R14)."""
 
     header: Header
@@ -211,7 +211,7 @@ class Pull(PeerMessage, frozen=True, kw_only=True):
     an earlier snapshot."""
 
 
-class PullAnswer(PeerMessage, frozen=True):
+class PullAnswer(PeerMessage, frozen=True, tag="PullAnswer"):
     """Answers Pull."""
 
     header: Header
@@ -219,7 +219,7 @@ class PullAnswer(PeerMessage, frozen=True):
     """None if only one part was asked for and the delta does not fit into it."""
 
 
-class NextPart(PeerMessage, frozen=True, kw_only=True):
+class NextPart(PeerMessage, frozen=True, kw_only=True, tag="NextPart"):
     """
     Asks for part ``index`` (from 1) of a delta in parts.
 
@@ -230,7 +230,7 @@ class NextPart(PeerMessage, frozen=True, kw_only=True):
     index: Natural
 
 
-class PartAnswer(PeerMessage, frozen=True, kw_only=True):
+class PartAnswer(PeerMessage, frozen=True, kw_only=True, tag="PartAnswer"):
     """Answers NextPart."""
 
     versions: list[Version]
@@ -240,7 +240,7 @@ class PartAnswer(PeerMessage, frozen=True, kw_only=True):
     only (R10)."""
 
 
-class Push(PeerMessage, frozen=True, kw_only=True):
+class Push(PeerMessage, frozen=True, kw_only=True, tag="Push"):
     """New writes of the sender, without gaps within an actor (R8)."""
 
     lamport: Natural
@@ -251,14 +251,14 @@ class Push(PeerMessage, frozen=True, kw_only=True):
     """``cuts_id`` of the sender's cuts (R28)."""
 
 
-class PushAnswer(PeerMessage, frozen=True):
+class PushAnswer(PeerMessage, frozen=True, tag="PushAnswer"):
     """Answers Push when the accepted versions are durable."""
 
     vv: WireVector
     """The receiver's VV, restricted to the actors in the push."""
 
 
-class Tell(PeerMessage, frozen=True, kw_only=True):
+class Tell(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
     """Sends a view change to every member that was found alive (``update_view``)."""
 
     header: Header
@@ -268,25 +268,25 @@ class Tell(PeerMessage, frozen=True, kw_only=True):
     """Members that were found dead.  Roles change at once."""
 
 
-class TellAnswer(PeerMessage, frozen=True):
+class TellAnswer(PeerMessage, frozen=True, tag="TellAnswer"):
     """Answers Tell."""
 
     header: Header
 
 
-class Join(PeerMessage, frozen=True):
+class Join(PeerMessage, frozen=True, tag="Join"):
     """Asks a member to add the sender (R37)."""
 
     header: Header
 
 
-class JoinAnswer(PeerMessage, frozen=True):
+class JoinAnswer(PeerMessage, frozen=True, tag="JoinAnswer"):
     """Answers Join after the new view was sent to the members, and so to the asker."""
 
     header: Header
 
 
-class Publish(PeerMessage, frozen=True, kw_only=True):
+class Publish(PeerMessage, frozen=True, kw_only=True, tag="Publish"):
     """Messages that clients have published (R36)."""
 
     number: Natural
@@ -298,14 +298,14 @@ class Publish(PeerMessage, frozen=True, kw_only=True):
     lamport: Natural
 
 
-class PublishAnswer(PeerMessage, frozen=True):
+class PublishAnswer(PeerMessage, frozen=True, tag="PublishAnswer"):
     """Answers Publish when the subscribers have been sent its messages."""
 
     counts: list[Natural]
     """How many have got each message; empty if the batch was dropped."""
 
 
-class CountSubscribers(PeerMessage, frozen=True, kw_only=True):
+class CountSubscribers(PeerMessage, frozen=True, kw_only=True, tag="CountSubscribers"):
     """Asks which channels have subscribers (R36)."""
 
     names: list[bytes] = []
@@ -316,7 +316,7 @@ class CountSubscribers(PeerMessage, frozen=True, kw_only=True):
     """Whether it asks for patterns instead."""
 
 
-class SubscriberCounts(PeerMessage, frozen=True):
+class SubscriberCounts(PeerMessage, frozen=True, tag="SubscriberCounts"):
     """Answers CountSubscribers."""
 
     counts: dict[bytes, Natural]
@@ -333,7 +333,7 @@ DAMAGED_VALUE = "has a damaged value"
 """Ends the message of a refusal whose status is also that of an internal error."""
 
 
-class Refused(PeerMessage, frozen=True):
+class Refused(PeerMessage, frozen=True, tag="Refused"):
     """The peer refuses a request."""
 
     status: Annotated[int, msgspec.Meta(ge=400, le=599)]

@@ -36,7 +36,7 @@ class _Result(
     longer ago than this (R25)."""
 
 
-class Read(_Result, frozen=True, kw_only=True):
+class Read(_Result, frozen=True, kw_only=True, tag="Read"):
     """What one key shows."""
 
     version: Version | None
@@ -64,7 +64,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """How many of them are missing, because one message would not hold them."""
 
 
-class Listed(_Result, frozen=True, kw_only=True):
+class Listed(_Result, frozen=True, kw_only=True, tag="Listed"):
     """A page of keys (R24)."""
 
     entries: list[Entry]
@@ -86,7 +86,7 @@ class Sibling(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whether it is part of ``Examined.merged``."""
 
 
-class Examined(_Result, frozen=True, kw_only=True):
+class Examined(_Result, frozen=True, kw_only=True, tag="Examined"):
     """All versions of a key."""
 
     siblings: list[Sibling]
@@ -107,7 +107,9 @@ class KeyEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     name: EventName
 
 
-class Followed(_Result, frozen=True, kw_only=True, eq=False, gc=True, weakref=True):
+class Followed(
+    _Result, frozen=True, kw_only=True, eq=False, gc=True, weakref=True, tag="Followed"
+):
     """A page of the feed (R26); readers at the same place share one object."""
 
     reset: bool
@@ -122,14 +124,14 @@ class Followed(_Result, frozen=True, kw_only=True, eq=False, gc=True, weakref=Tr
     """``Following.events`` of the next page."""
 
 
-class Replied(_Result, frozen=True, kw_only=True):
+class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
     """What steps have read (R30)."""
 
     replies: list[bytes]
     """The packed outcome of each step that has run; see ``commands/steps.py``."""
 
 
-class Changed(_Result, frozen=True, kw_only=True):
+class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
     """A request to write that was executed, now or before."""
 
     executed: Executed | None
@@ -142,7 +144,7 @@ class Changed(_Result, frozen=True, kw_only=True):
     """Of steps, as in ``Replied``."""
 
 
-class Rejected(_Result, frozen=True, kw_only=True):
+class Rejected(_Result, frozen=True, kw_only=True, tag="Rejected"):
     """A request that any other replica would reject, too, for what is stored."""
 
     code: str

@@ -16,5 +16,7 @@ Cuts: TypeAlias = dict[Actor, Natural]
 
 class PeerMessage(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
     """
-    Base of peer messages: encoded as an array that starts with the name of the class.
+    Base of peer messages: encoded as an array that starts with its tag.
+
+    Each class spells out its tag, so that it can be renamed without a new protocol.
     """
