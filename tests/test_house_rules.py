@@ -113,24 +113,6 @@ RULES = (
     ),
 )
 
-_WIRE = "the client returns what the node sends, or the API's schema describes"
-_MODEL = "the simulator has a model of it"
-SHARED_NAMES = {
-    "Batch": _WIRE,
-    "Client": _MODEL,
-    "Fate": _WIRE,
-    "Found": _WIRE,
-    "Loaded": _WIRE,
-    "Member": _WIRE,
-    "Refused": "releases list the one of kvs, and the other is on the wire",
-    "Session": _MODEL,
-    "Stored": _WIRE,
-    "Version": _WIRE,
-    "Versions": _WIRE,
-    "Write": _MODEL,
-}
-"""Names of classes that several modules of the package have, and why."""
-
 
 def find_faults(text: str) -> Iterator[str]:
     """Say where a file, with its path on the first line, breaks which rules."""
@@ -157,14 +139,16 @@ class HouseRuleTests(SynchronousTestCase):
         self.assertEqual(faults, [], "\n".join(faults))
 
     def test_class_names_are_unique(self) -> None:
-        """A class name means one thing in the package, with exceptions."""
+        """A class name means one thing in each package below ``twisted_kvs``."""
+        package = PROJECT / "twisted_kvs"
         names = Counter(
-            name
-            for path in (PROJECT / "twisted_kvs").rglob("*.py")
+            (path.relative_to(package).parts[0], name)
+            for path in package.rglob("*.py")
             for name in set(re.findall(r"^class (\w+)", path.read_text(), re.MULTILINE))
         )
-        shared = {name for name, count in names.items() if count > 1}
-        self.assertEqual(shared, set(SHARED_NAMES))
+        shared = [name for name, count in names.items() if count > 1]
+        # Both are released: the results of ``Client.read`` and of ``KVSClient.get``.
+        self.assertEqual(shared, [("client", "Found")])
 
     def test_rules_can_fail(self) -> None:
         """Each rule finds the text that breaks it, and nothing in the one beside."""
