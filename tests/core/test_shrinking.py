@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests import strategies as kvs
 from tests.core.peer_messages import answers, requests
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.forwards import Forward
+from twisted_kvs.core.forwards import Forward, Forwarded, ForwardGets
 from twisted_kvs.core.messages import PeerAnswer, PeerRequest
 from twisted_kvs.core.requests import Operation, Write
 from twisted_kvs.core.retiring import NOBODY, NOTHING
@@ -45,8 +45,24 @@ class ShrinkTests(SynchronousTestCase):
         shrunk = shrink(message, RETIRED, RETIRED.head)
         if shrunk is message:
             self.assertIs(grow(shrunk, NOBODY), message)
-        else:
+        elif not isinstance(message, Forward | ForwardGets | Forwarded):
             self.assertRaises(BadPeerMessage, grow, shrunk, NOBODY)
+
+    def test_a_payload_keeps_an_unknown_marker(self) -> None:
+        """The replica treats it like one that a client has sent to it directly."""
+        message = Forward(
+            operation=Operation.GET,
+            writes=(Write("k"),),
+            vector={A: 1, B: 1},
+            lamport=0,
+            upto={},
+            budget_ms=1,
+        )
+        shrunk = shrink(message, RETIRED, RETIRED.head)
+        self.assertNotEqual(shrunk, message)
+        self.assertEqual(grow(shrunk, NOBODY), shrunk)
+        strict = msgspec.structs.replace(shrunk, upto=shrunk.vector)
+        self.assertRaises(BadPeerMessage, grow, strict, NOBODY)
 
     def test_vectors_get_shorter(self) -> None:
         """That is what it is for."""

@@ -2,13 +2,14 @@
 Replaces retired actors in peer messages by markers, and back (R20).
 
 A message has a marker only if its receiver is known to know the generation.  Markers
-are expanded before a received message is used, so the code that handles messages never
-sees one.
+are expanded before a received message is used.  Only a client's causal payload can keep
+one: all nodes that knew its generation may have lost their disks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from operator import is_not
 from typing import Any, TypeVar
 
@@ -23,7 +24,7 @@ from .retiring import Retired, has_marker
 
 _Conversion = Callable[[VersionVector], VersionVector]
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
-_OF_MESSAGE = ("base", "staged", "vector", "upto")
+_OF_MESSAGE = ("base", "staged", "upto")
 _OF_VECTORS = ("vv", "clock", "dropped")
 _OF_DELTA = ("base", "claim", "floor")
 
@@ -32,14 +33,16 @@ def shrink(message: _Message, retired: Retired, generation: str) -> _Message:
     """Return a message for a receiver that knows ``generation``."""
     if not generation or not retired.knows(generation):
         return message
-    return _converted(message, lambda vector: retired.pack(vector, generation))
+    pack = partial(retired.pack, generation=generation)
+    return _converted(message, pack, pack)
 
 
 def grow(message: _Message, retired: Retired) -> _Message:
     """
     Return a received message with all markers expanded.
 
-    :raises BadPeerMessage: if a marker names a generation that is not known here.
+    :raises BadPeerMessage: if a marker outside of a client's payload names a
+        generation that is not known here.
     """
 
     def convert(vector: VersionVector) -> VersionVector:
@@ -50,20 +53,23 @@ def grow(message: _Message, retired: Retired) -> _Message:
             )
         return full
 
-    return _converted(message, convert)
+    return _converted(message, convert, retired.unpack)
 
 
-def _converted(message: _Message, convert: _Conversion) -> _Message:
+def _converted(
+    message: _Message, convert: _Conversion, convert_payload: _Conversion
+) -> _Message:
     changed = _changes(message, _OF_MESSAGE, convert)
+    changed |= _changes(message, ("vector",), convert_payload)
     if isinstance(message, ForwardGets):
-        changes = [_changes(get, ("vector",), convert) for get in message.gets]
+        changes = [_changes(get, ("vector",), convert_payload) for get in message.gets]
         if any(changes):
             changed["gets"] = [
                 msgspec.structs.replace(get, **change)
                 for get, change in zip(message.gets, changes, strict=True)
             ]
     if isinstance(message, Forwarded):
-        results = [one and _result(one, convert) for one in message.results]
+        results = [one and _result(one, convert_payload) for one in message.results]
         if any(map(is_not, results, message.results)):
             changed["results"] = results
     vectors = getattr(message, "vectors", None)

@@ -39,6 +39,7 @@ from twisted_kvs.core.results import (
     Changed,
     Result,
 )
+from twisted_kvs.core.retiring import has_marker
 from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.standing import OwnStanding
@@ -297,14 +298,16 @@ class Forwarder:
         if request.unanswered_at is not None:
             since_s = self.runtime.now() - request.unanswered_at
             request = request.with_options(repeats_after_s=since_s)
-        covered = request.operation.reads or leq(
-            replica.durable.vv, request.payload.vector
+        # A replica writes without a payload whose marker it does not know (R20).
+        vector = request.payload.vector
+        covered = request.operation.reads or (
+            leq(replica.durable.vv, vector) and not has_marker(vector)
         )
         message = Forward(
             operation=request.operation,
             writes=request.writes,
             options=request.options,
-            vector=dict(request.payload.vector),
+            vector=dict(vector),
             lamport=request.payload.lamport,
             upto={} if covered else dict(replica.has(request.keys)),
             budget_ms=int(limit_s * 1000),

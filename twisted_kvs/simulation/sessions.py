@@ -279,6 +279,9 @@ class ReadChecks:
         first = asking.options.selection.after
         own = filterfalse(asking.process.foreign.__contains__, self._oracle.by_key)
         keys = [key for key in own if key > first]
+        if msgspec.json.decode(fields["next"]) is not None:
+            assert len(found) == asking.options.selection.limit, answer
+            keys = [key for key in keys if key <= max(found)]
         assert list(found) == sorted(found.keys() & set(keys)), answer
         self._events["listed"] += 1
         return {key: found.get(key, {}) for key in keys}

@@ -1,0 +1,37 @@
+"""Short histories with which drawn ones have shown a fault; all checkers now pass."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.simulation.histories import Plan, run
+
+
+class FoundTests(SynchronousTestCase):
+    """Each history keeps the seed and the cluster with which it was found."""
+
+    def assert_passes(self, history: str, **plan) -> None:
+        """Run operations such as ``"slow 0 900; tally 0"``; a checker may raise."""
+        operations = tuple(
+            (name, *map(int, numbers))
+            for name, *numbers in map(str.split, history.split(";"))
+        )
+        usual = {"keys": 1, "settings": "ordinary", "older": False, "faults": ()}
+        simulation = run(Plan(history=operations, **usual | plan))
+        self.assertGreaterEqual(simulation.operations, len(operations))
+
+    def test_payload_with_a_forgotten_generation(self) -> None:
+        """The primary takes a forwarded payload whose marker no node knows (R20)."""
+        history = "funeral 0 0 1; burst 0 0 0; publish 0; wipe 0; replace 1"
+        self.assert_passes(history, seed=2000304, nodes=2, k=3, settings="spread")
+
+    def test_removal_before_it_is_durable(self) -> None:
+        """Compaction waits for a removed node's write that waits for the disk (R12)."""
+        self.assert_passes(
+            "slow 0 900; tally 0; view 0 0; tally 0",
+            seed=1000547,
+            nodes=2,
+            k=2,
+            settings="brisk and local",
+            brief=True,
+        )
