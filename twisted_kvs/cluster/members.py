@@ -104,6 +104,19 @@ class Members:
         return self._replica.membership.view
 
     @property
+    def reported_view(self) -> View:
+        """
+        The view that gossip shows: without this node's removal until that is durable.
+
+        Peers take the version vector beside a removal for the node's last one, and it
+        lacks the writes that still wait for the disk (R12).
+        """
+        membership = self._replica.membership
+        if self.removed and membership.durable is not membership.record:
+            return View(membership.durable.entries)
+        return membership.view
+
+    @property
     def k(self) -> int:
         return self._replica.membership.replica_count.k
 
@@ -324,9 +337,8 @@ class Members:
             self._log.info("{peer} has restarted", peer=name)
 
     def reaches(self, name: Name) -> bool:
-        """Whether no message to a peer has failed since its last answer."""
-        peer = self.peer(name)
-        return peer.failed_since is None and not peer.silent
+        """Whether a peer may still answer: a slow one does, a refusing one does not."""
+        return not self.peer(name).unreachable
 
     def skipped(self, name: Name) -> bool:
         """Whether clients' requests avoid a peer, because it failed a moment ago."""

@@ -173,7 +173,8 @@ class Exchanges:
 
     async def _exchange_with(self, peer: Name) -> Outcome:
         messenger, replica = self.messenger, self.group.replica
-        mine, vv, view = messenger.header(), replica.durable.vv, self.members.view
+        mine, vv = messenger.header(), replica.durable.vv
+        view = self.members.reported_view
         asked_at = self.runtime.moment()
         hello = await self._ask(peer, Hello(mine))
         if not isinstance(hello, HelloAnswer):
@@ -253,7 +254,7 @@ class Exchanges:
         mine = self.messenger.header()
         if request.header.digest == mine.digest:
             vv = self.group.replica.durable.vv
-            self._equal(peer, mine, request.header, vv, self.members.view)
+            self._equal(peer, mine, request.header, vv, self.members.reported_view)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
         """Apply the asker's delta, and answer with what it lacks."""

@@ -217,7 +217,7 @@ class Group:
 
         View and K are the current ones, the rest is durable.
         """
-        durable, view = self.replica.durable, self._members.view
+        durable, view = self.replica.durable, self._members.reported_view
         count = self.replica.membership.replica_count if view.entries else None
         key = (durable.vv, view, count, durable.retired.log, durable.cuts)
         if self._digest is None or self._digest[0] != key:

@@ -163,7 +163,7 @@ class Messenger:
     def vectors(self, peer: Name) -> Vectors:
         """Return the durable vectors, the view, K and retired actors, for a peer."""
         replica = self._group.replica
-        durable, entries = replica.durable, self._members.view.entries
+        durable, entries = replica.durable, self._members.reported_view.entries
         same = self._group.of(peer).log == durable.retired.log
         return Vectors(
             vv=dict(durable.vv),
