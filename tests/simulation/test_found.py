@@ -35,3 +35,13 @@ class FoundTests(SynchronousTestCase):
             settings="brisk and local",
             brief=True,
         )
+
+    def test_restart_after_a_move(self) -> None:
+        """A new replica that restarts still waits for the former one (R16)."""
+        history = "rotate 0 0 3; strand 0; rotate 2 0 1; partition 8; divide 0 2"
+        self.assert_passes(history, seed=1000534, nodes=4, k=1)
+
+    def test_writes_of_a_node_that_was_never_added(self) -> None:
+        """A replica need not catch up with a store of its own (R15)."""
+        history = "kill 0; recruit 0; kill 0; carry 2 0 0"
+        self.assert_passes(history, seed=2000691, nodes=2, k=1, brief=True)

@@ -56,6 +56,10 @@ class Membership:
         if k != self.started_with_k:
             self._change(started_with_k=k)
 
+    def set_after_move(self, after_move: bool) -> None:
+        if after_move != self.record.after_move:
+            self._change(after_move=after_move)
+
     def use_protocol(self, version: int) -> None:
         """Use a newer protocol version from the next commit on (R29)."""
         if version > self.record.protocol:

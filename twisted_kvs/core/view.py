@@ -255,6 +255,9 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     assumed: int = 0
     """The version of the program that created the store; 0 once the node has heard of
     a member that uses an older one."""
+    after_move: bool = False
+    """Whether members were moved while this node was a replica that did not serve, and
+    it has not served since.  It then waits for the data of all members (R16)."""
 
 
 NO_MEMBERSHIP = ViewRecord()

@@ -66,8 +66,6 @@ class OwnStanding:
         """Whether it has exchanged with a member that would know of a serving replica.
 
         Only then may this node serve without one to catch up with."""
-        self._after_move = False
-        """Whether members were moved while this replica did not serve."""
         self._must_cover: dict[Name, VersionVector | None] = {}
         """What this node must have before it serves without a serving replica.
 
@@ -115,6 +113,10 @@ class OwnStanding:
             members.heard_lately(name) and members.reaches(name)
             for name in self._ahead()
         )
+
+    @property
+    def _after_move(self) -> bool:
+        return self._group.replica.membership.record.after_move
 
     @property
     def _catches_up(self) -> bool:
@@ -237,11 +239,12 @@ class OwnStanding:
         if change is None:
             return
         self._group.forget_strangers()
-        self._group.committer.kick()
         late = self._members.is_replica and not self.serves
+        if late and change.moved:
+            self._group.replica.membership.set_after_move(True)
+        self._group.committer.kick()
         if change.joined or (late and (change.removed or change.moved)):
             self.lag()
-        self._after_move |= late and change.moved
         self.settle()
 
     def completed(self, peer: Name, standing: Standing) -> None:
@@ -350,7 +353,10 @@ class OwnStanding:
 
     def _serve(self, why: str) -> None:
         self.level = Standing.SERVING
-        self._served_since_promotion, self._after_move = True, False
+        self._served_since_promotion = True
+        if self._after_move:
+            self._group.replica.membership.set_after_move(False)
+            self._group.committer.kick()
         self._log.info("{me} is now serving: {why}", me=self._members.me, why=why)
         # Not at once: the exchange that brought the data may still be under way.
         self._announcing = self._runtime.clock.callLater(0, self.announce)

@@ -163,7 +163,9 @@ class Stability:
         replica at the moment at which it is made, even if that node hears of it later.
         """
         low: VersionVector | None = None
-        by_view = self._note_views()
+        by_view, now = self._note_views(), self._cluster.clock.seconds()
+        # Until it is added, a node is a store of its own.
+        alone = self._timeline.touched(Cause.NOT_ADDED, since=now)
         for process in self._cluster.processes:
             node = process.node
             # The role at the last beat: the present one changes with the members
@@ -173,14 +175,14 @@ class Stability:
                 self._serving.discard(process.boot_id)
                 continue
             if process.boot_id not in self._owed:
-                self._promoted_at[process.boot_id] = self._cluster.clock.seconds()
+                self._promoted_at[process.boot_id] = now
                 due = by_view.get(process.boot_id)
                 self._owed[process.boot_id] = self._common() if due is None else due
             if node.standing.level is not Standing.SERVING:
                 self._serving.discard(process.boot_id)
                 continue
             vv = node.replica.durable.vv
-            if low is None or not leq(low, vv):
+            if process.name not in alone and (low is None or not leq(low, vv)):
                 low = vv if low is None else meet(low, vv)
             if process.boot_id not in self._serving:
                 self._serving.add(process.boot_id)
