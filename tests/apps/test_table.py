@@ -1,4 +1,4 @@
-"""The table of applications in ``docs/guide/redis.md`` says only what programs show."""
+"""The manual's table of tested applications says only what programs show."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ class Row(NamedTuple):
 
 def read_table() -> list[Row]:
     """Return the rows; one that names several programs is repeated for each."""
-    page = (PROJECT / "docs/guide/redis.md").read_text("utf-8")
-    section = page.partition("## Applications\n")[2].partition("\n## ")[0]
+    page = (PROJECT / "docs/reference/redis-compatibility.md").read_text("utf-8")
+    section = page.partition("## Tested applications\n")[2].partition("\n## ")[0]
     rows = []
     for line in re.findall(r"^\|.*", section, re.MULTILINE)[2:]:
         _, software, versions, works, configuration, _, _ = line.split("|")
