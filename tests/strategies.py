@@ -20,10 +20,10 @@ from twisted_kvs.core.causality import (
     join,
     make_actor,
 )
+from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, maximal
-from twisted_kvs.core.view import ReplicaCount, View
 
 NAMES: tuple[Name, ...] = tuple(
     map(

@@ -16,9 +16,9 @@ from twisted.internet.defer import ensureDeferred
 
 from tests.core.replica_case import ReplicaCase
 from twisted_kvs.core.causality import Actor, VersionVector, join, leq, make_actor
-from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import BadPayload, BadPeerMessage
-from twisted_kvs.core.messages import Delta, Push, Standing
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.peer import Delta, Push, Standing
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 from twisted_kvs.core.settings import Settings

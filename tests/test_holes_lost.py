@@ -11,9 +11,9 @@ import copy
 
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name, covers
-from twisted_kvs.core.feed import Feed
 from twisted_kvs.core.keys import NO_KEY
 from twisted_kvs.core.payload import Checkpoint
+from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.simulation.disk import SimulatedDisk

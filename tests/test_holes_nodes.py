@@ -15,11 +15,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.replica_case import ReplicaCase
 from twisted_kvs.core.causality import Name, make_actor
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.replica.writers import Writer
 from twisted_kvs.core.versions import Version, insert
-from twisted_kvs.core.writers import Writer
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.web.answers import Answers

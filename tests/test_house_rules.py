@@ -79,8 +79,8 @@ RULES = (
         "the core opens no file and makes no chance of its own",
         "twisted_kvs/core/",
         r"(?<![\w.])(?:open|input|random\.Random)\(",
-        "twisted_kvs/core/view.py\nrandom.Random(1).random()\n",
-        "twisted_kvs/core/view.py\ndef reopen(rng: random.Random):\n",
+        "twisted_kvs/core/cluster/view.py\nrandom.Random(1).random()\n",
+        "twisted_kvs/core/cluster/view.py\ndef reopen(rng: random.Random):\n",
     ),
     Rule(
         "only tests with real processes open ports",

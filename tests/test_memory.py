@@ -12,12 +12,12 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.test_pending import Disk
-from twisted_kvs.core import pending
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
+from twisted_kvs.core.replica import pending
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import WriteAges
-from twisted_kvs.requests import execution
+from twisted_kvs.requests.write import executor
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.cluster import SimulatedCluster
 from twisted_kvs.simulation.redis_client import RedisLine, RefusedCommand
@@ -91,7 +91,7 @@ class MemoryTests(SynchronousTestCase):
     def test_steady_load(self) -> None:
         """Nothing is kept for each command, key, channel or connection."""
         self.patch(pending, "CACHE_BYTES_MAX", SMALL_BYTES)
-        self.patch(execution, "UNWRITTEN_BYTES_MAX", SMALL_BYTES)
+        self.patch(executor, "UNWRITTEN_BYTES_MAX", SMALL_BYTES)
         self.patch(WriteAges, "STEP_S", math.inf)
         load = SteadyLoad(Path(self.mktemp()))
         self.addCleanup(load.close)

@@ -12,15 +12,15 @@ from twisted.internet.defer import ensureDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     Following,
     Operation,
     RequestOptions,
     Selection,
     Write,
 )
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.values import JSON, OCTETS, TEXT, Binary, from_stored, pack
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node

@@ -15,11 +15,11 @@ from tests.simulation.cluster_case import ClusterCase
 from tests.simulation.seeds import some_seed_shows
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import Overloaded, SlowDisk
-from twisted_kvs.core.executed import forwarding_id
-from twisted_kvs.core.forwards import Forward
-from twisted_kvs.core.messages import Exchange, Hello, Refused, Standing
+from twisted_kvs.core.messages.forwards import Forward
+from twisted_kvs.core.messages.peer import Exchange, Hello, Refused, Standing
+from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import Operation, RequestOptions, Write
+from twisted_kvs.core.replica.executed import forwarding_id
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.cluster import SimulatedCluster
 from twisted_kvs.simulation.faults import Op

@@ -9,7 +9,7 @@ from tests.process.asking import ask
 from tests.process.balancing import is_ready
 from tests.process.harness import START_S, free_names, start_all, wait_until
 from twisted_kvs.client import Client
-from twisted_kvs.core.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.release import RELEASE
 
 from .case import SEEN_S, BrowserCase

@@ -10,13 +10,18 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.backup import arriving
-from twisted_kvs.cli.backup_files import choose, pieces_of, place_of, read_backup
-from twisted_kvs.cli.foreign_files import describe
+from twisted_kvs.cli.commands.backup import arriving
+from twisted_kvs.cli.transfer.backup_files import (
+    choose,
+    pieces_of,
+    place_of,
+    read_backup,
+)
+from twisted_kvs.cli.transfer.foreign_files import describe
 from twisted_kvs.client.http1 import BODY_BYTES_MAX
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 
 RESET = '{"type":"reset"}'
 

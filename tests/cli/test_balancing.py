@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.client.memory import MemoryClient
 from tests.groups.machines import PORT, Machine, key_in
-from twisted_kvs.cli import balancing
+from twisted_kvs.cli.admin import balancer
 from twisted_kvs.replication.standing import OwnStanding
 
 from .machines import CommandsCase
@@ -261,7 +261,7 @@ class OneGroupTests(_WithKeys):
 
     def refusal(self, at: Machine, node: Machine) -> str:
         """Return why a node is not removed."""
-        self.patch(balancing, "COPY_S", 2.0)
+        self.patch(balancer, "COPY_S", 2.0)
         return self.kvs(at, "remove", node.name, status=3).stderr
 
     def test_dead_nodes(self) -> None:

@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.client.memory import MemoryClient, World
 from tests.web.fakes import match_of
 from twisted_kvs import clock
-from twisted_kvs.cli.conflicts import explain
+from twisted_kvs.cli.commands.conflicts import explain
 from twisted_kvs.cli.main import COMMANDS, main
 from twisted_kvs.client import Client
 from twisted_kvs.core.causality import Name
@@ -341,7 +341,10 @@ class StartTests(SynchronousTestCase):
     def test_imports(self) -> None:
         """Commands for a node import neither Twisted nor other slow modules."""
         slow = {"asyncio", "importlib.metadata", "msgspec", "pathlib", "ssl", "twisted"}
-        modules = {f"twisted_kvs.cli.{COMMANDS[name]}" for name in ("get", "ls", "why")}
+        modules = {
+            f"twisted_kvs.cli.commands.{COMMANDS[name]}"
+            for name in ("get", "ls", "why")
+        }
         code = f"import sys, {', '.join(modules)}; print({slow} & set(sys.modules))"
         command = [sys.executable, "-c", f"import twisted_kvs.cli.main; {code}"]
         root = Path(__file__).parent.parent.parent

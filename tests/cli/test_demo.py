@@ -15,16 +15,16 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.children import NodePlan
-from twisted_kvs.cli.demo import STOP_S, Demo, run_demo
-from twisted_kvs.cli.demo_plan import (
+from twisted_kvs.cli.demo.children import NodePlan
+from twisted_kvs.cli.demo.cluster import STOP_S, Demo, run_demo
+from twisted_kvs.cli.demo.plan import (
     DemoPlan,
     find_ports,
     is_asked,
     node_plans,
     taken_port,
 )
-from twisted_kvs.cli.demo_welcome import things_to_try, welcome
+from twisted_kvs.cli.demo.welcome import things_to_try, welcome
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import NoNodeReached
 from twisted_kvs.core.errors import (

@@ -6,10 +6,10 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.demo_node import CuttableTransport
+from twisted_kvs.cli.demo.node import CuttableTransport
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
-from twisted_kvs.core.messages import NextPart, PeerRequest, Refused
+from twisted_kvs.core.messages.peer import NextPart, PeerRequest, Refused
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.peers.api import Reply
 

@@ -9,7 +9,7 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.demo_port import make_site
+from twisted_kvs.cli.demo.port import make_site
 from twisted_kvs.core.errors import BadRequest
 
 

@@ -10,7 +10,7 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.groups.machines import key_in
-from twisted_kvs.cli.children import NodePlan, spawn_with
+from twisted_kvs.cli.demo.children import NodePlan, spawn_with
 
 from .machines import CommandsCase
 

@@ -17,10 +17,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.authority import CA_LIFE, load_key, make_ca, make_key
+from twisted_kvs.cli.admin.certificate_authority import (
+    CA_LIFE,
+    load_key,
+    make_ca,
+    make_key,
+)
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import tls, twisted_tls
-from twisted_kvs.core.access_tokens import RIGHTS, decode_header
+from twisted_kvs.core.auth.access_tokens import RIGHTS, decode_header
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
 from twisted_kvs.peers import certificates
 from twisted_kvs.peers.certificates import Certificates

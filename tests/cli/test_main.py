@@ -15,8 +15,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.client.memory import MemoryClient, World
 from tests.client.scripted_node import WRITE, WRITTEN, ScriptedNode
 from tests.pages import PROJECT
+from twisted_kvs.cli.admin.status_table import BadStatus, status_table
 from twisted_kvs.cli.main import COMMANDS, main
-from twisted_kvs.cli.status_table import BadStatus, status_table
 from twisted_kvs.client import Client
 
 _T = TypeVar("_T")

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.placing import ReplicaMove, loads, plan
+from twisted_kvs.cli.admin.placement import ReplicaMove, loads, plan
 from twisted_kvs.slots import COUNTS
 
 

@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.main import main
-from twisted_kvs.core.access_tokens import decode_token
+from twisted_kvs.core.auth.access_tokens import decode_token
 
 FIRST, SECOND = "a" * 32, "b" * 32
 

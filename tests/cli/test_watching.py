@@ -11,8 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.feed_nodes import Feeds
 from tests.client.memory import PORT, MemoryClient, World
+from twisted_kvs.cli.commands.watch import is_abandoned
 from twisted_kvs.cli.main import main
-from twisted_kvs.cli.watching import is_abandoned
 
 NODE = f"10.0.0.21:{PORT}"
 

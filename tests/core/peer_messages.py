@@ -7,14 +7,9 @@ from hypothesis.strategies import SearchStrategy
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import COUNTER_MAX
-from twisted_kvs.core.forwards import (
-    Forward,
-    Forwarded,
-    ForwardGets,
-    Get,
-)
-from twisted_kvs.core.gossip import DIGEST_BYTES
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.cluster.gossip import DIGEST_BYTES
+from twisted_kvs.core.messages.forwards import Forward, Forwarded, ForwardGets, Get
+from twisted_kvs.core.messages.peer import (
     CountSubscribers,
     Delta,
     Exchange,
@@ -42,9 +37,21 @@ from twisted_kvs.core.messages import (
     TellAnswer,
     Vectors,
 )
+from twisted_kvs.core.messages.requests import (
+    Executed,
+    Operation,
+    RequestOptions,
+    Write,
+)
+from twisted_kvs.core.messages.results import (
+    Changed,
+    Entry,
+    Listed,
+    Read,
+    Rejected,
+    Result,
+)
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.requests import Executed, Operation, RequestOptions, Write
-from twisted_kvs.core.results import Changed, Entry, Listed, Read, Rejected, Result
 
 NATURALS = st.integers(0, 3) | st.integers(0, COUNTER_MAX)
 VECTORS = kvs.vectors().map(dict)

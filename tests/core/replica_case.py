@@ -10,18 +10,18 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Actor, Name, VersionVector, join, leq, restrict
-from twisted_kvs.core.compaction import stable
-from twisted_kvs.core.fence import LiveDots
-from twisted_kvs.core.membership import fresh_state
-from twisted_kvs.core.messages import Delta, Standing
+from twisted_kvs.core.cluster.view import ReplicaCount, View
+from twisted_kvs.core.gc.compaction import stable
+from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.messages.peer import Delta, Standing
+from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.outcomes import Minted, Stage, Taken
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.replica import Replica
-from twisted_kvs.core.results import Read
-from twisted_kvs.core.state import Commit, CommitResult
+from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.outcomes import Minted, Stage, Taken
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.view import ReplicaCount, View
 from twisted_kvs.simulation.invariants import Invariants, minted
 from twisted_kvs.simulation.oracle import Oracle
 from twisted_kvs.storage.api import START

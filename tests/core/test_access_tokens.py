@@ -12,7 +12,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.access_tokens import (
+from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
     SECRETS_MAX,
     AccessToken,

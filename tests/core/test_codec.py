@@ -16,10 +16,10 @@ from tests import strategies as kvs
 from tests.core import peer_messages
 from tests.laws import CodecLaws
 from twisted_kvs.core.causality import COUNTER_MAX, DOT_COUNTER_MAX, Actor
-from twisted_kvs.core.codec import COMPRESS_ABOVE_BYTES, SAMPLE_BYTES, Codec
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.forwards import Forwarded
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.messages.codec import COMPRESS_ABOVE_BYTES, SAMPLE_BYTES, Codec
+from twisted_kvs.core.messages.forwards import Forwarded
+from twisted_kvs.core.messages.peer import (
     Hello,
     NextPart,
     PartAnswer,
@@ -29,8 +29,8 @@ from twisted_kvs.core.messages import (
     PushAnswer,
     Refused,
 )
+from twisted_kvs.core.messages.results import Replied
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.results import Replied
 from twisted_kvs.core.versions import Version
 
 ACTOR = kvs.ACTORS[0]

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import VersionVector, covers, join, leq
-from twisted_kvs.core.compaction import awaits_seal, forget_stable, stable
+from twisted_kvs.core.gc.compaction import awaits_seal, forget_stable, stable
 from twisted_kvs.core.versions import SEAL_TS, Version, maximal, winner
 
 A, B = kvs.ACTORS[0], kvs.ACTORS[1]

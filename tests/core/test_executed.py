@@ -5,8 +5,8 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name, make_actor
-from twisted_kvs.core.executed import CLIENTS_S, ExecutedRequests
-from twisted_kvs.core.requests import Executed
+from twisted_kvs.core.messages.requests import Executed
+from twisted_kvs.core.replica.executed import CLIENTS_S, ExecutedRequests
 
 A = make_actor(Name("10.0.0.1:8080"), 1)
 B = make_actor(Name("10.0.0.2:8080"), 1)

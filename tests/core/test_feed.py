@@ -9,10 +9,10 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from twisted_kvs.core.feed import Feed, FeedPage
+from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec
-from twisted_kvs.core.replica import Replica
-from twisted_kvs.core.secrets import Secrets
+from twisted_kvs.core.queries.feed import Feed, FeedPage
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version, visible, winner
 from twisted_kvs.simulation.oracle import after
 

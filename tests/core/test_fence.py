@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers
-from twisted_kvs.core.fence import Fence
+from twisted_kvs.core.gc.fence import Fence
 
 A = kvs.ACTORS[0]
 

@@ -10,8 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import Name, VersionVector
-from twisted_kvs.core.gossip import DIGEST_BYTES, Deck, digest
-from twisted_kvs.core.view import ReplicaCount, View
+from twisted_kvs.core.cluster.gossip import DIGEST_BYTES, Deck, digest
+from twisted_kvs.core.cluster.view import ReplicaCount, View
 
 COUNTS = st.none() | kvs.replica_counts()
 GENERATIONS = st.sampled_from(["", "0123456789abcdef"])

@@ -11,9 +11,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.strategies import ACTORS
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.listing import PAGE_BYTES_MAX, KeyPage, find_page, read_keys
-from twisted_kvs.core.pending import PendingChains
-from twisted_kvs.core.requests import Selection
+from twisted_kvs.core.messages.requests import Selection
+from twisted_kvs.core.queries.listing import (
+    PAGE_BYTES_MAX,
+    KeyPage,
+    find_page,
+    read_keys,
+)
+from twisted_kvs.core.replica.pending import PendingChains
 from twisted_kvs.core.versions import Version, rank
 
 from .test_pending import Disk

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.liveness import Liveness
+from twisted_kvs.core.cluster.liveness import Liveness
 
 ME, PEER, OTHER, STRANGER = sorted(kvs.NAMES)[:4]
 START = 1000.0

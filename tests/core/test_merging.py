@@ -15,11 +15,11 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Actor, VersionVector, join, meet
-from twisted_kvs.core.editor import Editor, Forgettable, writer_of
+from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
+from twisted_kvs.core.crdt.join import Dated, join_values
+from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.merging.contents import ONLY, ValueKind, content_of
-from twisted_kvs.core.merging.joining import Dated, join_values
-from twisted_kvs.core.merging.state import State
+from twisted_kvs.core.replica.crdt_editor import Editor, Forgettable, writer_of
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain, Version, doubted, maximal, winner
 

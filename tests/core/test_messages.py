@@ -6,13 +6,13 @@ from typing import get_args
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.messages.peer import (
     MESSAGE_BYTES_MAX,
     PeerAnswer,
     PeerRequest,
     Standing,
 )
-from twisted_kvs.core.results import Result
+from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 

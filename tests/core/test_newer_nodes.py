@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.forwards import Forward
-from twisted_kvs.core.requests import Operation, Write
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.forwards import Forward
+from twisted_kvs.core.messages.requests import Operation, Write
 
 
 class NewerNodeTests(SynchronousTestCase):

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from tests.laws import CodecLaws, StrictOrderLaws
+from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import (
     COUNTER_MAX,
     Actor,
@@ -20,6 +21,7 @@ from twisted_kvs.core.causality import (
     make_actor,
 )
 from twisted_kvs.core.errors import BadCheckpoint, BadPayload, TooLarge
+from twisted_kvs.core.gc.retired_actors import Retired
 from twisted_kvs.core.payload import (
     CHECKPOINT_BYTES_MAX,
     EMPTY_PAYLOAD,
@@ -28,8 +30,6 @@ from twisted_kvs.core.payload import (
     PayloadCodec,
     before,
 )
-from twisted_kvs.core.retiring import Retired
-from twisted_kvs.core.secrets import Secrets
 
 SECRETS = Secrets([b"secret"])
 ALPHABET = string.ascii_letters + string.digits + "._-"

@@ -12,8 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import Dot, VersionVector, covers, join
-from twisted_kvs.core.pending import PendingChains
-from twisted_kvs.core.reader import Change
+from twisted_kvs.core.replica.pending import PendingChains
+from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, insert, maximal
 

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.recent import Recent
+from twisted_kvs.core.lru_cache import Recent
 
 BYTES_MAX = 20
 

@@ -8,10 +8,10 @@ from types import MappingProxyType
 
 from tests.core.replica_case import ReplicaCase
 from twisted_kvs.core.causality import COUNTER_MAX, both_actors, join, leq, make_actor
+from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.messages import Delta, Standing
+from twisted_kvs.core.messages.peer import Delta, Standing
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
-from twisted_kvs.core.view import ReplicaCount, View
 
 
 class WriteTests(ReplicaCase):

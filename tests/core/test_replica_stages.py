@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from tests.core.replica_case import ReplicaCase
 from twisted_kvs.core.causality import leq
 from twisted_kvs.core.errors import BadPeerMessage, DiskFull
-from twisted_kvs.core.state import CommitResult
+from twisted_kvs.core.replica.state import CommitResult
 
 
 class StageTests(ReplicaCase):

@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
-from twisted_kvs.core import retiring
 from twisted_kvs.core.causality import Actor, Name, VersionVector, join, leq, make_actor
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.retiring import (
+from twisted_kvs.core.gc import retired_actors
+from twisted_kvs.core.gc.retired_actors import (
     MARKER,
     NOBODY,
     NOTHING,
@@ -110,7 +110,7 @@ class RetiredTests(SynchronousTestCase):
         that was just started; that is one turn of the reactor.
         """
         hashed: list[Actor] = []
-        whole = retiring._entry_hash
+        whole = retired_actors._entry_hash
 
         def counted(actor: Actor, counter: int) -> int:
             hashed.append(actor)
@@ -119,7 +119,7 @@ class RetiredTests(SynchronousTestCase):
         actors = [make_actor(Name("10.0.0.1:8080"), n) for n in range(1001)]
         known = grown([{actor: 1} for actor in actors[:1000]])
         more = known.retire({actors[1000]: 1})
-        self.patch(retiring, "_entry_hash", counted)
+        self.patch(retired_actors, "_entry_hash", counted)
         Retired.decode(more.encode(), known=known)
         self.assertEqual(hashed, actors[1000:])
         hashed.clear()
@@ -157,7 +157,7 @@ class RetiredTests(SynchronousTestCase):
         first = NOBODY.retire({kvs.ACTORS[0]: 3})
         log = msgspec.msgpack.decode(first.retire({kvs.ACTORS[1]: 1}).encode())
         head, generations = log
-        less = retiring._name(head, {kvs.ACTORS[0]: 3}, {kvs.ACTORS[0]: 2})
+        less = retired_actors._name(head, {kvs.ACTORS[0]: 3}, {kvs.ACTORS[0]: 2})
         lies = (
             ["0" * 16, generations],
             [head, generations[1:]],

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets, parse_secret_file
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets, parse_secret_file
 
 
 def derived(secrets: Secrets) -> list[bytes]:

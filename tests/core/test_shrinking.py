@@ -9,11 +9,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests import strategies as kvs
 from tests.core.peer_messages import answers, requests
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.forwards import Forward, Forwarded, ForwardGets
-from twisted_kvs.core.messages import PeerAnswer, PeerRequest
-from twisted_kvs.core.requests import Operation, Write
-from twisted_kvs.core.retiring import NOBODY, NOTHING
-from twisted_kvs.core.shrinking import grow, shrink
+from twisted_kvs.core.gc.retired_actors import NOBODY, NOTHING
+from twisted_kvs.core.messages.forwards import Forward, Forwarded, ForwardGets
+from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
+from twisted_kvs.core.messages.requests import Operation, Write
+from twisted_kvs.core.messages.retired_markers import grow, shrink
 
 A, B, C = kvs.ACTORS[:3]
 RETIRED = NOBODY.retire({A: 1, B: 1})

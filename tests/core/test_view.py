@@ -12,14 +12,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests import strategies as kvs
 from tests.laws import LatticeLaws, LeastUpperBoundLaws
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.view import (
+from twisted_kvs.core.cluster.view import (
     REPLICA_COUNT_DEFAULT,
     Member,
     ReplicaCount,
     View,
     may_adopt,
 )
+from twisted_kvs.core.names import parse_name
 
 # In the order of addresses, which is not that of texts.
 N9, N10, N20, N100 = ALL = tuple(

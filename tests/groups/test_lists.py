@@ -7,9 +7,9 @@ from itertools import product
 from typing import Any
 from urllib.parse import quote
 
+from twisted_kvs.core.messages.requests import Selection
+from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import Selection
-from twisted_kvs.core.results import Listed
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.groups.lists import merge_pages
 

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.strategies import payloads
+from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.errors import BadCheckpoint, BadPayload, NotServing
 from twisted_kvs.core.payload import (
@@ -16,7 +17,6 @@ from twisted_kvs.core.payload import (
     PayloadCodec,
     join_payloads,
 )
-from twisted_kvs.core.secrets import Secrets
 from twisted_kvs.groups.parts import CHECKPOINT, GroupParts, prefix_of
 from twisted_kvs.slots import COUNTS, Share
 

@@ -9,8 +9,8 @@ from types import MethodType
 from typing import cast
 
 from tests.web.fakes import FakeOperations, match_of
-from twisted_kvs.core.access_tokens import AccessToken, encode_token
-from twisted_kvs.core.requests import RequestOptions
+from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.groups.lists import LOOK
 from twisted_kvs.web.port.request import Right
 from twisted_kvs.web.routes import Routes

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import combinations
 
 from twisted_kvs.groups.links import CALL_S
-from twisted_kvs.requests import publishing
+from twisted_kvs.requests import pubsub
 from twisted_kvs.resp import channels
 from twisted_kvs.resp.master import PROBE_KEPT_S
 
@@ -174,7 +174,7 @@ class MessageTests(GroupClientsCase):
 
     def test_refused_message(self) -> None:
         """No group gets a message whose publisher got an error."""
-        self.patch(publishing, "QUEUE_BYTES_MAX", 0)
+        self.patch(pubsub, "QUEUE_BYTES_MAX", 0)
         replies = self.client.pipeline(*[["PUBLISH", "news", n] for n in range(3)])
         self.assertIn("TRYAGAIN", replies[2])
         self.assertEqual(self.heard(), [[b"0", b"1"]] * 4)

@@ -19,9 +19,9 @@ from tests.releases.make_store import NAMES
 from tests.storage.commits import NAME, B, Commits, fields, version
 from tests.storage.test_narrowing import run_sql
 from twisted_kvs import clock
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, DiskFull, KVSError, StoreRefused
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.groups.splitting import directory_of, prepare
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.service.options import directory_name

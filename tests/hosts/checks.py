@@ -16,8 +16,8 @@ from pathlib import Path
 
 from tests.process.yardstick import late_s
 from twisted_kvs.core.causality import Actor, leq
+from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.payload import before
-from twisted_kvs.core.retiring import has_marker
 from twisted_kvs.simulation.oracle import Write
 
 from .history import (

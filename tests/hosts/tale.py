@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Actor
+from twisted_kvs.core.gc.retired_actors import NOBODY
 from twisted_kvs.core.payload import Payload, PayloadCodec
-from twisted_kvs.core.retiring import NOBODY
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 
 from .checks import Check
 from .history import (

@@ -13,10 +13,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.memory_network import MemoryNetwork
 from twisted_kvs.core.causality import Actor, Name
-from twisted_kvs.core.codec import Codec
-from twisted_kvs.core.forwards import Forward
-from twisted_kvs.core.messages import NextPart, PartAnswer, PeerAnswer, PeerRequest
-from twisted_kvs.core.requests import Operation, Write
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.forwards import Forward
+from twisted_kvs.core.messages.peer import NextPart, PartAnswer, PeerAnswer, PeerRequest
+from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.limits.admission import PortState

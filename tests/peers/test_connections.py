@@ -16,8 +16,8 @@ from tests.peers.peer_case import (
     forward,
 )
 from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut, PeerUnreachable
-from twisted_kvs.core.messages import PeerAnswer, PeerRequest, Push
-from twisted_kvs.core.requests import Operation
+from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest, Push
+from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.peers.transport import CONNECTIONS_KEPT_MAX, QUESTIONS_MAX
 
 

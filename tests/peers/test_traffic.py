@@ -7,7 +7,7 @@ from twisted.internet.defer import succeed
 from tests.peers.peer_case import PeerCase, version
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerUnreachable
-from twisted_kvs.core.messages import PartAnswer, Push, PushAnswer
+from twisted_kvs.core.messages.peer import PartAnswer, Push, PushAnswer
 
 
 class TrafficTests(PeerCase):

@@ -20,9 +20,9 @@ from tests.peers.peer_case import (
     version,
 )
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut, PeerUnreachable
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.peer import (
     MESSAGE_BYTES_MAX,
     NextPart,
     PartAnswer,

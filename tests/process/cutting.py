@@ -7,7 +7,7 @@ import os
 from .harness import NodeProcess, wait_serving
 from .redis_servers import Address, RedisServersCase
 
-CUTTABLE = ("-m", "twisted_kvs.cli.demo_node")
+CUTTABLE = ("-m", "twisted_kvs.cli.demo.node")
 
 
 class CuttableCase(RedisServersCase):

@@ -9,8 +9,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from twisted_kvs.cli.demo import READY_S
-from twisted_kvs.cli.demo_plan import HOST, can_listen
+from twisted_kvs.cli.demo.cluster import READY_S
+from twisted_kvs.cli.demo.plan import HOST, can_listen
 
 from .asking import Answer, ask
 from .harness import FAULTS, STOP_S, clean_environment, wait_until

@@ -21,7 +21,7 @@ from twisted.python.failure import Failure
 
 from tests.storage.commits import NAME, Commits, dots, fence_of, tombstone, version
 from twisted_kvs.core.causality import Actor, Name, make_actor
-from twisted_kvs.core.state import Commit, CommitResult
+from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import StoreThread

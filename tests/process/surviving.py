@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.storage.commits import NAME, Commits, dots, hash_of, listed
 from twisted_kvs.core.causality import VersionVector
-from twisted_kvs.core.state import ReplicaState
+from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version
 from twisted_kvs.storage.sqlite import SqliteStorage, check_directory
 from twisted_kvs.storage.thread import CallersThread

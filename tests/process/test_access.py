@@ -10,9 +10,9 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from twisted_kvs.cli.status_table import status_table
+from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.client import Client, Forbidden, Unauthorized
-from twisted_kvs.core.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 
 from .asking import Answer, ask, scrape
 from .balancing import is_ready

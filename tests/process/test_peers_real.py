@@ -24,9 +24,9 @@ from tests.certificates import write_certificate
 from tests.peers.peer_case import ANSWER, ASK, KEY, FakeNode, version
 from tests.process.timing import PATIENCE_S, limit_s
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
-from twisted_kvs.core.messages import PartAnswer, Push
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.peer import PartAnswer, Push
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 
 from tests.pages import MARK_OR_BLOCK, PROJECT
 from twisted_kvs.client import Client
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.payload import Payload, PayloadCodec
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 
 from .asking import ask
 from .commands import CommandCase

@@ -8,10 +8,10 @@ from threading import Thread
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli import redis_connection
-from twisted_kvs.cli.moving import Move, Moved
-from twisted_kvs.cli.redis_connection import RedisTls, parse_url
-from twisted_kvs.cli.redis_source import read_redis
+from twisted_kvs.cli.transfer import redis_connection
+from twisted_kvs.cli.transfer.migration import Move, Moved
+from twisted_kvs.cli.transfer.redis_connection import RedisTls, parse_url
+from twisted_kvs.cli.transfer.redis_source import read_redis
 from twisted_kvs.core.errors import BadRequest
 
 

@@ -35,7 +35,7 @@ from tests.pages import PROJECT
 from tests.resp.redis_case import OneNodeCase
 from tests.web.fakes import RawClient
 from tests.web.test_metrics_api import MetricsCase
-from twisted_kvs.cli import asking
+from twisted_kvs.cli import client_options
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import Client
 from twisted_kvs.core.causality import Name
@@ -177,7 +177,7 @@ def _commands() -> Iterator[str]:
             if one["envvar"]:
                 yield f"{name} ${one['envvar']}"
     for error in click.ClickException.__subclasses__():
-        if error.__module__ == asking.__name__:
+        if error.__module__ == client_options.__name__:
             yield f"kvs exits with {error.exit_code}: {error.__name__}"
 
 

@@ -11,11 +11,11 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.storage.test_narrowing import run_sql
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name, covers
+from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
-from twisted_kvs.core.requests import NO_OPTIONS, Operation
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.versions import Version
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort

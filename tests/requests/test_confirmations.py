@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.requests.test_writes import PUT, ChangeCase, header
 from twisted_kvs.core.causality import both_actors
-from twisted_kvs.core.requests import Write
+from twisted_kvs.core.messages.requests import Write
 
 
 class AcksTests(ChangeCase):

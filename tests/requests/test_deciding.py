@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from hypothesis import settings
 from twisted.internet.defer import Deferred
 
-from twisted_kvs.core.requests import Write
+from twisted_kvs.core.messages.requests import Write
 
 from .test_writes import NO_VALUE, PUT, ChangeCase, header
 

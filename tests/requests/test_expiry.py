@@ -7,9 +7,14 @@ from typing import Any
 
 import msgspec
 
+from twisted_kvs.core.messages.requests import (
+    Operation,
+    RequestOptions,
+    Selection,
+    Write,
+)
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica import Replica
-from twisted_kvs.core.requests import Operation, RequestOptions, Selection, Write
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.web.answers import EXPIRES, Answers
 
 from .test_writes import BATCH, DELETE, NO_VALUE, PUT, ChangeCase, header

@@ -13,19 +13,19 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Dot, Name
-from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     Operation,
     RequestOptions,
     Selection,
     Write,
 )
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import Binary, pack
-from twisted_kvs.requests.live import PAUSE_MAX_S, Live
-from twisted_kvs.requests.pace import SHARE, Pace
-from twisted_kvs.requests.running import Running
+from twisted_kvs.requests.feed.waiters import PAUSE_MAX_S, Live
+from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.requests.page_throttle import SHARE, Pace
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.requests.recency import Recency
+from twisted_kvs.requests.staleness import Recency
 
 Fake: Any = SimpleNamespace
 

@@ -10,19 +10,19 @@ from twisted.internet.defer import Deferred
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import Overloaded
-from twisted_kvs.core.forwards import (
+from twisted_kvs.core.messages.forwards import (
     GET_ACTORS_MAX,
     GETS_BYTES_MAX,
     GETS_MAX,
     Forward,
     ForwardGets,
 )
-from twisted_kvs.core.messages import PeerRequest
+from twisted_kvs.core.messages.peer import PeerRequest
+from twisted_kvs.core.messages.requests import NO_OPTIONS, RequestOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.requests import NO_OPTIONS, RequestOptions
 from twisted_kvs.core.versions import etag
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.requests.forwarded import ForwardedRequests
+from twisted_kvs.requests.from_peers import ForwardedRequests
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer

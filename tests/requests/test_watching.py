@@ -11,9 +11,9 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadCheckpoint, NotServing
+from twisted_kvs.core.messages.requests import NOW, Following
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.requests import NOW, Following
-from twisted_kvs.requests.watching import PAGES_BYTES_MAX, SharedPage
+from twisted_kvs.requests.feed.watching import PAGES_BYTES_MAX, SharedPage
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Stream
 

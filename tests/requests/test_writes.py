@@ -10,11 +10,16 @@ from twisted.internet.defer import Deferred
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.errors import NotServing, PeerTimedOut, Unanswered
-from twisted_kvs.core.messages import Refused
+from twisted_kvs.core.messages.peer import Refused
+from twisted_kvs.core.messages.requests import (
+    ANY_VALUE,
+    Operation,
+    RequestOptions,
+    Write,
+)
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import ANY_VALUE, Operation, RequestOptions, Write
 from twisted_kvs.core.versions import etag
-from twisted_kvs.requests.forwarding import Forwarder
+from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 

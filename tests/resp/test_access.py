@@ -6,7 +6,7 @@ from functools import partial
 
 from twisted.logger import capturedLogs
 
-from twisted_kvs.core.access_tokens import AccessToken, decode_header, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 
 from .redis_case import OneNodeCase
 

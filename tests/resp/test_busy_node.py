@@ -8,11 +8,11 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.commands import keyspace
+from twisted_kvs.core.crdt import state
 from twisted_kvs.core.errors import Overloaded
-from twisted_kvs.core.merging import state
+from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
+from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import Operation, RequestOptions, Write
-from twisted_kvs.core.results import Result
 from twisted_kvs.simulation.redis_client import RedisLine, encode_command
 
 from .redis_case import RedisCase

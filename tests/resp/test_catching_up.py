@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tests.resp.redis_case import RedisCase
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.messages.peer import Standing
 
 REPLIES: dict[str, object] = {
     "GET text": b"old",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import product
 from typing import Any
 
-from twisted_kvs.core.messages import RedisAddress
+from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.resp.master import PROBE_KEPT_S
 from twisted_kvs.simulation.redis_client import RedisLine
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from twisted_kvs.commands import args
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.limits.seats import SURPLUS_MAX
+from twisted_kvs.limits.connection_limit import SURPLUS_MAX
 from twisted_kvs.resp.connection import COMMAND_S, RedisConnection
-from twisted_kvs.resp.patience import PATIENCE_S
+from twisted_kvs.resp.overload_wait import PATIENCE_S
 from twisted_kvs.simulation.redis_client import (
     RedisLine,
     RefusedCommand,

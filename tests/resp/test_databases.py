@@ -9,9 +9,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.resp.redis_case import OneNodeCase, RedisCase
 from twisted_kvs.core.databases import beginnings, database_and_name
 from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.messages.requests import NO_OPTIONS, Following, Operation
+from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import NO_OPTIONS, Following, Operation
-from twisted_kvs.core.results import Listed
 from twisted_kvs.simulation.redis_client import RedisLine
 
 ODD = (b"", b"\0", b"\xac\xed\0\x05t", b"\x01a", b"update_view", b"x" * 4096)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from tests.resp.test_order import NODES, OrderCase
-from twisted_kvs.core.messages import Refused
+from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.requests.catching_up import Postponed
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.simulation.cluster import STOPPED_S, Process

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.core.recent import Recent
+from twisted_kvs.core.lru_cache import Recent
 from twisted_kvs.resp.commands import listings
 
 from .redis_case import OneNodeCase

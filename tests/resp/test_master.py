@@ -8,7 +8,7 @@ from typing import Any
 from twisted.internet.address import IPv4Address
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.messages import RedisAddress
+from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.redis_client import RedisLine

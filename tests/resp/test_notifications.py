@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from twisted_kvs.requests import events
+from twisted_kvs.requests.feed import events
 from twisted_kvs.simulation.redis_client import RedisLine
 
 from .redis_case import OneNodeCase, RedisCase

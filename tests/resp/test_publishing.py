@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from twisted_kvs.requests import publishing
+from twisted_kvs.requests import pubsub
 from twisted_kvs.resp import channels
 from twisted_kvs.simulation.redis_client import RedisLine, encode_command
 
@@ -119,7 +119,7 @@ class DeliveryTests(PublishCase):
 
     def test_a_full_queue(self) -> None:
         """A node that cannot keep up refuses messages rather than lose them."""
-        self.patch(publishing, "QUEUE_BYTES_MAX", 5000)
+        self.patch(pubsub, "QUEUE_BYTES_MAX", 5000)
         line, senders = self.subscribed(1, "c"), [self.connect(0) for _ in range(20)]
         for sender in senders:
             sender.send("PUBLISH", "c", "x" * 1000)

@@ -10,8 +10,8 @@ from tests.groups.redis_clients import GroupClient, GroupClientsCase
 from twisted_kvs.commands.command import Command
 from twisted_kvs.commands.table import KEY_COMMANDS, UNNAMED
 from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import Operation, Write
 from twisted_kvs.resp.interpreter import Interpreter
 from twisted_kvs.resp.routing import CROSS_SLOT
 from twisted_kvs.slots import slot_of

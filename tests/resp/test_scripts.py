@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from functools import partial
 
-from twisted_kvs.core.access_tokens import AccessToken, decode_header, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 from twisted_kvs.simulation.redis_client import encode_command
 
 from .redis_case import OneNodeCase, RedisCase

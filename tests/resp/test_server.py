@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from twisted_kvs.requests import census
+from twisted_kvs.requests import key_counts
 from twisted_kvs.simulation.redis_client import RedisLine
 
 from .redis_case import OneNodeCase, RedisCase
@@ -123,7 +123,7 @@ class FigureTests(RedisCase):
 
     def test_many_keys(self) -> None:
         """They are counted seldom, and INFO does not wait for a long count."""
-        self.patch(census, "LISTED_MAX", 10)
+        self.patch(key_counts, "LISTED_MAX", 10)
         line, ask = self.connect(3), self.connect().ask
         ask("MSET", *[word for number in range(200) for word in (number, "v")])
         self.cluster.network.faults.delay_s = 0.02, 0.02

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.messages import RedisAddress
+from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.service.announcing import find_redis_address
 from twisted_kvs.service.options import Options
 

@@ -9,9 +9,9 @@ from twisted.internet.task import Clock
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
-from twisted_kvs.core.secrets import Secrets
 from twisted_kvs.service.auth_file import DAY_S, LOOK_S, AuthFile
 
 OLD, NEW = "a" * 32, "b" * 32

@@ -15,11 +15,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.errors import StoreRefused
-from twisted_kvs.core.membership import fresh_state
 from twisted_kvs.core.release import RELEASE
-from twisted_kvs.core.state import ReplicaState
-from twisted_kvs.core.view import ReplicaCount, View
+from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.service.lifecycle import (
     STOP_CONNECTIONS_S,
     STOP_S,

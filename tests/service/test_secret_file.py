@@ -6,8 +6,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.secrets import Secrets
 from twisted_kvs.groups.splitting import prepare
 from twisted_kvs.service.options import Configuration, Options
 from twisted_kvs.storage.directory import StoreDirectory

@@ -14,21 +14,21 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector
-from twisted_kvs.core.membership import fresh_state
-from twisted_kvs.core.messages import Delta, PeerAnswer, PeerRequest, Vectors
+from twisted_kvs.core.cluster.view import ReplicaCount, View
+from twisted_kvs.core.messages.peer import Delta, PeerAnswer, PeerRequest, Vectors
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
-from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.state import Commit
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.view import ReplicaCount, View
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.replication.deciders import Deciders
 from twisted_kvs.replication.deltas import DeltaReceiver, DeltaSender
-from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.primary import Deciders
+from twisted_kvs.replication.replica_set import Group
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.memory import MemoryStorage

@@ -19,12 +19,12 @@ from twisted.python.failure import Failure
 
 from tests.simulation.processes import SETTINGS, Message, Process, Session
 from twisted_kvs.core.causality import Dot, Name, VersionVector, join, leq
-from twisted_kvs.core.compaction import stable
 from twisted_kvs.core.errors import DiskFull, KVSError, PeerTimedOut
-from twisted_kvs.core.messages import Delta, NextPart, Push, Refused
+from twisted_kvs.core.gc.compaction import stable
+from twisted_kvs.core.messages.peer import Delta, NextPart, Push, Refused
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.outcomes import Minted
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
+from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.simulation.invariants import Invariants, minted
 from twisted_kvs.simulation.oracle import Oracle, joined

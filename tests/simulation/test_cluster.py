@@ -12,7 +12,7 @@ from tests.simulation.cluster_case import ClusterCase
 from tests.simulation.histories import CLOCKS, CUTS, KILLS, NOISE, REQUESTS, seeded
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import Overloaded, StorageFull
-from twisted_kvs.core.messages import PeerRequest
+from twisted_kvs.core.messages.peer import PeerRequest
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.peers.api import Reply

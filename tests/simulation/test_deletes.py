@@ -6,12 +6,12 @@ from twisted.internet.defer import ensureDeferred
 
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Actor, Name, VersionVector
-from twisted_kvs.core.codec import Codec
-from twisted_kvs.core.compaction import RANGE_VALUE_BYTES_MAX
-from twisted_kvs.core.messages import HelloAnswer
+from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
+from twisted_kvs.core.gc.retired_actors import Retired, has_marker
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.peer import HelloAnswer
+from twisted_kvs.core.messages.requests import Following
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.requests import Following
-from twisted_kvs.core.retiring import Retired, has_marker
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.storage.api import Cursor
 from twisted_kvs.web.status_api import describe

@@ -9,14 +9,15 @@ from itertools import combinations
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Moment, Runtime
-from twisted_kvs.core import compaction, replica
 from twisted_kvs.core.causality import COUNTER_MAX
-from twisted_kvs.core.merging import joining
-from twisted_kvs.core.merging.state import State
+from twisted_kvs.core.crdt import join
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.gc import compaction
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.replica import replica
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.compactor import Compactor
-from twisted_kvs.replication.deciders import Deciders
+from twisted_kvs.replication.primary import Deciders
 from twisted_kvs.simulation.histories import SMALL
 from twisted_kvs.simulation.ledger import WRITTEN
 from twisted_kvs.simulation.merges import COUNTER, HASH
@@ -242,7 +243,7 @@ class OutdatedValueTests(ExcuseCase):
         self.cluster.advance(4)
         for node in (0, 1):
             self.ask(node, "HSET key name number", HASH)
-        self.patch(joining, "_join_tags", _keep_the_other)
+        self.patch(join, "_join_tags", _keep_the_other)
         with self.caught("merging", "shows w1,"):
             self.weather.heal()
 

@@ -8,7 +8,7 @@ from tests.simulation.seeds import some_seed_shows
 from tests.simulation.test_excuses import ExcuseCase
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.errors import NotServing
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.simulation.cluster import SimulatedCluster
 from twisted_kvs.simulation.faults import Op

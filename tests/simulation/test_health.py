@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.simulation.cluster import SimulatedCluster
 

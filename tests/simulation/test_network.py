@@ -10,16 +10,16 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.errors import (
     BadPeerMessage,
     DiskFull,
     PeerTimedOut,
     PeerUnreachable,
 )
-from twisted_kvs.core.membership import fresh_state
-from twisted_kvs.core.messages import NextPart, PeerAnswer, PeerRequest, Refused
-from twisted_kvs.core.state import Commit
-from twisted_kvs.core.view import ReplicaCount, View
+from twisted_kvs.core.messages.peer import NextPart, PeerAnswer, PeerRequest, Refused
+from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.simulation.disk import SimulatedDisk
 from twisted_kvs.simulation.network import PROGRESS_S, Network

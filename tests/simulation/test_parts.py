@@ -7,7 +7,7 @@ from twisted.internet.defer import ensureDeferred
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import BadPeerMessage
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.messages.peer import (
     Delta,
     Exchange,
     Hello,

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.main import main
-from twisted_kvs.core import messages
+from twisted_kvs.core.messages import peer
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation import histories, runner
 from twisted_kvs.simulation.faults import FAULTS, MESSAGES, Op
@@ -131,7 +131,7 @@ class FaultTests(SynchronousTestCase):
     def test_a_kill_hits_the_midst_of_a_message(self) -> None:
         """Every kind that can be drawn exists; a node that sends none is skipped."""
         for kind in MESSAGES:
-            self.assertTrue(hasattr(messages, kind), kind)
+            self.assertTrue(hasattr(peer, kind), kind)
         storm = Storm()
         storm.weather.ambush(0, 1, "HelloAnswer")
         self.assertEqual(storm.events["disk lost"], 1)

@@ -10,12 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.test_excuses import ExcuseCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
-from twisted_kvs.core.executed import ExecutedRequests
-from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.replica.executed import ExecutedRequests
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.compactor import Compactor
-from twisted_kvs.replication.deciders import Deciders
-from twisted_kvs.requests.deciding import Deciding
-from twisted_kvs.requests.writes import WriteRequests
+from twisted_kvs.replication.primary import Deciders
+from twisted_kvs.requests.routing.to_primary import Deciding
+from twisted_kvs.requests.write.writes import WriteRequests
 from twisted_kvs.simulation.checkers import CHECKERS
 from twisted_kvs.simulation.excuses import Event
 from twisted_kvs.simulation.merges import COUNTER

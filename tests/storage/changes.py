@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from twisted_kvs.core.causality import Dot, VersionVector
-from twisted_kvs.core.reader import Change
-from twisted_kvs.core.state import Burials, Commit
+from twisted_kvs.core.replica.reader import Change
+from twisted_kvs.core.replica.state import Burials, Commit
 
 from .commits import A, B, C, fence_of, run_of, tombstone, version
 from .contract import StorageCase

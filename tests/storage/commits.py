@@ -8,12 +8,17 @@ from dataclasses import dataclass, field
 import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, join, make_actor
-from twisted_kvs.core.fence import Fence, LiveDots
+from twisted_kvs.core.cluster.view import (
+    NO_MEMBERSHIP,
+    Member,
+    ReplicaCount,
+    ViewRecord,
+)
+from twisted_kvs.core.gc.fence import Fence, LiveDots
 from twisted_kvs.core.protocol import PROTOCOL_VERSION, Protocol
-from twisted_kvs.core.stages import StagePart, ValidateStage
-from twisted_kvs.core.state import Commit, Pasts, ReplicaState
+from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
+from twisted_kvs.core.replica.state import Commit, Pasts, ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version, version_hash
-from twisted_kvs.core.view import NO_MEMBERSHIP, Member, ReplicaCount, ViewRecord
 from twisted_kvs.storage.api import START, Cursor, Snapshot, Storage
 
 NAME = Name("10.0.0.1:8080")

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import DOT_COUNTER_MAX, Actor, Dot
-from twisted_kvs.core.state import Commit, CommitResult, ReplicaState
+from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import START, STORED_COUNTER_MAX, SnapshotLost, Storage
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, make_actor
-from twisted_kvs.core.state import CommitResult
+from twisted_kvs.core.replica.state import CommitResult
 from twisted_kvs.core.values import MERGING
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import EXAMINED_PER_LISTED, START, SnapshotLost, part_bytes

@@ -30,7 +30,7 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION, Protocol
-from twisted_kvs.core.state import Commit, CommitResult, ReplicaState
+from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version, insert, maximal
 from twisted_kvs.storage import fresh
 from twisted_kvs.storage.api import Snapshot, Storage

@@ -9,14 +9,14 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.membership import fresh_state
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.replica.membership import fresh_state
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.state import Commit
-from twisted_kvs.core.view import ReplicaCount, View
 from twisted_kvs.storage.committer import CROWD, GATHER_S, LINGER_S, Committer
 from twisted_kvs.storage.memory import MemoryStorage
 

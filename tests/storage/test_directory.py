@@ -11,9 +11,9 @@ from unittest import SkipTest
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.core.auth.secrets import Secrets, parse_secret_file
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import StoreRefused
-from twisted_kvs.core.secrets import Secrets, parse_secret_file
 from twisted_kvs.storage.api import STORE_FORMAT
 from twisted_kvs.storage.schema import FORMAT_MIN
 from twisted_kvs.storage.sqlite import SqliteStorage, check_directory

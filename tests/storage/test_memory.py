@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.state import Commit, CommitResult
+from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
 from twisted_kvs.storage.memory import MemoryStorage
 

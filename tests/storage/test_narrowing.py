@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION, Protocol
-from twisted_kvs.core.state import Burials
+from twisted_kvs.core.replica.state import Burials
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.storage import narrowing
 from twisted_kvs.storage.api import Storage

@@ -12,11 +12,11 @@ from typing import Any
 from msgspec import structs
 from twisted.internet.task import Clock
 
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
-from twisted_kvs.core.state import Commit
+from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.storage import file_space, heap
 from twisted_kvs.storage.heap import trim_heap

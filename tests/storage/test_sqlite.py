@@ -21,8 +21,8 @@ from zope.interface import implementer
 
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.pending import PendingChains
-from twisted_kvs.core.state import Commit, CommitResult
+from twisted_kvs.core.replica.pending import PendingChains
+from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
 from twisted_kvs.storage.sqlite import SMALL_VALUE_BYTES, WAL_BYTES_MAX, SqliteStorage
 from twisted_kvs.storage.thread import CallersThread, CallRunner, StoreThread

@@ -14,19 +14,19 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Actor, Name
-from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import NotFound, NotServing
-from twisted_kvs.core.messages import PeerAnswer, PeerRequest
-from twisted_kvs.core.payload import Payload, PayloadCodec
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
+from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     Following,
     Operation,
     RequestOptions,
     Write,
 )
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
+from twisted_kvs.core.payload import Payload, PayloadCodec
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests import census
+from twisted_kvs.requests import key_counts
 from twisted_kvs.web.activity_api import (
     SAMPLES_KEPT,
     STEP_S,
@@ -90,8 +90,8 @@ class ActivityTests(MetricsCase):
 
     def test_many_keys(self) -> None:
         """An open page does not count them at each refresh, and never waits for it."""
-        self.patch(census, "LISTED_MAX", 1)
-        self.patch(census, "FEW_KEYS", 2)
+        self.patch(key_counts, "LISTED_MAX", 1)
+        self.patch(key_counts, "FEW_KEYS", 2)
         self.open(4, at=3)
         for number in range(10):
             self.put(f"k{number}")

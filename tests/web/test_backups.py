@@ -17,13 +17,13 @@ from twisted.internet.defer import ensureDeferred
 from tests.resp.redis_case import RedisCase
 from tests.web.fakes import RawClient, Received, match_of
 from twisted_kvs.core.causality import COUNTER_MAX
+from twisted_kvs.core.crdt.contents import ValueKind, content_of, kind_of, plain_of
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.hidden import hidden_versions
 from twisted_kvs.core.keys import RESERVED, stored_key
-from twisted_kvs.core.merging.contents import ValueKind, content_of, kind_of, plain_of
+from twisted_kvs.core.messages.requests import HIDDEN_MAX, TTL_S_MAX
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import HIDDEN_MAX, TTL_S_MAX
+from twisted_kvs.core.replica.hidden_siblings import hidden_versions
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, merges, to_stored
 from twisted_kvs.core.versions import Version, rank, visible, winner
 from twisted_kvs.web.answers import Answers

@@ -12,10 +12,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import FakeOperations, RawClient, Received, gate_of, match_of
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Overloaded, StorageFull
+from twisted_kvs.core.messages.results import Changed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.results import Changed
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.limits.admission import PortState

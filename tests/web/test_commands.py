@@ -10,10 +10,10 @@ from tests.web import test_kinds
 from tests.web.fakes import Received
 from tests.web.test_backups import JSON, PROXY, REPLICA
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.messages.requests import Needs, RequestOptions, Step
+from twisted_kvs.core.messages.results import Changed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import Needs, RequestOptions, Step
-from twisted_kvs.core.results import Changed
 from twisted_kvs.web.commands import COMMANDS_MAX, WORDS_MAX
 
 INCR = ["INCR", "n"]

@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.web.fakes import ClientApiTestCase
 from twisted_kvs.core.errors import ConditionFailed
-from twisted_kvs.core.requests import ANY_VALUE, NO_OPTIONS, RequestOptions
+from twisted_kvs.core.messages.requests import ANY_VALUE, NO_OPTIONS, RequestOptions
 
 PATH = "/kv-store/a"
 

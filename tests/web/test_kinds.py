@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.web import test_backups
 from tests.web.test_backups import JSON, PROXY, RED, REPLICA, line
-from twisted_kvs.core.merging.draft import ITEMS_MAX
+from twisted_kvs.core.crdt.draft import ITEMS_MAX
 
 SHOWN = [
     (("INCRBY", "5"), "counter", 5),

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from twisted_kvs.core.requests import KEYS_MAX, Operation, RequestOptions, Selection
+from twisted_kvs.core.messages.requests import (
+    KEYS_MAX,
+    Operation,
+    RequestOptions,
+    Selection,
+)
 from twisted_kvs.core.values import Binary, pack
 
 from .fakes import ACTOR, ClientApiTestCase, Received

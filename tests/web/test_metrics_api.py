@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import RawClient, Received
-from twisted_kvs.core.codec import Codec
+from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.metrics import Outcome, Traffic
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.envelope import Signer

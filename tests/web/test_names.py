@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import ensureDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.payload import EMPTY_PAYLOAD

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import FakeOperations, RawClient, match_of
-from twisted_kvs.cli import status_table
+from twisted_kvs.cli.admin import status_table
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
 from twisted_kvs.slots import Share

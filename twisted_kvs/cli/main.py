@@ -20,11 +20,11 @@ COMMANDS = {
     "put": "keys",
     "delete": "keys",
     "ls": "keys",
-    "incr": "merging",
-    "members": "merging",
-    "field": "merging",
-    "run": "merging",
-    "watch": "watching",
+    "incr": "crdts",
+    "members": "crdts",
+    "field": "crdts",
+    "run": "crdts",
+    "watch": "watch",
     "export": "backup",
     "import": "backup",
     "why": "conflicts",
@@ -34,12 +34,14 @@ COMMANDS = {
     "remove": "cluster",
     "balance": "cluster",
     "token": "token",
-    "init": "initializing",
-    "serve": "serving",
-    "demo": "trying",
-    "simulate": "trying",
+    "init": "init",
+    "serve": "serve",
+    "demo": "local",
+    "simulate": "local",
 }
-"""The module of each command, in the order in which help lists them."""
+"""
+The module of each command in ``commands/``, in the order in which help lists them.
+"""
 
 
 class _Commands(click.Group):
@@ -49,7 +51,7 @@ class _Commands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
-        module = import_module(f".{COMMANDS[cmd_name]}", __package__)
+        module = import_module(f".commands.{COMMANDS[cmd_name]}", __package__)
         # "import" is a word of Python.
         command: click.Command = getattr(module, cmd_name.replace("import", "import_"))
         return command

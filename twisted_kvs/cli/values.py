@@ -14,7 +14,7 @@ import click
 from twisted_kvs.client import Value
 from twisted_kvs.client.results import JSONText
 
-from .asking import BadInput
+from .client_options import BadInput
 from .terminal import standard_input
 
 INPUT_BYTES_MAX = 16 * 2**20

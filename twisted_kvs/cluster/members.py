@@ -14,11 +14,11 @@ from typing import NamedTuple
 from twisted.logger import Logger
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.liveness import Liveness
+from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import NotServing, Removed
-from twisted_kvs.core.liveness import Liveness
 from twisted_kvs.core.protocol import PROTOCOL_MIN
-from twisted_kvs.core.replica import Replica
-from twisted_kvs.core.view import View
+from twisted_kvs.core.replica.replica import Replica
 
 from .runtime import Runtime
 

@@ -12,10 +12,10 @@ from typing import NamedTuple
 from twisted.logger import Logger
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.view import ReplicaCount, View, may_adopt
 from twisted_kvs.core.errors import BadRequest, NotServing
-from twisted_kvs.core.replica import Replica
-from twisted_kvs.core.state import ReplicaState
-from twisted_kvs.core.view import ReplicaCount, View, may_adopt
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.replica.state import ReplicaState
 
 from .members import Members
 

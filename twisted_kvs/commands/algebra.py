@@ -7,7 +7,7 @@ import math
 import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from twisted_kvs.core.merging.contents import Content, Items
+from twisted_kvs.core.crdt.contents import Content, Items
 
 from .args import NO_INTEGER, SYNTAX, Args, integer
 from .floats import doubles, score

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, Forbidden, TooLarge
 
 from .globs import fixed_bytes

@@ -8,9 +8,9 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.requests import Needs
+from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.metrics import Kind
 
 from .args import Args, Quota, wrong_count

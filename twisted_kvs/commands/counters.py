@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from twisted_kvs.core.merging.contents import ONLY, ValueKind
-from twisted_kvs.core.merging.draft import Draft
+from twisted_kvs.core.crdt.contents import ONLY, ValueKind
+from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.values import from_stored
 
 from .args import INTEGERS, NO_INTEGER, Args, integer

@@ -10,7 +10,7 @@ from decimal import Decimal
 
 import msgspec
 
-from twisted_kvs.core.merging.numbers import EXACT, Number, parse, plus, spell_score
+from twisted_kvs.core.crdt.numbers import EXACT, Number, parse, plus, spell_score
 
 from .replies import RedisError
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.core.merging.contents import ValueKind
+from twisted_kvs.core.crdt.contents import ValueKind
 
 from .args import Args, wrong_count
 from .items import listed

@@ -6,8 +6,8 @@ from collections.abc import Collection
 from itertools import filterfalse
 from typing import cast
 
-from twisted_kvs.core.merging.contents import Items, ValueKind
-from twisted_kvs.core.merging.draft import ITEMS_MAX
+from twisted_kvs.core.crdt.contents import Items, ValueKind
+from twisted_kvs.core.crdt.draft import ITEMS_MAX
 
 from .args import INTEGERS, SYNTAX, Args, cursor_of, scan_count
 from .floats import doubles

@@ -9,18 +9,8 @@ from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
-from twisted_kvs.core.access_tokens import AccessToken
-from twisted_kvs.core.databases import FIRST_PLAIN, in_words, is_marked
-from twisted_kvs.core.editor import Editor
-from twisted_kvs.core.errors import (
-    MAYBE_EXECUTED,
-    BadRequest,
-    NotServing,
-    TooLarge,
-    Unanswered,
-    ValueDamaged,
-)
-from twisted_kvs.core.merging.contents import (
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.crdt.contents import (
     ONLY,
     Content,
     Items,
@@ -29,9 +19,19 @@ from twisted_kvs.core.merging.contents import (
     kind_of,
     pack_content,
 )
-from twisted_kvs.core.merging.draft import Draft
-from twisted_kvs.core.merging.state import State
-from twisted_kvs.core.requests import STEP_WRITES_MAX
+from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.databases import FIRST_PLAIN, in_words, is_marked
+from twisted_kvs.core.errors import (
+    MAYBE_EXECUTED,
+    BadRequest,
+    NotServing,
+    TooLarge,
+    Unanswered,
+    ValueDamaged,
+)
+from twisted_kvs.core.messages.requests import STEP_WRITES_MAX
+from twisted_kvs.core.replica.crdt_editor import Editor
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 

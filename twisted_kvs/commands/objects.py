@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.merging.contents import ValueKind
 from twisted_kvs.core.values import from_stored
 
 from .args import SYNTAX, Args, integer

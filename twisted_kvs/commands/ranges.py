@@ -9,8 +9,8 @@ from itertools import compress
 from operator import and_, ge, gt, le, lt
 from typing import Any, TypeAlias
 
+from twisted_kvs.core.crdt.contents import Content, Items
 from twisted_kvs.core.databases import database_and_name
-from twisted_kvs.core.merging.contents import Content, Items
 
 from .args import SYNTAX, Args, integer
 from .floats import double, doubles

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from twisted_kvs.core.merging.contents import ValueKind
+from twisted_kvs.core.crdt.contents import ValueKind
 
 from .args import SYNTAX, Args
 from .items import listed, sample

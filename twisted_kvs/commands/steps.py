@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
-from twisted_kvs.core.requests import WRITES_MAX, Needs, Step
+from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Step
 
 from .args import VISITS_MAX, Args
 from .command import RedisCall

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.requests import Needs
+from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.core.values import from_stored
 
 from .args import Args, wrong_count

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeAlias
 
-from twisted_kvs.core.merging.contents import ValueKind
-from twisted_kvs.core.requests import Needs
+from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.metrics import Kind
 
 from . import (

@@ -6,9 +6,9 @@ import math
 from collections.abc import Iterable
 from decimal import Decimal
 
-from twisted_kvs.core.merging.contents import Items, ValueKind
-from twisted_kvs.core.merging.draft import Draft
-from twisted_kvs.core.merging.numbers import spell_score
+from twisted_kvs.core.crdt.contents import Items, ValueKind
+from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.crdt.numbers import spell_score
 
 from .args import SYNTAX, Args
 from .floats import doubles, score, scores, texts_of

@@ -26,13 +26,13 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
+from .auth.secrets import MessageMac, Secrets
 from .causality import COUNTER_MAX, EMPTY, Actor, VersionVector, join, leq
 from .databases import in_words, is_marked
 from .errors import BadCheckpoint, BadPayload, TooLarge
+from .gc.retired_actors import is_marker
+from .lru_cache import Recent
 from .names import is_actor
-from .recent import Recent
-from .retiring import is_marker
-from .secrets import MessageMac, Secrets
 from .wire import Counter
 
 TOKEN_BYTES_MAX = 64 * 1024

@@ -5,7 +5,7 @@ The kinds of stored values.  Only this module tells them apart, by their first b
 text     a JSON string
 JSON     any other JSON text, in UTF-8, as its client has sent it
 binary   NUL, a media type, NUL, and any bytes
-merging  ``MERGING``, and what ``merging/contents.py`` describes
+merging  ``MERGING``, and what ``crdt/contents.py`` describes
 ======== ==========================================================
 """
 

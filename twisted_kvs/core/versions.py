@@ -34,9 +34,9 @@ from .causality import (
     actor_name,
     covers,
 )
+from .crdt.join import Dated, join_values
 from .databases import STORED_KEY_MAX
 from .errors import ValueDamaged
-from .merging.joining import Dated, join_values
 from .names import name_order
 from .values import DAMAGED, EMPTIED, Value, merges
 from .wire import Counter, WireVector

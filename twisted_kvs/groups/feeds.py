@@ -23,9 +23,9 @@ from twisted.internet.defer import (
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import NotServing
-from twisted_kvs.core.requests import NOW, Following
+from twisted_kvs.core.messages.requests import NOW, Following
 from twisted_kvs.node import Node
-from twisted_kvs.requests.watching import CATCH_UP_S, CHECKPOINT_S, Watch
+from twisted_kvs.requests.feed.watching import CATCH_UP_S, CHECKPOINT_S, Watch
 from twisted_kvs.web.bodies import CheckpointLine, ResetLine, to_json
 from twisted_kvs.web.feed import FeedLines
 

@@ -17,10 +17,10 @@ from typing import NamedTuple
 from twisted.internet.interfaces import IReactorCore
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.view import Member, View
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, split_name
 from twisted_kvs.core.settings import MIB, Settings
-from twisted_kvs.core.view import Member, View
 from twisted_kvs.service.announcing import address_of
 from twisted_kvs.service.listening import (
     BACKLOG,

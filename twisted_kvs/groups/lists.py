@@ -14,16 +14,16 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from twisted_kvs.core.errors import Overloaded, TooLarge
-from twisted_kvs.core.listing import PAGE_BYTES_MAX
-from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     Hidden,
     Operation,
     RequestOptions,
     Selection,
     Write,
 )
-from twisted_kvs.core.results import Entry, Listed, Rejected
+from twisted_kvs.core.messages.results import Entry, Listed, Rejected
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
 from twisted_kvs.node import Node
 from twisted_kvs.slots import Share, slot_of_key
 from twisted_kvs.web.load_target import BatchResult, NodeTarget

@@ -24,10 +24,10 @@ from twisted_kvs.web.metrics_api import join_metrics
 from twisted_kvs.web.parsing import parse_group
 from twisted_kvs.web.port.request import HttpRequest
 
-from .front import OfMachine
 from .links import Links, Procedure, gather
 from .relay import HTTP, Relayed, relay
 from .reports import machine_activity, machine_status
+from .router import OfMachine
 
 _OK = 200
 _BRIEF: Procedure[Relayed, Answer] = Procedure(HTTP.name, Relayed, Answer, limit_s=0.7)

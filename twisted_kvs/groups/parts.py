@@ -15,6 +15,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 
+from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.payload import (
     Payload,
@@ -22,7 +23,6 @@ from twisted_kvs.core.payload import (
     checkpoint_prefix,
     join_payloads,
 )
-from twisted_kvs.core.secrets import Secrets
 from twisted_kvs.slots import COUNTS, Share
 
 PAYLOAD, CHECKPOINT = "v", "c"

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.requests import Following
+from twisted_kvs.core.messages.requests import Following
 from twisted_kvs.node import Node
 from twisted_kvs.slots import slot_of_key
 from twisted_kvs.web.api import Answer, Stream
@@ -18,12 +18,12 @@ from twisted_kvs.web.port.request import HttpRequest
 from twisted_kvs.web.port.site import Site
 
 from .feeds import GroupFeeds, MergedFeed
-from .front import Front
 from .links import Links
 from .lists import AllGroups, serve_lists
 from .machine_api import machine_operations
 from .parts import GroupParts
 from .relay import LONG_HTTP, relay, serve_relayed
+from .router import Front
 
 GROUPS_HEADER = "KVS-Groups"
 """Of every answer: number of groups, name of the machine, group of an own port."""

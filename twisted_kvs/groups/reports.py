@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, zip_longest
 from typing import Any, TypeAlias
 
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.web.activity_api import ActivitySample, DatabaseCount, RecentActivity
 
 Fields: TypeAlias = dict[str, Any]

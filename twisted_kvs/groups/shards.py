@@ -15,8 +15,8 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import TooLarge, Unanswered
-from twisted_kvs.core.messages import CountSubscribers
-from twisted_kvs.core.recent import Recent
+from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.node import Node
 from twisted_kvs.resp.master import PROBE_KEPT_S, QUESTION_S, Address, Master
 from twisted_kvs.resp.session import RedisSession

@@ -28,9 +28,9 @@ from typing import NamedTuple
 from twisted.logger import Logger
 
 from twisted_kvs import clock
+from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, DiskFull, StoreRefused
-from twisted_kvs.core.secrets import Secrets
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.service.open_cluster import FORMAT_WITHOUT_TOKENS, OPEN_FILE, remember
 from twisted_kvs.service.variables import GROUPS

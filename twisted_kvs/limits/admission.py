@@ -22,7 +22,7 @@ from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.metrics import RequestMetrics
 
-from .seats import Seated, Seats
+from .connection_limit import Seated, Seats
 
 PEER_REQUESTS_MAX = 1024
 """Requests of peers in flight; a fixed limit of the protocol, far above any need."""

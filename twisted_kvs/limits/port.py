@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from .admission import PortState
-from .seats import Seated
+from .connection_limit import Seated
 
 SWEEP_S = 1.0
 """How often connections are checked for being too slow."""

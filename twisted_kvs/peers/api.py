@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.messages import PeerAnswer, PeerRequest
+from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 
 

@@ -25,7 +25,6 @@ from twisted.python.failure import Failure
 from twisted.web.http_headers import Headers
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import (
     BadPeerMessage,
     PeerError,
@@ -33,6 +32,7 @@ from twisted_kvs.core.errors import (
     PeerTimedOut,
     PeerUnreachable,
 )
+from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.names import split_name
 from twisted_kvs.metrics import Traffic
 

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import BadPeerMessage, KVSError
-from twisted_kvs.core.messages import PeerAnswer
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.peer import PeerAnswer
 from twisted_kvs.metrics import Traffic
 
 from .envelope import Envelope, Signer

@@ -22,10 +22,10 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
-from twisted_kvs.core.forwards import Forward, ForwardGets
-from twisted_kvs.core.messages import Hello, PeerRequest, Publish, Push, Tell
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.forwards import Forward, ForwardGets
+from twisted_kvs.core.messages.peer import Hello, PeerRequest, Publish, Push, Tell
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Traffic

@@ -3,9 +3,9 @@ Compaction: removes the pasts of stable versions, and stable deletions (R9 to R1
 
 A write is stable when every member has reported it.
 
-A pass starts every few seconds; see ``passes.py``.  A member that is away blocks
-compaction, on purpose: it must still learn what was deleted.  Nothing else waits for
-it.
+A pass starts every few seconds; see ``compaction_pass.py``.  A member that is away
+blocks compaction, on purpose: it must still learn what was deleted.  Nothing else waits
+for it.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ from twisted_kvs.core.causality import (
     leq,
     meet,
 )
-from twisted_kvs.core.compaction import stable
-from twisted_kvs.core.editor import Forgettable, writer_of
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.gc.compaction import stable
+from twisted_kvs.core.gc.retired_actors import may_retire
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
-from twisted_kvs.core.retiring import may_retire
+from twisted_kvs.core.replica.crdt_editor import Forgettable, writer_of
 from twisted_kvs.storage.api import START, Expiry
 
-from .group import Group
-from .passes import Goal, Interrupted, Passes
+from .compaction_pass import Goal, Interrupted, Passes
+from .replica_set import Group
 from .standing import OwnStanding
 
 USEFUL_SHARE = 10

@@ -19,7 +19,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
 from twisted_kvs.core.errors import BadPeerMessage, DiskFull, KVSError, PeerError
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.messages.peer import (
     Delta,
     NextPart,
     PartAnswer,
@@ -28,13 +28,13 @@ from twisted_kvs.core.messages import (
     PullAnswer,
     Refused,
 )
-from twisted_kvs.core.outcomes import Frontier, Stage
+from twisted_kvs.core.replica.outcomes import Frontier, Stage
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import START, Cursor, Snapshot, SnapshotLost
 
-from .group import Group
 from .lost_writes import LostWrites
 from .messenger import Messenger
+from .replica_set import Group
 from .standing import OwnStanding
 
 SESSION_BITS = 48

@@ -19,7 +19,8 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChanges
 from twisted_kvs.core.causality import Name, VersionVector, join, leq, restrict
-from twisted_kvs.core.cuts import cuts_id
+from twisted_kvs.core.cluster.gossip import Deck
+from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import (
     DiskFull,
     KVSError,
@@ -27,8 +28,8 @@ from twisted_kvs.core.errors import (
     PeerTimedOut,
     PeerUnreachable,
 )
-from twisted_kvs.core.gossip import Deck
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.gc.retired_actors import Retired
+from twisted_kvs.core.messages.peer import (
     Delta,
     Exchange,
     ExchangeAnswer,
@@ -43,14 +44,13 @@ from twisted_kvs.core.messages import (
     Refused,
     Vectors,
 )
-from twisted_kvs.core.retiring import Retired
-from twisted_kvs.core.view import View
+from twisted_kvs.core.replica.cuts import cuts_id
 from twisted_kvs.metrics import Outcome
 
 from .deltas import DeltaReceiver, DeltaSender, Pulls
-from .group import Group
 from .lost_writes import LostWrites
 from .messenger import Messenger
+from .replica_set import Group
 from .standing import OwnStanding, Wanted
 
 

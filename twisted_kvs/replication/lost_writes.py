@@ -25,14 +25,14 @@ from twisted_kvs.core.causality import (
     join,
     leq,
 )
-from twisted_kvs.core.cuts import below
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.feed import until
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
-from twisted_kvs.core.returned import Returned
+from twisted_kvs.core.queries.feed import until
+from twisted_kvs.core.replica.cuts import below
+from twisted_kvs.core.replica.returned_writes import Returned
 
-from .group import Group
+from .replica_set import Group
 from .standing import OwnStanding
 
 EXAMINED_MAX = 100

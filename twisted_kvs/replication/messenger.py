@@ -18,7 +18,8 @@ from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import PeerError, PeerRefused
-from twisted_kvs.core.messages import (
+from twisted_kvs.core.gc.retired_actors import NOTHING
+from twisted_kvs.core.messages.peer import (
     Exchange,
     Header,
     Hello,
@@ -33,13 +34,12 @@ from twisted_kvs.core.messages import (
     Tell,
     Vectors,
 )
+from twisted_kvs.core.messages.retired_markers import grow, shrink
 from twisted_kvs.core.release import RELEASE
-from twisted_kvs.core.retiring import NOTHING
-from twisted_kvs.core.shrinking import grow, shrink
 from twisted_kvs.peers.api import PeerTransport
 
-from .deciders import Deciders
-from .group import Group
+from .primary import Deciders
+from .replica_set import Group
 from .standing import OwnStanding
 
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerError
-from twisted_kvs.core.messages import Hello, HelloAnswer
+from twisted_kvs.core.messages.peer import Hello, HelloAnswer
 
 from .messenger import Messenger
 

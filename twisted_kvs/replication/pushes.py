@@ -19,14 +19,14 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, join
-from twisted_kvs.core.cuts import cuts_id
 from twisted_kvs.core.errors import PeerError
-from twisted_kvs.core.messages import Push, PushAnswer
+from twisted_kvs.core.messages.peer import Push, PushAnswer
+from twisted_kvs.core.replica.cuts import cuts_id
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
 
-from .group import Group
 from .messenger import Messenger
+from .replica_set import Group
 
 
 @dataclass(slots=True)

@@ -23,9 +23,9 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChange
 from twisted_kvs.core.causality import Name, VersionVector, actor_name, leq
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.messages.peer import Standing
 
-from .group import Group
+from .replica_set import Group
 
 _SERVING = Standing.SERVING  # Attributes of an enum are slow before Python 3.12.
 

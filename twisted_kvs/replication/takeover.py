@@ -27,14 +27,14 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.messages import Hello
+from twisted_kvs.core.messages.peer import Hello
 
-from .deciders import Deciders
 from .deltas import Pulls
 from .exchange import Exchanges
-from .group import Group
 from .messenger import Messenger
+from .primary import Deciders
 from .probes import Probes
+from .replica_set import Group
 
 
 @dataclass(eq=False, repr=False)

@@ -16,12 +16,12 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import MAYBE_EXECUTED, NotServing, Unanswered
-from twisted_kvs.core.requests import Operation
-from twisted_kvs.core.results import Result
+from twisted_kvs.core.messages.requests import Operation
+from twisted_kvs.core.messages.results import Result
 from twisted_kvs.replication.standing import OwnStanding
 
+from .in_flight import Running
 from .request import KeyRequest
-from .running import Running
 
 RETRY_S = 0.1
 """The requests of many clients must not slow down the copy that they wait for."""

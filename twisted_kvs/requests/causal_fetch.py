@@ -27,10 +27,10 @@ from twisted_kvs.core.causality import (
     missing_actors,
 )
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.retiring import has_marker
+from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.replication.deltas import Pulls
 from twisted_kvs.replication.exchange import Exchanges
-from twisted_kvs.replication.group import Group
+from twisted_kvs.replication.replica_set import Group
 
 LOST_ACTORS_MAX = 4096
 

@@ -14,14 +14,11 @@ from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
 from twisted_kvs.commands.keyspace import Lua, Stock
 from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
 from twisted_kvs.core.causality import Dot, Name, covers, join
+from twisted_kvs.core.crdt.contents import kind_of
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
-from twisted_kvs.core.hidden import hidden_versions
-from twisted_kvs.core.listing import find_page, join_upto, read_keys
-from twisted_kvs.core.merging.contents import kind_of
-from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.requests import Hidden
-from twisted_kvs.core.results import (
+from twisted_kvs.core.messages.requests import Hidden
+from twisted_kvs.core.messages.results import (
     Entry,
     Examined,
     FateName,
@@ -29,6 +26,9 @@ from twisted_kvs.core.results import (
     Replied,
     Sibling,
 )
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.queries.listing import find_page, join_upto, read_keys
+from twisted_kvs.core.replica.hidden_siblings import hidden_versions
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import (
     Antichain,
@@ -40,7 +40,7 @@ from twisted_kvs.core.versions import (
     visible,
     winner,
 )
-from twisted_kvs.replication.group import Group
+from twisted_kvs.replication.replica_set import Group
 
 from .request import TOO_BUSY, KeyRequest
 

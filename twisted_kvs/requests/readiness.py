@@ -12,8 +12,8 @@ clients when to retry.
 from __future__ import annotations
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.core.messages import Standing
-from twisted_kvs.replication.group import Group
+from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.replication.replica_set import Group
 
 
 def find_obstacle(members: Members, group: Group, own: Standing) -> str | None:

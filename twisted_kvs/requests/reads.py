@@ -21,15 +21,15 @@ from twisted_kvs.core.errors import (
     TooLarge,
     ValueDamaged,
 )
-from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.gc.retired_actors import has_marker
+from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     Operation,
     RequestOptions,
     Write,
     meets,
 )
-from twisted_kvs.core.results import (
+from twisted_kvs.core.messages.results import (
     Examined,
     Listed,
     Read,
@@ -37,23 +37,23 @@ from twisted_kvs.core.results import (
     Replied,
     Result,
 )
-from twisted_kvs.core.retiring import has_marker
+from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.replication.group import Group
 from twisted_kvs.replication.lost_writes import LostWrites
+from twisted_kvs.replication.replica_set import Group
 from twisted_kvs.replication.standing import OwnStanding
 
 from .catching_up import CatchingUp
 from .causal_fetch import CausalFetch
-from .deciding import Deciding
-from .forwarding import Forwarder
+from .feed.watching import Watches
+from .in_flight import Running
 from .lookups import Lookups
-from .pace import Pace
-from .recency import Recency
+from .page_throttle import Pace
 from .request import KeyRequest
-from .running import Running
-from .shared_gets import SharedGets
-from .watching import Watches
+from .routing.batched_gets import SharedGets
+from .routing.forwarding import Forwarder
+from .routing.to_primary import Deciding
+from .staleness import Recency
 
 _Shown = TypeVar("_Shown", Read, Listed, Examined, Replied)
 

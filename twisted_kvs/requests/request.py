@@ -8,8 +8,13 @@ import msgspec
 
 from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Overloaded, Unanswered
+from twisted_kvs.core.messages.requests import (
+    NO_OPTIONS,
+    Operation,
+    RequestOptions,
+    Write,
+)
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.requests import NO_OPTIONS, Operation, RequestOptions, Write
 
 _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
 TOO_BUSY = "overloaded: this node is too busy to begin the request in time"

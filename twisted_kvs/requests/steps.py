@@ -10,14 +10,14 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.steps import StepPlan
+from twisted_kvs.core.messages.requests import Needs, Operation, RequestOptions, Write
+from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.requests import Needs, Operation, RequestOptions, Write
-from twisted_kvs.core.results import Changed, Rejected, Replied, Result
-from twisted_kvs.replication.deciders import Deciders
+from twisted_kvs.replication.primary import Deciders
 
-from .forwarding import Forwarder
 from .reads import ReadRequests
-from .writes import WriteRequests
+from .routing.forwarding import Forwarder
+from .write.writes import WriteRequests
 
 
 class Way(Struct, frozen=True, gc=False):

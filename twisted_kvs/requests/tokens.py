@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from twisted_kvs.core.feed import for_reader
+from twisted_kvs.core.gc.retired_actors import NOTHING
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, PayloadCodec
-from twisted_kvs.core.replica import Replica
-from twisted_kvs.core.retiring import NOTHING
+from twisted_kvs.core.queries.feed import for_reader
+from twisted_kvs.core.replica.replica import Replica
 
 
 class ClientTokens:

@@ -12,7 +12,7 @@ from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.commands.channel_names import check_name, hears_events
 from twisted_kvs.commands.globs import Matcher, matcher
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
-from twisted_kvs.core.messages import CountSubscribers, SubscriberCounts
+from twisted_kvs.core.messages.peer import CountSubscribers, SubscriberCounts
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.node import Node
 

@@ -15,7 +15,7 @@ from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.commands.replies import Pushed
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.messages import RedisAddress
+from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.core.names import is_name, split_name
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node

@@ -18,11 +18,11 @@ from twisted_kvs.commands.channel_names import event_channels
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.requests import NOW, ExpiryPlace, Following
+from twisted_kvs.core.messages.results import EventName, Followed, KeyEvent
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.requests import NOW, ExpiryPlace, Following
-from twisted_kvs.core.results import EventName, Followed, KeyEvent
 from twisted_kvs.node import Node
-from twisted_kvs.requests.watching import Watch
+from twisted_kvs.requests.feed.watching import Watch
 
 RETRY_S = 0.1
 _FROM_NOW = Following(since=NOW, values=False, events=ExpiryPlace())

@@ -12,7 +12,7 @@ from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.scripts.source import SOURCE_BYTES_MAX, script_hash
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.recent import Recent
+from twisted_kvs.core.lru_cache import Recent
 from twisted_kvs.lua.process import LuaProcess
 
 from .shards import Shards

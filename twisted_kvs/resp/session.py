@@ -21,9 +21,7 @@ from twisted_kvs.commands.replies import Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, VersionVector, including, join, leq
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.outcomes import Frontier
-from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     WRITES_MAX,
     Needs,
@@ -32,12 +30,14 @@ from twisted_kvs.core.requests import (
     Selection,
     Write,
 )
-from twisted_kvs.core.results import Changed, Listed, Rejected, Result
+from twisted_kvs.core.messages.results import Changed, Listed, Rejected, Result
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.node import Node
-from twisted_kvs.requests.gathering import LONG_WAIT_S
 from twisted_kvs.requests.request import ClientLeft, KeyRequest
 from twisted_kvs.requests.steps import Way
+from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
 
 SHARED_BYTES_MAX = 256 * 1024
 """Limit for the arguments of steps that share a request."""

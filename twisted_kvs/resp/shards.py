@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Awaitable
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.messages import CountSubscribers
+from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.node import Node
 from twisted_kvs.slots import WHOLE
 

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.messages import RedisAddress
+from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.core.names import is_ip, is_name, split_name
 
 from .options import Configuration

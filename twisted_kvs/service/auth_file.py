@@ -19,14 +19,14 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.runtime import NO_AUTH_FILE
-from twisted_kvs.core.access_tokens import (
+from twisted_kvs.core.auth.access_tokens import (
     AccessToken,
     AuthSecrets,
     decode_header,
     parse_auth_file,
 )
+from twisted_kvs.core.auth.secret_lines import ESCAPE_ADVICE
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.secret_lines import ESCAPE_ADVICE
 
 from .text_files import read_text
 

@@ -12,8 +12,8 @@ import os
 import re
 from collections.abc import Callable
 
+from twisted_kvs.core.auth.secret_lines import split_lines
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.secret_lines import split_lines
 
 from .env_values import OF_OTHERS, find_path, suggestion
 from .text_files import read_text

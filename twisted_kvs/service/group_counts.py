@@ -26,7 +26,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest, PeerError, PeerUnreachable
-from twisted_kvs.core.messages import Hello, Join, PeerRequest
+from twisted_kvs.core.messages.peer import Hello, Join, PeerRequest
 from twisted_kvs.core.names import split_name
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.peers.addresses import AddressBook, thread_lookup

@@ -42,7 +42,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import KVSError, StoreRefused
 from twisted_kvs.core.release import RELEASE
-from twisted_kvs.core.state import ReplicaState
+from twisted_kvs.core.replica.state import ReplicaState
 
 from .announcing import show_endpoint
 from .options import Configuration

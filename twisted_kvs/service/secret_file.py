@@ -17,14 +17,14 @@ from pathlib import Path
 
 import msgspec
 
-from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.secret_lines import ESCAPE_ADVICE
-from twisted_kvs.core.secrets import (
+from twisted_kvs.core.auth.secret_lines import ESCAPE_ADVICE
+from twisted_kvs.core.auth.secrets import (
     DEFAULT_LINE,
     DEFAULT_SECRET,
     Secrets,
     parse_secret_file,
 )
+from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.slots import COUNTS, Share
 from twisted_kvs.storage.directory import IDENTITY_FILE, Identity
 from twisted_kvs.text import decode

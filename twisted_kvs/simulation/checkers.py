@@ -51,10 +51,10 @@ from twisted_kvs.core.causality import (
     leq,
     meet,
 )
+from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
+from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.payload import Payload, PayloadCodec, before
-from twisted_kvs.core.requests import Operation
-from twisted_kvs.core.retiring import NOBODY, Retired, has_marker
-from twisted_kvs.core.state import Commit
+from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
 from twisted_kvs.web.api import Answer

@@ -15,9 +15,9 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Name, leq
-from twisted_kvs.core.cuts import below
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.gc.retired_actors import has_marker
+from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     Hidden,
     Operation,
@@ -25,7 +25,7 @@ from twisted_kvs.core.requests import (
     Selection,
     Write,
 )
-from twisted_kvs.core.retiring import has_marker
+from twisted_kvs.core.replica.cuts import below
 from twisted_kvs.node import Node
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer

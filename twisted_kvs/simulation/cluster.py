@@ -18,12 +18,12 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Seeds
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
+from twisted_kvs.core.replica.state import Commit, ReplicaState
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.state import Commit, ReplicaState
 from twisted_kvs.groups.layout import first_view
 from twisted_kvs.node import Node
 from twisted_kvs.service.lifecycle import STOP_S, KVSService, Parts

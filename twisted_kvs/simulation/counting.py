@@ -22,7 +22,7 @@ import msgspec
 from twisted.internet.defer import maybeDeferred
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.requests import Operation, Write
+from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.versions import visible
 from twisted_kvs.web.answers import Answers
 

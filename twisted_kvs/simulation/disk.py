@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.state import Commit, CommitResult
+from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.slots import WHOLE, Share
 from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.storage.narrowing import narrow_memory

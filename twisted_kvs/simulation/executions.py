@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from twisted_kvs.commands.replies import unpack_reply
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.versions import Antichain, Version
-from twisted_kvs.requests.minting import Accepted, OpenBatch
+from twisted_kvs.requests.write.batch import Accepted, OpenBatch
 
 from .cluster import Process, SimulatedCluster
 from .invariants import minted

@@ -21,8 +21,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from twisted_kvs.core.causality import Dot, VersionVector, leq
-from twisted_kvs.core.outcomes import Frontier
-from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.replica.outcomes import Frontier
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain, Version
 
 from .oracle import Oracle, Write, after, covered, joined, reaped

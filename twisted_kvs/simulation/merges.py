@@ -19,7 +19,7 @@ from twisted_kvs.core.causality import (
     actor_name,
     both_actors,
 )
-from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, visible
 

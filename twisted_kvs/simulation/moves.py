@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from twisted.python.failure import Failure
 
+from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import NotServing
-from twisted_kvs.core.view import View
 
 from .checkers import ANSWER_S
 from .clients import Clients

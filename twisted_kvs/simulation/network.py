@@ -19,15 +19,15 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import Clock
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.codec import Codec
 from twisted_kvs.core.errors import (
     BadPeerMessage,
     PeerRefused,
     PeerTimedOut,
     PeerUnreachable,
 )
-from twisted_kvs.core.forwards import Forward, ForwardGets
-from twisted_kvs.core.messages import PeerAnswer, PeerRequest, Refused
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.forwards import Forward, ForwardGets
+from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest, Refused
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.peers.api import Reply

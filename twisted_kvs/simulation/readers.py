@@ -24,9 +24,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import EMPTY
-from twisted_kvs.core.feed import Feed, FeedPage, for_reader, from_reader
-from twisted_kvs.core.listing import PAGE_BYTES_MAX
 from twisted_kvs.core.payload import Checkpoint
+from twisted_kvs.core.queries.feed import Feed, FeedPage, for_reader, from_reader
+from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 

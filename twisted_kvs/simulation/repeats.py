@@ -17,8 +17,8 @@ from typing import NamedTuple
 import msgspec
 
 from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, meet
-from twisted_kvs.core.executed import CLIENTS_S, FORWARDED_S
-from twisted_kvs.core.requests import Write
+from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.replica.executed import CLIENTS_S, FORWARDED_S
 from twisted_kvs.core.versions import Version
 
 from .cluster import Process

@@ -12,9 +12,9 @@ from typing import TypeAlias
 import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, actor_name, leq, meet
+from twisted_kvs.core.messages.requests import Operation, RequestOptions
+from twisted_kvs.core.messages.requests import Write as RequestedWrite
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
-from twisted_kvs.core.requests import Operation, RequestOptions
-from twisted_kvs.core.requests import Write as RequestedWrite
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.node import Node
 from twisted_kvs.web.api import Answer

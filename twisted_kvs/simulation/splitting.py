@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.retiring import NOTHING
+from twisted_kvs.core.gc.retired_actors import NOTHING
 
 from .clients import Clients
 from .cluster import Process

@@ -19,9 +19,9 @@ from functools import reduce
 from operator import is_
 
 from twisted_kvs.core.causality import Dot, Name, VersionVector, leq, meet
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.cluster.view import View
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.view import View
 
 from .cluster import Process
 from .excuses import Cause

@@ -12,9 +12,9 @@ from __future__ import annotations
 import functools
 
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
-from twisted_kvs.core.cuts import below
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.protocol import PROTOCOL_MIN
+from twisted_kvs.core.replica.cuts import below
 
 from .clients import Clients
 from .oracle import joined

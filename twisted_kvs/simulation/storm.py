@@ -20,7 +20,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.errors import Overloaded, Removed
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import BadRequest, DiskFull, Overloaded, Removed
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.view import View
 from twisted_kvs.node import Node
 from twisted_kvs.requests.view import Regrouped
 

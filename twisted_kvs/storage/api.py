@@ -29,9 +29,9 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import DOT_COUNTER_MAX, VersionVector
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.fence import LiveDots
-from twisted_kvs.core.reader import VersionReader
-from twisted_kvs.core.state import Commit, CommitResult, Pasts, ReplicaState
+from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.replica.reader import VersionReader
+from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.versions import Version
 
 Cursor = NewType("Cursor", int)

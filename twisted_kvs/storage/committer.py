@@ -18,9 +18,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import DiskFull, Overloaded, StoreLocked
-from twisted_kvs.core.replica import Replica
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import CommitMetrics
 

@@ -27,9 +27,9 @@ from pathlib import Path
 
 import msgspec
 
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import StoreRefused
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 
 from .api import STORE_FORMAT
 from .faults import FULL

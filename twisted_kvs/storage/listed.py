@@ -17,7 +17,7 @@ from itertools import accumulate, pairwise
 import msgspec
 
 from twisted_kvs.core.causality import VersionVector
-from twisted_kvs.core.fence import Fence, LiveDots
+from twisted_kvs.core.gc.fence import Fence, LiveDots
 
 from .rows import ActorNumbers
 

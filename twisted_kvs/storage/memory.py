@@ -20,10 +20,10 @@ from sortedcontainers import SortedDict
 from twisted.internet.defer import Deferred, fail, succeed
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
-from twisted_kvs.core.fence import LiveDots
-from twisted_kvs.core.reader import Change
-from twisted_kvs.core.stages import ValidateStage
-from twisted_kvs.core.state import Commit, CommitResult, Pasts, ReplicaState
+from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.replica.reader import Change
+from twisted_kvs.core.replica.stage_changes import ValidateStage
+from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, maximal, version_hash
 

@@ -14,8 +14,8 @@ from itertools import islice
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
-from twisted_kvs.core.compaction import loses_by_range
-from twisted_kvs.core.state import Pasts, ReplicaState
+from twisted_kvs.core.gc.compaction import loses_by_range
+from twisted_kvs.core.replica.state import Pasts, ReplicaState
 from twisted_kvs.core.versions import Version
 
 from .api import STORED_COUNTER_MAX, Cursor

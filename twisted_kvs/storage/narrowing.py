@@ -22,8 +22,8 @@ from pathlib import Path
 import msgspec
 
 from twisted_kvs.core.errors import StoreRefused
-from twisted_kvs.core.fence import Fence
-from twisted_kvs.core.state import ReplicaState
+from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 
 from .faults import explain

@@ -26,11 +26,16 @@ from pathlib import Path
 import msgspec
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.view import (
+    NO_MEMBERSHIP,
+    Member,
+    ReplicaCount,
+    ViewRecord,
+)
 from twisted_kvs.core.errors import StoreRefused
-from twisted_kvs.core.fence import Fence
-from twisted_kvs.core.state import ReplicaState
+from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
-from twisted_kvs.core.view import NO_MEMBERSHIP, Member, ReplicaCount, ViewRecord
 from twisted_kvs.core.wire import WireVector
 
 from .api import STORE_FORMAT

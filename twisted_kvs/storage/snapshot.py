@@ -14,8 +14,8 @@ import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.fence import LiveDots
-from twisted_kvs.core.state import CommitResult, ReplicaState
+from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.replica.state import CommitResult, ReplicaState
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, key_hash
 

@@ -32,8 +32,8 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Dot, Name, VersionVector
 from twisted_kvs.core.errors import DiskFull, StoreRefused
-from twisted_kvs.core.reader import Change
-from twisted_kvs.core.state import Commit, CommitResult, Pasts, ReplicaState
+from twisted_kvs.core.replica.reader import Change
+from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, maximal
 

@@ -14,8 +14,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import Dot, covers
-from twisted_kvs.core.fence import Fence
-from twisted_kvs.core.state import CommitResult
+from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.replica.state import CommitResult
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,8 +7,8 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 
 from twisted_kvs.core.causality import VersionVector
-from twisted_kvs.core.compaction import RANGE_VALUE_BYTES_MAX
-from twisted_kvs.core.state import Pasts
+from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
+from twisted_kvs.core.replica.state import Pasts
 from twisted_kvs.core.values import MERGING
 
 from .api import STORED_COUNTER_MAX, Cursor

@@ -23,9 +23,9 @@ from typing import TypeAlias, TypeVar
 import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
-from twisted_kvs.core.fence import Fence
-from twisted_kvs.core.stages import StagePart, ValidateStage
-from twisted_kvs.core.state import Burials, Commit, ReplicaState
+from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
+from twisted_kvs.core.replica.state import Burials, Commit, ReplicaState
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, version_hash
 

@@ -23,8 +23,7 @@ from twisted_kvs.core.errors import (
     NotFound,
     Unauthorized,
 )
-from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     Following,
     Operation,
@@ -32,7 +31,7 @@ from twisted_kvs.core.requests import (
     Write,
     meets,
 )
-from twisted_kvs.core.results import (
+from twisted_kvs.core.messages.results import (
     Changed,
     Examined,
     Followed,
@@ -42,6 +41,7 @@ from twisted_kvs.core.results import (
     Replied,
     Result,
 )
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.values import from_stored, media_type_of, unpack
 from twisted_kvs.core.versions import etag_of_name
 from twisted_kvs.node import Node

@@ -9,10 +9,10 @@ from typing import Annotated
 import msgspec
 
 from twisted_kvs.core.causality import COUNTER_MAX
+from twisted_kvs.core.crdt.contents import content_of
+from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
-from twisted_kvs.core.merging.contents import content_of
-from twisted_kvs.core.merging.draft import ITEMS_MAX
-from twisted_kvs.core.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
+from twisted_kvs.core.messages.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX, merges
 
 from . import parsing

@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot
-from twisted_kvs.core.results import Entry, Examined, FateName, Listed
+from twisted_kvs.core.messages.results import Entry, Examined, FateName, Listed
 from twisted_kvs.core.values import unpack
 
 from .kinds import KindName, show

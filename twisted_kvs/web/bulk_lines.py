@@ -17,7 +17,7 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, UnsupportedBody
-from twisted_kvs.core.requests import HIDDEN_MAX, Hidden, Write
+from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from . import parsing

@@ -18,11 +18,11 @@ from twisted_kvs.commands.refusals import REASONS
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, unpack_reply
 from twisted_kvs.commands.steps import StepPlan, plan
 from twisted_kvs.commands.table import KEY_COMMANDS, UNNAMED
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.databases import database_and_name, is_marked
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from twisted_kvs.core.keys import check_key, check_not_reserved
-from twisted_kvs.core.requests import WRITES_MAX, Needs, Write
+from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Write
 from twisted_kvs.core.values import is_readable
 
 from .batches import parse_expected

@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     ANY_VALUE,
     NO_OPTIONS,
     TTL_S_MAX,

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from twisted_kvs.core.databases import is_marked, ranges_of
+from twisted_kvs.core.messages.requests import RequestOptions
+from twisted_kvs.core.messages.results import Listed, Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.requests import RequestOptions
-from twisted_kvs.core.results import Listed, Result
 
 from .names import cursor_of
 

@@ -8,9 +8,9 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from twisted_kvs.core.results import Followed
+from twisted_kvs.core.messages.results import Followed
+from twisted_kvs.requests.feed.watching import Watch
 from twisted_kvs.requests.tokens import ClientTokens
-from twisted_kvs.requests.watching import Watch
 
 from .api import Stream
 from .bodies import CheckpointLine, ResetLine, line_of, to_json

@@ -13,10 +13,9 @@ from typing import Literal, NamedTuple, TypeAlias, cast
 
 import msgspec
 
-from twisted_kvs.core.errors import BadRequest, TooLarge
-from twisted_kvs.core.merging import numbers
-from twisted_kvs.core.merging.cells import TAG_BYTES
-from twisted_kvs.core.merging.contents import (
+from twisted_kvs.core.crdt import numbers
+from twisted_kvs.core.crdt.cells import TAG_BYTES
+from twisted_kvs.core.crdt.contents import (
     ONLY,
     Content,
     Items,
@@ -24,7 +23,8 @@ from twisted_kvs.core.merging.contents import (
     content_of,
     pack_content,
 )
-from twisted_kvs.core.merging.draft import BYTES_MAX, ITEMS_MAX
+from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
+from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX, is_readable, merges
 
 KindName: TypeAlias = Literal[

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 from twisted_kvs.core.causality import Actor, Dot
 from twisted_kvs.core.errors import BadRequest, KVSError
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     DELIMITERS_MAX,
     KEYS_MAX,
     LISTED_MAX,

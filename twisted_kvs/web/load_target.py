@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple, Protocol
 
 from twisted_kvs.core.causality import actor_name
-from twisted_kvs.core.payload import Payload, join_payloads
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     NOTHING_TO_DELETE,
     Hidden,
     Operation,
     RequestOptions,
     Write,
 )
-from twisted_kvs.core.results import Changed, Listed, Rejected
+from twisted_kvs.core.messages.results import Changed, Listed, Rejected
+from twisted_kvs.core.payload import Payload, join_payloads
 from twisted_kvs.node import Node
 
 

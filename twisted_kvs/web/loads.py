@@ -24,7 +24,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.errors import (
     ConditionFailed,
     InternalError,
@@ -32,8 +33,7 @@ from twisted_kvs.core.errors import (
     Overloaded,
     TooLarge,
 )
-from twisted_kvs.core.merging.draft import ITEMS_MAX
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
     WRITES_MAX,
     Hidden,

@@ -23,7 +23,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
-from twisted_kvs.core.messages import Standing
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Histogram, Traffic
 from twisted_kvs.node import Node

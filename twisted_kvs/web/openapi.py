@@ -19,7 +19,7 @@ from twisted_kvs.core import errors
 from twisted_kvs.core.databases import DATABASES, NAME_BYTES_MAX
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys import KEY_CODE_POINTS_MAX
-from twisted_kvs.core.requests import (
+from twisted_kvs.core.messages.requests import (
     DELIMITERS_MAX,
     KEYS_MAX,
     LISTED_MAX,

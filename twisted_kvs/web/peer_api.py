@@ -19,7 +19,7 @@ from twisted_kvs.core.errors import (
     NotFound,
     Overloaded,
 )
-from twisted_kvs.core.messages import PeerAnswer
+from twisted_kvs.core.messages.peer import PeerAnswer
 from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
 from twisted_kvs.node import Node
 from twisted_kvs.peers.envelope import Envelope, peer_path

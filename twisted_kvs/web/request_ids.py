@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.protocol import TOKEN_IDS_PROTOCOL
 from twisted_kvs.node import Node
 

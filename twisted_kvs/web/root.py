@@ -20,13 +20,13 @@ from .bodies import to_json
 from .client_api import ClientApi
 from .health_api import HealthApi
 from .metrics_api import MetricsApi, NodeCollector
+from .other_groups import Siblings, TokenParts
 from .parsing import parse_group
 from .peer_api import PeerApi
 from .port.client_gate import ClientGate
 from .port.request import HttpRequest
 from .port.site import Site
 from .routes import Operators, Routes
-from .siblings import Siblings, TokenParts
 from .status_api import describe, describe_groups
 
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 
 from tests.process.surviving import check_whole
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.versions import winner
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.storage.sqlite import SqliteStorage, check_directory

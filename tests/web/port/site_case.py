@@ -13,7 +13,7 @@ from zope.interface import implementer
 
 from tests.memory_network import MemoryNetwork, MemoryTransport
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.codec import Codec
+from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Kind

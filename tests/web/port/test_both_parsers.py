@@ -16,8 +16,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.peers.peer_case import ANSWER, ASK, KEY
 from tests.web.fakes import TAG, FakeOperations, match_of
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.codec import Codec
-from twisted_kvs.core.messages import PeerAnswer, PeerRequest
+from twisted_kvs.core.messages.codec import Codec
+from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState

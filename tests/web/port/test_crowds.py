@@ -8,7 +8,7 @@ from dataclasses import replace
 from twisted.internet.task import Clock
 
 from twisted_kvs.limits import admission
-from twisted_kvs.limits.seats import SURPLUS_MAX
+from twisted_kvs.limits.connection_limit import SURPLUS_MAX
 from twisted_kvs.web.port.connection import SURPLUS_S
 from twisted_kvs.web.port.readers import HEAD_BYTES_MAX
 from twisted_kvs.web.port.request import Right

@@ -20,12 +20,12 @@ from tests.web.port.site_case import (
     ServerCase,
     put,
 )
-from twisted_kvs.core.messages import Refused
+from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
+from twisted_kvs.limits.connection_limit import Seats
 from twisted_kvs.limits.outbox import BYTES_PER_S_MIN, CLOSE_S
-from twisted_kvs.limits.seats import Seats
 from twisted_kvs.peers.envelope import PEER_HEADER, Signer, peer_path
 from twisted_kvs.web.port.connection import (
     IDLE_S,

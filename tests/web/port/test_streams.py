@@ -12,7 +12,7 @@ from twisted.logger import globalLogPublisher
 
 from tests.memory_network import MemoryTransport
 from tests.pages import MARK_OR_BLOCK, PROJECT
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Unanswered, Unauthorized
 from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
 from twisted_kvs.limits.outbox import CLOSE_S

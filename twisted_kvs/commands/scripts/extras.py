@@ -10,7 +10,7 @@ from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
 from twisted_kvs.core.databases import beginnings, database_and_name
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.requests import Needs
+from twisted_kvs.core.messages.requests import Needs
 
 MATCHING_MAX = 20_000_000
 """Limit for the bytes of the keys times those of their pattern: about 10 ms."""

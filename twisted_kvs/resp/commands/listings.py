@@ -12,6 +12,7 @@ from twisted.internet.task import deferLater
 from twisted_kvs.commands.args import SYNTAX, Args, Quota, cursor_of, integer
 from twisted_kvs.commands.globs import Matcher, fixed_bytes, matcher
 from twisted_kvs.commands.replies import OK, Encoded, RedisError, Reply
+from twisted_kvs.core.crdt.contents import kind_of
 from twisted_kvs.core.databases import (
     DATABASES,
     beginnings,
@@ -19,11 +20,10 @@ from twisted_kvs.core.databases import (
     is_marked,
 )
 from twisted_kvs.core.errors import Forbidden, Unanswered
-from twisted_kvs.core.merging.contents import kind_of
-from twisted_kvs.core.requests import LISTED_MAX, Needs, Selection
-from twisted_kvs.core.results import Entry
+from twisted_kvs.core.messages.requests import LISTED_MAX, Needs, Selection
+from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.parts import run_in_parts
+from twisted_kvs.resp.large_commands import run_in_parts
 from twisted_kvs.resp.wire import encode
 
 LISTED_KEYS_MAX = 1_000_000

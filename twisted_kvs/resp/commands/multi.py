@@ -16,7 +16,7 @@ from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
 from twisted_kvs.resp.wire import encode, encode_error
 
-from .publishing import check_message, publish
+from .publish import check_message, publish
 
 QUEUED_MAX, QUEUED_WORDS_MAX = 10_000, 50_000
 """Limits for the commands between MULTI and EXEC, and for their arguments."""

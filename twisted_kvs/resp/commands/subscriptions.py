@@ -12,7 +12,7 @@ from twisted_kvs.commands.replies import (
     Reply,
     Several,
 )
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.resp.channels import CHANNELS_MAX
 from twisted_kvs.resp.client import RedisClient
 

@@ -16,7 +16,7 @@ from . import (
     connection,
     listings,
     multi,
-    publishing,
+    publish,
     report,
     scripts,
     sentinel,
@@ -52,8 +52,8 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command(
         "punsubscribe", -1, partial(unsubscribe, pattern=True), runs=Runs.SUBSCRIBED
     ),
-    Command("publish", 3, publishing.publish),
-    Command("pubsub", -2, publishing.pubsub),
+    Command("publish", 3, publish.publish),
+    Command("pubsub", -2, publish.pubsub),
     Command("script", -2, scripts.script),
     Command("time", 1, server.time),
     Command("info", -1, report.info),

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Forbidden, Unauthorized
-from twisted_kvs.core.requests import Write
+from twisted_kvs.core.messages.requests import Write
 
 from .request import HttpRequest, Right
 

@@ -31,8 +31,8 @@ from twisted_kvs.core.errors import (
     RequestTimedOut,
 )
 from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
+from twisted_kvs.limits.connection_limit import Activity
 from twisted_kvs.limits.outbox import BYTES_PER_S_MIN, CLOSE_S, Outbox
-from twisted_kvs.limits.seats import Activity
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.tls import HANDSHAKE
 from twisted_kvs.web.answers import UNAVAILABLE

@@ -10,8 +10,8 @@ from twisted.web.http import datetimeToString
 
 from twisted_kvs.core.errors import BadPeerMessage, TooLarge
 from twisted_kvs.limits.admission import PortState
+from twisted_kvs.limits.connection_limit import Seated
 from twisted_kvs.limits.port import Port
-from twisted_kvs.limits.seats import Seated
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.envelope import PEER_HEADER
 from twisted_kvs.peers.gate import PeerGate

@@ -15,7 +15,7 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.web.http_headers import Headers
 
-from twisted_kvs.core.access_tokens import AccessToken
+from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.limits.admission import Lane
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import Envelope

@@ -1,0 +1,1 @@
+"""What commands for operators use: status table, placement, files of a cluster."""

@@ -1,0 +1,438 @@
+"""
+The files of a secured cluster, which ``kvs init`` writes.
+
+Invariants:
+
+* A file is only ever created.  So a second call completes an interrupted one, and a
+  file that the operator has deleted is made anew.  Only ``update_copies`` replaces
+  files.
+* Once ``cluster.json`` exists, no new secret or CA is made: a node with these could not
+  talk to the others.
+* Nothing is written before all files are made, so bad input leaves nothing behind.
+* The directory of a node has all that it needs, and neither the CA's key nor a token.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+import shlex
+import socket
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from itertools import count
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+from twisted_kvs.core.auth.access_tokens import (
+    RIGHTS,
+    AccessToken,
+    decode_token,
+    encode_token,
+    parse_auth_file,
+)
+from twisted_kvs.core.auth.secret_lines import secret_lines
+from twisted_kvs.core.auth.secrets import parse_secret_file
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import BadConfiguration, KVSError, Unauthorized
+from twisted_kvs.core.names import PORT_MAX, is_loopback, parse_name, split_name
+from twisted_kvs.groups.layout import check_names
+from twisted_kvs.service.addresses import REDIS_PORT
+from twisted_kvs.service.env_file import read_env_file
+from twisted_kvs.service.env_values import unquoted
+from twisted_kvs.service.options import directory_name
+from twisted_kvs.slots import COUNTS, Share
+from twisted_kvs.text import decode
+
+from .certificate_authority import (
+    NODE_LIFE,
+    Authority,
+    Key,
+    load_key,
+    make_ca,
+    make_key,
+)
+
+PLAN, CLIENT_ENV, NODE_ENV = "cluster.json", "client.env", "node.env"
+SECRET, AUTH, GITIGNORE = "secret", "auth", ".gitignore"
+CA_CERT, CA_KEY, NODE_CERT, NODE_KEY = "ca.crt", "ca.key", "node.crt", "node.key"
+PRIVATE = frozenset({SECRET, AUTH, CA_KEY, NODE_KEY, CLIENT_ENV})
+COPIED = SECRET, AUTH, CA_CERT
+"""The directory of each node has a copy of these."""
+OPERATOR = "# operator"
+"""The comment in the auth file above the secret that signs the token of client.env."""
+LOCAL_HOSTS = "localhost", "127.0.0.1"
+"""In each certificate, for clients on the node's own machine."""
+
+
+class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The content of ``cluster.json``: what later calls take from the first one."""
+
+    view: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1)]
+    """The nodes that found the cluster; all others join it."""
+    replicas: Annotated[int, msgspec.Meta(ge=1)] = 3
+    redis_port: Annotated[int, msgspec.Meta(ge=0, le=PORT_MAX)] = REDIS_PORT
+    """0: none."""
+    names: tuple[str, ...] = ()
+    """Hosts that each certificate has besides that of its node."""
+    groups: int = 1
+
+    def http_ports(self, node: Name) -> range:
+        """Return the port in a node's name, and those of its groups."""
+        _, port = split_name(node)
+        return range(port, port + 1 + Share(self.groups - 1, self.groups).port_offset)
+
+    def redis_ports(self, first: int) -> range:
+        """Return the Redis ports of a node, given its setting or 0."""
+        return range(first, first + self.groups if first else 0)
+
+
+class ClusterFiles:
+    """One directory: ``add`` makes the files that are missing, ``write`` saves them."""
+
+    def __init__(self, directory: Path, now: datetime) -> None:
+        self._directory = directory
+        self._now = now
+        self._new: dict[Path, bytes] = {}
+        self._replaced: set[Path] = set()
+
+    def read_plan(self) -> ClusterPlan | None:
+        """
+        Return the plan of the first call; None if this is the first.
+
+        :raises BadConfiguration: if it is invalid or was deleted.
+        """
+        path = self._directory / PLAN
+        if not path.exists():
+            if self._read_nodes():
+                # Else the next node would found a second cluster with the same secret.
+                self._read(path)
+            return None
+        with _blaming(path):
+            text = decode(path.read_bytes())
+            plan = msgspec.json.decode(text, type=ClusterPlan)
+            if plan.groups not in COUNTS:
+                raise BadConfiguration(
+                    f"got {plan.groups} groups, expected one of {COUNTS}"
+                )
+            view = tuple(map(parse_name, plan.view))
+            names = tuple(map(parse_host, plan.names))
+        return msgspec.structs.replace(plan, view=view, names=names)
+
+    def add(self, plan: ClusterPlan, nodes: Sequence[Name]) -> None:
+        """
+        Make what the cluster and these nodes lack.
+
+        :raises BadConfiguration: if a file that is needed is missing or invalid.
+        """
+        top, redis_ports = self._directory, self._read_nodes()
+        members = list(dict.fromkeys([*plan.view, *redis_ports]))
+        _check_reachable([*members, *nodes])
+        if plan.groups > 1:
+            check_names([*members, *nodes], plan.groups)
+        # For a restore, the operator has made it, and put the old files into it.
+        if not top.exists() or {*os.listdir(top)} <= {*COPIED, CA_KEY}:
+            self._new[top / GITIGNORE] = b"*\n"
+        if not (top / PLAN).exists():
+            self._make(top / SECRET, _make_secret)
+            self._make(top / AUTH, _make_auth)
+            if not (top / CA_CERT).exists():
+                self._make(top / CA_KEY, make_key)
+                self._new[top / CA_CERT] = make_ca(self._key(top / CA_KEY), self._now)
+            encoded = msgspec.json.format(msgspec.json.encode(plan))
+            self._new[top / PLAN] = encoded + b"\n"
+        # A first node may still run although its directory is deleted.
+        reserved = dict(redis_ports)
+        for node in dict.fromkeys([*plan.view, *nodes]):
+            if node not in reserved:
+                port = _choose_redis_port(plan, node, reserved, [*members, *nodes])
+                reserved[node] = port
+        for node in nodes:
+            self._add_files_of(node, plan)
+            if node not in redis_ports:
+                redis_ports[node] = port = reserved[node]
+                self._new[self.path_of(node)] = _settings(plan, node, port, members)
+        self._make(top / CLIENT_ENV, lambda: self._client_settings(list(redis_ports)))
+
+    def outdated_copies(self) -> list[Path]:
+        """Return the copies that differ from their originals, of all nodes."""
+        return [
+            copy
+            for node in self._read_nodes()
+            for name in COPIED
+            if (copy := self.path_of(node).with_name(name)).exists()
+            and (self._directory / name).exists()
+            and copy.read_bytes() != self._read(self._directory / name)
+        ]
+
+    def update_copies(self) -> None:
+        """
+        Let ``write`` replace the outdated copies.
+
+        :raises BadConfiguration: if an original is invalid.
+        """
+        for copy in self.outdated_copies():
+            self._new[copy] = self._original(copy.name)
+            self._replaced.add(copy)
+
+    def has_revoked_token(self) -> bool:
+        """Whether no line of the auth file has signed the token in ``client.env``."""
+        # The operator may have made another script of it, or keep ``auth`` elsewhere.
+        with suppress(BadConfiguration, KeyError):
+            token = read_env_file(str(self._directory / CLIENT_ENV))["KVS_TOKEN"]
+            signing = parse_auth_file(decode(self._original(AUTH))).secrets
+            try:
+                decode_token(unquoted(token).encode(), signing)
+            except Unauthorized:
+                return "$" not in token
+        return False
+
+    def path_of(self, node: Name) -> Path:
+        """Return the path of a node's settings."""
+        return self._directory / directory_name(node) / NODE_ENV
+
+    def describe_ports(self, plan: ClusterPlan, nodes: Sequence[Name]) -> Iterator[str]:
+        """Say which ports a firewall must open for each node, after ``write``."""
+        first_ports = self._read_nodes()
+        for node in nodes:
+            http, redis = plan.http_ports(node), plan.redis_ports(first_ports[node])
+            line = f"{node}: {http[0]} to {http[-1]} for nodes and HTTP clients"
+            yield line + (
+                f", {redis[0]} to {redis[-1]} for Redis clients" if redis else ""
+            )
+
+    def write(self) -> list[Path]:
+        """Create the files, and return them."""
+        self._directory.mkdir(0o700, parents=True, exist_ok=True)
+        if self._directory / GITIGNORE in self._new:
+            # It may be a volume of another user.
+            with suppress(PermissionError):
+                self._directory.chmod(0o700)
+                for path in self._directory.iterdir():
+                    if path.name in PRIVATE and not path.is_symlink():
+                        path.chmod(0o600)
+        for path, content in self._new.items():
+            path.parent.mkdir(0o755, exist_ok=True)
+            mode = 0o600 if path.name in PRIVATE else 0o644
+            if path in self._replaced:
+                # A node may be reading it.
+                draft = path.with_name(f"{path.name}.new")
+                draft.unlink(missing_ok=True)
+                _create(draft, content, mode)
+                draft.replace(path)
+            else:
+                _create(path, content, mode)
+        return list(self._new)
+
+    def _read_nodes(self) -> dict[Name, int]:
+        """Return the nodes that have settings here, with their Redis ports or 0."""
+        found = {}
+        for path in sorted(self._directory.glob(f"*/{NODE_ENV}")):
+            settings = read_env_file(str(path))
+            with _blaming(path):
+                node = parse_name(unquoted(settings.get("IPPORT", "")))
+            port = unquoted(settings.get("KVS_REDIS_LISTEN", "")).rpartition(":")[2]
+            # Not a copy that the operator has made.
+            if path == self.path_of(node):
+                found[node] = int(port) if port.isdecimal() else 0
+        return found
+
+    def _add_files_of(self, node: Name, plan: ClusterPlan) -> None:
+        top, own = self._directory, self.path_of(node).parent
+        for name in COPIED:
+            if not (own / name).exists():
+                self._new[own / name] = self._original(name)
+        if (own / NODE_CERT).exists():
+            if not (own / NODE_KEY).exists():
+                raise BadConfiguration(
+                    f"{own / NODE_KEY} is missing; to get a new one, delete {NODE_CERT}"
+                )
+            return
+        certificates, key = self._read(top / CA_CERT), self._key(top / CA_KEY)
+        with _blaming(top / CA_CERT):
+            authority = Authority(certificates, key, self._now)
+        self._make(own / NODE_KEY, make_key)
+        hosts = split_name(node)[0], *plan.names, *LOCAL_HOSTS
+        self._new[own / NODE_CERT] = authority.certify(self._key(own / NODE_KEY), hosts)
+
+    def _original(self, name: str) -> bytes:
+        """:raises BadConfiguration: if a node could not start with a copy of it."""
+        path = self._directory / name
+        content = self._read(path)
+        if not content.strip():
+            raise BadConfiguration(f"{path} is empty; put it back")
+        parse = {SECRET: parse_secret_file, AUTH: parse_auth_file}.get(name, str)
+        with _blaming(path):
+            parse(decode(content))
+        return content
+
+    def _client_settings(self, nodes: Sequence[Name]) -> bytes:
+        text = decode(self._original(AUTH))
+        signing = parse_auth_file(text).by_line
+        if not signing:
+            raise BadConfiguration(
+                f"{self._directory / AUTH} has only comments, expected a secret to "
+                "sign a token"
+            )
+        line = _operator_line(text, list(signing))
+        expires_s = int((self._now + NODE_LIFE).timestamp())
+        token = AccessToken("operator", frozenset(RIGHTS), "", expires_s)
+        settings = {
+            "KVS_NODE": ",".join(nodes),
+            "KVS_CA": str(self._directory.absolute() / CA_CERT),
+            "KVS_TOKEN": encode_token(token, signing[line]),
+        }
+        lines = [
+            f"export {name}={shlex.quote(text)}" for name, text in settings.items()
+        ]
+        head = "# For the shell of an operator: the token has all rights."
+        return os.fsencode("\n".join([head, *lines, ""]))
+
+    def _make(self, path: Path, make: Callable[[], bytes]) -> None:
+        if not path.exists():
+            self._new[path] = make()
+
+    def _read(self, path: Path) -> bytes:
+        try:
+            return self._new.get(path) or path.read_bytes()
+        except FileNotFoundError:
+            raise BadConfiguration(
+                f"{path} is missing; put it back, or use a new --dir for a new cluster"
+            ) from None
+
+    def _key(self, path: Path) -> Key:
+        content = self._read(path)
+        with _blaming(path):
+            return load_key(content)
+
+
+def parse_host(text: str) -> str:
+    """
+    Return a host name or an IP address as a certificate has it.
+
+    :raises BadConfiguration: if it is neither.
+    """
+    host = text.strip("[]")
+    try:
+        return split_name(parse_name(f"[{host}]:1" if ":" in host else f"{host}:1"))[0]
+    except KVSError:
+        raise BadConfiguration(
+            f"got {text[:100]!r}, expected a host name or an IP address, without a port"
+        ) from None
+
+
+@contextmanager
+def _blaming(path: Path) -> Iterator[None]:
+    """Name the file in an error about its content."""
+    try:
+        yield
+    except (KVSError, msgspec.MsgspecError, UnicodeError) as error:
+        raise BadConfiguration(f"{path}: {error}") from None
+
+
+def _make_secret() -> bytes:
+    return f"{secrets.token_hex(32)}\n".encode()
+
+
+def _make_auth() -> bytes:
+    """``kvs token`` signs with the first secret, so that one can be revoked alone."""
+    return b"# applications\n%b%b\n%b" % (
+        _make_secret(),
+        OPERATOR.encode(),
+        _make_secret(),
+    )
+
+
+def _operator_line(auth: str, signing: Sequence[int]) -> int:
+    """Return the first line that signs below the comment ``OPERATOR``, or of all."""
+    lines = [line.text.lower() for line in secret_lines(auth)]
+    heading = lines.index(OPERATOR) + 1 if OPERATOR in lines else 0
+    return next((line for line in signing if line > heading), signing[0])
+
+
+def _create(path: Path, content: bytes, mode: int) -> None:
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    try:
+        with open(descriptor, "wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(descriptor)
+    except BaseException:
+        # The next call would keep a part of a file.
+        path.unlink()
+        raise
+
+
+def _check_reachable(nodes: Sequence[Name]) -> None:
+    by_kind = {is_loopback(node): node for node in nodes}
+    if len(by_kind) > 1:
+        raise BadConfiguration(
+            f"{by_kind[False]} cannot reach {by_kind[True]} from another machine; "
+            "expected loopback addresses for all nodes or for none"
+        )
+
+
+def _choose_redis_port(
+    plan: ClusterPlan, node: Name, chosen: dict[Name, int], nodes: Sequence[Name]
+) -> int:
+    """Return the port of the plan, or the next one that has room for all groups."""
+    if not plan.redis_port:
+        return 0
+    host, _ = split_name(node)
+    taken = {
+        port
+        for other in nodes
+        if split_name(other)[0] == host
+        or {split_name(other)[0], host} <= {*LOCAL_HOSTS}
+        for port in (*plan.http_ports(other), *plan.redis_ports(chosen.get(other, 0)))
+    }
+    # It runs on this machine, perhaps beside a node that it replaces.
+    is_added_here = is_loopback(node) and node not in plan.view
+    port = next(
+        n
+        for n in count(plan.redis_port)
+        if taken.isdisjoint(ports := plan.redis_ports(n))
+        and not (is_added_here and any(_is_in_use(host, one) for one in ports))
+    )
+    if plan.redis_ports(port)[-1] > PORT_MAX:
+        raise BadConfiguration(
+            f"no Redis port is left for {node}, expected a lower one"
+        )
+    return port
+
+
+def _is_in_use(host: str, port: int) -> bool:
+    """Whether a program on this machine listens there."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        socket.create_server((host, port), family=family).close()
+    except (OSError, OverflowError) as error:
+        return getattr(error, "errno", None) == errno.EADDRINUSE
+    return False
+
+
+def _settings(
+    plan: ClusterPlan, node: Name, redis_port: int, members: Sequence[Name]
+) -> bytes:
+    """Return a node's file.  Docker would keep quotes, and no value needs them."""
+    membership = [f"K={plan.replicas}", f"VIEW={','.join(plan.view)}"]
+    if node not in plan.view:
+        membership = [f"KVS_JOIN={','.join(members)}"]
+    lines = [
+        "# For kvs serve --env-file, systemd's EnvironmentFile and docker --env-file.",
+        "# With the latter two, the working directory must be that of this file.",
+        f"IPPORT={node}",
+        *membership,
+        *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
+        *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
+        f"KVS_SECRET_FILE={SECRET}",
+        f"KVS_AUTH_FILE={AUTH}",
+        f"KVS_TLS_CERT={NODE_CERT}",
+        f"KVS_TLS_KEY={NODE_KEY}",
+        f"KVS_TLS_CA={CA_CERT}",
+    ]
+    return "\n".join([*lines, ""]).encode()

@@ -1,0 +1,298 @@
+"""How ``kvs status`` shows what a node says of itself; pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeVar
+
+import msgspec
+
+from twisted_kvs.client import Value
+from twisted_kvs.core.causality import Actor, both_actors
+from twisted_kvs.core.errors import KVSError
+
+from .placement import loads
+
+_T = TypeVar("_T")
+_COLUMNS = (
+    *("NODE", "NAME", "RELEASE", "ROLE", "STANDING"),
+    *("HEARD", "CLOCK", "LAG", "BEHIND"),
+)
+_GROUP_COLUMNS = ("GROUP", "ROLE", "VERSIONS", "SIZE", "LAG", "REPLICAS AT NODES")
+_AUTH_FILES: dict[str | None, str] = {
+    "different": (
+        "HAS OTHER SECRETS IN ITS AUTH FILE than this node: one of the two may accept "
+        "revoked tokens; give all nodes the same file"
+    ),
+    "missing": "HAS NO AUTH FILE: it answers clients without a token",
+}
+
+
+class BadStatus(KVSError):
+    """The answer is not the status of a node."""
+
+    code = "bad_status"
+
+
+class _PeerStatus(msgspec.Struct, frozen=True):
+    alive: bool
+    standing: str
+    release: str | None = None
+    auth_file: str | None = None
+    heard_s_ago: float | None = None
+    clock_ahead_s: float | None = None
+    lag_s: float | None = None
+    writes_behind: int | None = None
+
+
+class _Compaction(msgspec.Struct, frozen=True):
+    blocked_s: dict[str, float] = {}
+    missing: dict[str, int] = {}
+
+
+class _Protocol(msgspec.Struct, frozen=True):
+    speaks: int = 0
+    held_back_by: list[str] = []
+
+
+class NodeStatus(msgspec.Struct, frozen=True):
+    """
+    The status of a node, of a group or of a machine.
+
+    Other fields are ignored, so that nodes can gain some.
+    """
+
+    name: str
+    actor: Actor
+    role: str
+    standing: str
+    removed: bool
+    replica_count: int
+    replicas: list[str]
+    view: list[str]
+    numbers: dict[str, int]
+    version_vector: dict[str, int]
+    versions: int
+    size_bytes: int
+    commits: int
+    peers: dict[str, _PeerStatus]
+    release: str | None = None
+    joining: str | None = None
+    alive: list[str] = []
+    unfolded: int = 0
+    disk_full: bool = False
+    hash_mismatches: int = 0
+    compaction: _Compaction = _Compaction()
+    protocol: _Protocol = _Protocol()
+    group: int | None = None
+    group_count: int = 1
+    other_group_counts: dict[str, int] = {}
+
+    def standing_of(self, name: str) -> str:
+        """Return the standing of a member."""
+        return self.peers.get(name, self).standing
+
+    def has_heard(self, name: str, *, within_s: float) -> bool:
+        """Return whether a member is this node, or has sent something that recently."""
+        if name not in self.peers:
+            return name == self.name
+        ago_s = self.peers[name].heard_s_ago
+        return ago_s is not None and ago_s <= within_s
+
+
+class SilentGroup(msgspec.Struct, frozen=True):
+    """A group whose process has given no status."""
+
+    group: int
+    error: str
+
+
+def parse_node(status: dict[str, Value]) -> NodeStatus:
+    """:raises BadStatus: if it is not the status of a node."""
+    return _convert(status, NodeStatus)
+
+
+def parse_groups(status: dict[str, Value]) -> list[NodeStatus | SilentGroup]:
+    """
+    Return the groups in the status of a machine; none for any other status.
+
+    :raises BadStatus: if they are not understood.
+    """
+    return [
+        _convert(one, SilentGroup) if "error" in one else _convert(one, NodeStatus)
+        for one in _convert(status.get("groups", []), list[dict[str, object]])
+    ]
+
+
+def _convert(fields: object, kind: type[_T]) -> _T:
+    try:
+        return msgspec.convert(fields, kind)
+    except msgspec.ValidationError as error:
+        raise BadStatus(f"a status that is not understood: {error}") from None
+
+
+def status_table(status: dict[str, Value]) -> str:
+    """
+    Write a node's status for people: the node, then its view, then its knowledge.
+
+    A machine shows its groups in place of its knowledge.
+
+    :raises BadStatus: if it is not the status of a node.
+    """
+    node, groups = _convert(status, NodeStatus), parse_groups(status)
+    known = [one for one in groups if isinstance(one, NodeStatus)]
+    # What a removed node knows of the members is out of date.
+    members = f"ask a member about the cluster: {', '.join(node.view)}"
+    parts = [
+        "\n".join(_about(node, groups)),
+        members if node.removed else _aligned(_members(node, known)),
+    ]
+    if groups:
+        parts.append(_aligned(_groups(groups, node)))
+    elif node.version_vector:
+        parts.append(_aligned(_knowledge(node)))
+    return "\n\n".join(parts)
+
+
+def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list[str]:
+    known = [one for one in groups if isinstance(one, NodeStatus)]
+    role = _role(node.name, node, known)
+    if node.group is not None:
+        role += f" in group {node.group} of {node.group_count}"
+    # A proxy keeps nobody's writes: it has nothing to catch up with.
+    standing = f", {node.standing}" if node.role == "replica" else ""
+    head = f"{node.name}  {role}{standing}"
+    replicas = ", ".join(node.replicas) or "none"
+    lines = [
+        head + (", removed from the view" if node.removed else ""),
+        f"{len(groups)} groups, K={node.replica_count}"
+        if groups
+        else f"{len(node.replicas)} of {node.replica_count} replicas: {replicas}",
+        f"versions: {node.versions}, size: {_bytes(node.size_bytes)}, commits since "
+        f"the start: {node.commits}",
+    ]
+    lines += [
+        f"GROUP {one.group} GIVES NO STATUS: {one.error}"
+        for one in groups
+        if isinstance(one, SilentGroup)
+    ]
+    lines += [
+        f"{name} HAS ANOTHER NUMBER OF GROUPS: KVS_GROUPS={count}, here "
+        f"{node.group_count}; they exchange no data until both have the greater one"
+        for name, count in sorted(node.other_group_counts.items())
+    ]
+    lines += [
+        f"{name} {_AUTH_FILES[peer.auth_file]}"
+        for name, peer in sorted(node.peers.items())
+        if peer.auth_file in _AUTH_FILES
+    ]
+    held = loads([one.view[: one.replica_count] for one in known], node.view).values()
+    is_whole = known and len(known) == len(groups) and {*node.view} <= {*node.alive}
+    if is_whole and max(held) - min(held) > 1:
+        lines.append("the machines hold unequal shares; to even them, run: kvs balance")
+    if node.joining:
+        lines.append(f"not a member yet: {node.joining}")
+    if node.unfolded:
+        lines.append(f"catching up: {node.unfolded} versions still to be folded")
+    lines += [
+        f"compaction is blocked by {name}, which has not reported for {seconds:.0f} s"
+        for name, seconds in sorted(node.compaction.blocked_s.items())
+    ]
+    lines += [
+        f"compaction is blocked: writes of {actor} up to {counter} are missing; they "
+        "are given up when every member has confirmed that it has none of them"
+        for actor, counter in sorted(node.compaction.missing.items())
+    ]
+    if node.protocol.held_back_by:
+        lines.append(
+            f"protocol version {node.protocol.speaks} is not used yet: update, start "
+            f"or remove {', '.join(node.protocol.held_back_by)}"
+        )
+    if node.disk_full:
+        lines.append("THE DISK IS FULL: this node stores no writes; free some space")
+    if node.hash_mismatches:
+        lines.append(
+            f"{node.hash_mismatches} TIMES another replica had other data under equal "
+            "knowledge: a bug or a broken disk, see the log"
+        )
+    return lines
+
+
+def _role(name: str, node: NodeStatus, groups: Sequence[NodeStatus]) -> str:
+    if name not in node.replicas:
+        return "proxy"
+    held = sum(name in one.replicas for one in groups)
+    return f"replica of {held}/{node.group_count}" if groups else "replica"
+
+
+def _members(node: NodeStatus, groups: Sequence[NodeStatus]) -> list[Sequence[str]]:
+    rows: list[Sequence[str]] = [_COLUMNS]
+    for name in node.view:
+        peer = node.peers.get(name)
+        role = _role(name, node, groups)
+        standing = node.standing_of(name) if name in node.replicas else "-"
+        number = str(node.numbers.get(name, "-"))
+        who = number, name, (peer or node).release or "-"
+        if peer is None:
+            rows.append((*who, role, standing, "itself", "-", "-", "-"))
+            continue
+        if not peer.alive:
+            role, standing = "dead", "-"
+        heard = "never" if peer.heard_s_ago is None else f"{peer.heard_s_ago:.1f} s ago"
+        ahead_s = peer.clock_ahead_s
+        clock = "-" if ahead_s is None else f"{ahead_s:+z.1f} s"
+        lag = "-" if peer.lag_s is None else f"{peer.lag_s:.1f} s"
+        behind = "-" if peer.writes_behind is None else f"{peer.writes_behind} writes"
+        rows.append((*who, role, standing, heard, clock, lag, behind))
+    return rows
+
+
+def _groups(
+    groups: Sequence[NodeStatus | SilentGroup], machine: NodeStatus
+) -> list[Sequence[str]]:
+    rows: list[Sequence[str]] = [_GROUP_COLUMNS]
+    for number, one in enumerate(groups):
+        if isinstance(one, SilentGroup):
+            rows.append((str(number), "unknown", *"----"))
+            continue
+        replicas = [
+            f"{machine.numbers.get(name, name)}"
+            + (
+                ""
+                if one.standing_of(name) == "serving"
+                else f" ({one.standing_of(name)})"
+            )
+            for name in one.replicas
+        ]
+        lags = [peer.lag_s for peer in one.peers.values() if peer.lag_s is not None]
+        lag = f"{max(lags):.1f} s" if lags else "-"
+        size = str(one.versions), _bytes(one.size_bytes)
+        rows.append((str(number), one.role, *size, lag, ", ".join(replicas)))
+    return rows
+
+
+def _knowledge(node: NodeStatus) -> list[Sequence[str]]:
+    rows: list[Sequence[str]] = [("WRITES KNOWN", "OF ACTOR")]
+    for actor, counter in sorted(node.version_vector.items()):
+        own = "  (this process)" if actor in both_actors(node.actor) else ""
+        rows.append((str(counter), actor + own))
+    return rows
+
+
+def _aligned(rows: Sequence[Sequence[str]]) -> str:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return "\n".join(
+        "  ".join(
+            cell.ljust(width) for cell, width in zip(row, widths, strict=True)
+        ).rstrip()
+        for row in rows
+    )
+
+
+def _bytes(count: int) -> str:
+    size = float(count)
+    for unit in ("bytes", "KiB", "MiB", "GiB"):
+        if size < 1024 or unit == "GiB":
+            break
+        size /= 1024
+    return f"{count} bytes" if unit == "bytes" else f"{size:.1f} {unit}"

@@ -1,0 +1,139 @@
+"""Commands for operators: the state of a node, and the members of its cluster."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import click
+
+from twisted_kvs import clock
+from twisted_kvs.cli.admin.balancer import Balanced, Balancer, update_view
+from twisted_kvs.cli.admin.status_table import status_table
+from twisted_kvs.cli.client_options import asks
+from twisted_kvs.cli.terminal import echo
+from twisted_kvs.client import Client, KVSError, Value
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.names import parse_name
+
+
+@click.command()
+@click.option(
+    "--group",
+    type=click.IntRange(0),
+    metavar="N",
+    help="Only this group of a machine that has several.",
+)
+@asks
+def status(client: Client, group: int | None, as_json: bool) -> None:
+    """Show a node, its view, and how far its peers are behind."""
+    only = "" if group is None else f"?group={group}"
+    answer = client.ask("GET", f"/kvs/status{only}")
+    echo(json.dumps(answer, indent=2) if as_json else status_table(answer))
+
+
+@click.command()
+@click.argument("node")
+@asks
+def add(client: Client, node: str, as_json: bool) -> None:
+    """
+    Add NODE, the IP:PORT of a node that runs, to the cluster.
+
+    With groups, replicas then move to it.  After an interruption, run this again.
+    """
+    machine = _machine(client)
+    answer, balanced = update_view(client, "add", node), None
+    if machine:
+        with _unbalanced(f"{node} was added"):
+            balanced = _balancer(client).balance()
+    number, alive = answer["node_id"], answer["number_of_nodes"]
+    shown = f"added {node} as node {number}; {alive} nodes are alive"
+    _print(answer, [shown], balanced, as_json=as_json)
+
+
+@click.command()
+@click.argument("node")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Do not wait for other nodes to copy its data; keys may then be missing.",
+)
+@asks
+def remove(client: Client, node: str, force: bool, as_json: bool) -> None:
+    """
+    Remove NODE, an IP:PORT, from the cluster for good.
+
+    Unless it is dead, other nodes take its place first, and the command waits until
+    they have copied the data.  After an interruption, run this again.
+    """
+    machine, balancer, balanced = _machine(client), _balancer(client), None
+    name = parse_name(node)
+    if not force and balancer.can_hand_over(name):
+        with _unbalanced(f"{node} was not removed", "run this command again"):
+            balanced = balancer.balance(leaving=name)
+    answer = update_view(client, "remove", node)
+    # A machine that is removed moves nothing.
+    if machine and balanced is None and name != machine and not force:
+        with _unbalanced(f"{node} was removed"):
+            balanced = balancer.balance()
+    shown = f"removed {node}; {answer['number_of_nodes']} nodes are alive"
+    _print(answer, [shown], balanced if machine else None, as_json=as_json)
+
+
+@click.command()
+@asks
+def balance(client: Client, as_json: bool) -> None:
+    """
+    Move replicas until all machines hold about as many groups.
+
+    This is needed after a split, and after a machine has joined with KVS_JOIN.  After
+    an interruption, run this again.
+    """
+    if _machine(client):
+        _print({}, [], _balancer(client).balance(), as_json=as_json)
+    else:
+        nothing = {"moved": 0, "groups": 1}
+        _print(nothing, ["moved nothing: there is one group"], None, as_json=as_json)
+
+
+def _machine(client: Client) -> str | None:
+    """Return the name of the machine that answers; None if it has one group."""
+    found = client.ask("GET", "/kvs/status")
+    if "group" in found:
+        raise BadRequest(
+            f"{client.node} is the port of one group; ask {found['name']} with --node"
+        )
+    return found["name"] if "groups" in found else None
+
+
+def _balancer(client: Client) -> Balancer:
+    return Balancer(client, now=clock.seconds, sleep=time.sleep, say=_say)
+
+
+def _say(progress: str) -> None:
+    echo(f"kvs: {progress}", err=True)
+
+
+@contextmanager
+def _unbalanced(state: str, next_step: str = "run: kvs balance") -> Iterator[None]:
+    """Let an error say what has been done, and how to go on."""
+    try:
+        yield
+    except KVSError as error:
+        raise type(error)(
+            f"{state}; replicas cannot move: {error}; then {next_step}"
+        ) from None
+
+
+def _print(
+    answer: dict[str, Value],
+    lines: list[str],
+    balanced: Balanced | None,
+    *,
+    as_json: bool,
+) -> None:
+    if balanced is not None:
+        answer, lines = answer | balanced._asdict(), [*lines, str(balanced)]
+    echo(json.dumps(answer) if as_json else "\n".join(lines))

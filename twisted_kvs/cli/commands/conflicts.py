@@ -1,0 +1,149 @@
+"""Commands for concurrent versions: why one of them won, and how to replace them."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+import click
+
+from twisted_kvs.cli.client_options import BadInput, NoValue, asks, db_option
+from twisted_kvs.cli.exact_json import to_json
+from twisted_kvs.cli.names import sent, shown
+from twisted_kvs.cli.terminal import echo
+from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
+from twisted_kvs.client import Client, Value
+from twisted_kvs.client.calls import versions_path
+
+SHOWN_CHARACTERS = 60
+"""Of a value; the rest is cut off."""
+FATES = {
+    "shown": "reads return it",
+    "hidden": "it lost to a concurrent write",
+    "replaced": "a later write replaced it",
+    "unknown": "the node that was asked has not received it",
+}
+
+
+@click.command()
+@click.argument("key")
+@click.argument("dot", required=False)
+@db_option
+@asks
+def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
+    """
+    Say why KEY has its value, and which concurrent writes lost.
+
+    DOT names an earlier write to KEY, from "put --json": what has become of it?
+    """
+    answer = client.ask("GET", versions_path(sent(client, key), dot, client.db))
+    if not answer["versions"] and dot is None:
+        raise NoValue(f"no value for {key!r}")
+    if as_json:
+        echo(to_json(answer))
+        return
+    echo(explain(answer))
+    # Versions that merge need no help, and VALUE would be a plain one.
+    first, *others = answer["versions"] or [{}]
+    if others and "merged" not in answer and "kind" not in first:
+        option = "" if client.db is None else f"--db {client.db} "
+        command = f"kvs resolve {option}{shlex.quote(shown(client, key))} VALUE"
+        echo(f"kvs: replace them all with: {command}", err=True)
+
+
+@click.command(cls=ValueCommand)
+@click.argument("key")
+@click.argument("value")
+@raw_option
+@json_option
+@db_option
+@asks
+def resolve(
+    client: Client, key: str, value: str, *, raw: bool, from_json: bool, as_json: bool
+) -> None:
+    """Replace all concurrent versions of KEY by VALUE.  "-" is standard input."""
+    given = parse_value(value, raw=raw, from_json=from_json)
+    # The write comes after all that this session has read: each of the versions.
+    versions = client.versions(key).versions
+    if kind := next((one.kind for one in versions if one.shown and one.kind), ""):
+        raise BadInput(
+            f"{key!r} has a {kind}, and its next change replaces all versions; to "
+            "write a plain value in its place, use: kvs put"
+        )
+    count = len(versions)
+    if not count:
+        raise NoValue(f"no value for {key!r}")
+    written = client.put(key, given)
+    said = "replaced 1 version" if count == 1 else f"replaced {count} versions"
+    echo(json.dumps(written._asdict()) if as_json else said)
+
+
+def has_conflict(client: Client, key: str) -> bool:
+    """Whether a key has concurrent versions that have not all merged into its value."""
+    answer = client.ask("GET", versions_path(sent(client, key), None, client.db))
+    if "merged" in answer:
+        return any(map(_has_lost, answer["versions"]))
+    return len(answer["versions"]) > 1
+
+
+def explain(answer: dict[str, Value]) -> str:
+    """Write the versions of a key for people; one line for each that is not shown."""
+    return "\n".join(_lines(answer))
+
+
+def _lines(answer: dict[str, Value]) -> Iterator[str]:
+    first, *others = answer["versions"] or [None]
+    if first and not others:
+        at = datetime.fromtimestamp(float(first["timestamp"]), UTC)
+        when = f"{at:%Y-%m-%d %H:%M:%S} UTC (node {first['node_id']})"
+        what = "deleted" if first.get("deleted") else f"{_named(first)}: written"
+        yield f"{what} {when}; no concurrent write"
+    if "merged" in answer:
+        yield from _merged(answer)
+        others = []
+    for other in others:
+        later_s = float(first["timestamp"]) - float(other["timestamp"])
+        reason = (
+            f"written {_seconds(later_s)} later"
+            if first["timestamp"] != other["timestamp"]
+            else "written at the same time, by the node with the higher address"
+        )
+        nodes = f"node {first['node_id']}, node {other['node_id']}"
+        yield (
+            f"{_named(first)} won over {_named(other)}: {reason} ({nodes}); neither "
+            "knew of the other"
+        )
+    if write := answer.get("write"):
+        held_by = ", ".join(map(str, write["held_by"]))
+        where = f"; on the disks of nodes {held_by}" if held_by else ""
+        yield f"{write['dot']}: {FATES[write['fate']]}{where}"
+
+
+def _merged(answer: dict[str, Value]) -> Iterator[str]:
+    merged, versions = answer["merged"], answer["versions"]
+    what = "no value" if merged.get("deleted") else _named(merged)
+    yield f"{what}: merged from {len(versions)} concurrent versions"
+    for one in versions:
+        lost = "; not part of it" if answer["etag"] and _has_lost(one) else ""
+        yield f"  {_named(one)} (node {one['node_id']}){lost}"
+
+
+def _has_lost(version: dict[str, Value]) -> bool:
+    return not (version["shown"] or version.get("deleted"))
+
+
+def _seconds(seconds: float) -> str:
+    return f"{seconds:.2f} s" if seconds >= 0.01 else f"{1000 * seconds:.3f} ms"
+
+
+def _named(version: dict[str, Value]) -> str:
+    if version.get("deleted"):
+        return "the delete"
+    if "base64" in version:
+        return f"a value of type {version['content_type']}"
+    text = to_json(version["value"])
+    if len(text) > SHOWN_CHARACTERS:
+        text = text[:SHOWN_CHARACTERS] + "..."
+    return f"{version['kind']} {text}" if "kind" in version else text

@@ -1,0 +1,150 @@
+"""Commands for counters, sets and hashes, and one for any command of Redis."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Sequence
+
+import click
+
+from twisted_kvs.cli.client_options import BadInput, NoValue, asks, db_option
+from twisted_kvs.cli.exact_json import to_json
+from twisted_kvs.cli.terminal import echo
+from twisted_kvs.cli.values import ValueCommand
+from twisted_kvs.client import Client, Value
+from twisted_kvs.client.results import to_base64
+
+_NUMBER = re.compile(r"[-+]?([0-9]{1,30}\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]{1,4})?")
+_HYPHENS = {"ignore_unknown_options": True}
+"""Lets an argument such as -1 through."""
+ttl_option = click.option(
+    "--ttl",
+    type=click.IntRange(1),
+    metavar="S",
+    help="The value expires after S seconds, unless it expires already.",
+)
+
+
+@click.command(context_settings=_HYPHENS)
+@click.argument("key")
+@click.argument("n", default="1")
+@click.option("--field", metavar="FIELD", help="Add to this field of a hash.")
+@ttl_option
+@db_option
+@asks
+def incr(
+    client: Client,
+    key: str,
+    n: str,
+    *,
+    field: str | None,
+    ttl: int | None,
+    as_json: bool,
+) -> None:
+    """
+    Add N, or 1, to the counter KEY, and print the sum.
+
+    What is added on both sides of a partition is all there afterwards.
+    """
+    if not _NUMBER.fullmatch(n):
+        raise BadInput(f"got {n[:40]!r} as N, expected a number such as 5, -1 or 0.5")
+    by = int(n) if n.lstrip("+-").isdigit() and len(n) < 40 else float(n)
+    if field is None:
+        total = client.incr(key, by, ttl_s=ttl)
+    else:
+        total = client.incr_field(key, os.fsencode(field), by, ttl_s=ttl)
+    echo(to_json(total))
+
+
+@click.command()
+@click.argument("key")
+@click.option("--add", multiple=True, metavar="MEMBER", help="Add this member.")
+@click.option("--remove", multiple=True, metavar="MEMBER", help="Remove this member.")
+@db_option
+@asks
+def members(
+    client: Client, key: str, add: Sequence[str], remove: Sequence[str], as_json: bool
+) -> None:
+    """Print the members of the set KEY, or add and remove some."""
+    if not (add or remove):
+        found = sorted(client.members(key), key=os.fsencode)
+        if not found:
+            raise NoValue(f"no value for {key!r}")
+        _show(found, as_json=as_json)
+        return
+    changes = {"removed": ("SREM", remove), "added": ("SADD", add)}
+    given = {done: change for done, change in changes.items() if change[1]}
+    commands = [
+        [os.fsencode(word) for word in (name, key, *some)]
+        for name, some in given.values()
+    ]
+    done = dict(zip(given, client.run(*commands), strict=True))
+    echo(to_json(done) if as_json else ", ".join(f"{w} {n}" for w, n in done.items()))
+
+
+@click.command(cls=ValueCommand)
+@click.argument("key")
+@click.argument("field")
+@click.argument("value", required=False)
+@click.option("--delete", is_flag=True, help="Delete the field.")
+@db_option
+@asks
+def field(
+    client: Client,
+    key: str,
+    field: str,
+    value: str | None,
+    *,
+    delete: bool,
+    as_json: bool,
+) -> None:
+    """Print FIELD of the hash KEY, or write VALUE there.  "get" prints all fields."""
+    name, found = os.fsencode(field), None
+    if value is not None:
+        if delete:
+            raise click.UsageError("VALUE and --delete exclude each other")
+        created = client.set_fields(key, {name: os.fsencode(value)})
+        found = "created" if created else "replaced"
+    elif not delete:
+        found = client.get_field(key, name)
+    elif client.delete_fields(key, name):
+        found = "deleted"
+    if found is None:
+        raise NoValue(f"no field {field!r} in {key!r}")
+    _show(found, as_json=as_json)
+
+
+@click.command(context_settings=_HYPHENS)
+@click.argument("command", nargs=-1, required=True)
+@db_option
+@asks
+def run(client: Client, command: Sequence[str], as_json: bool) -> None:
+    """
+    Run a COMMAND of Redis that uses keys, and print its result.
+
+    For example: kvs run zrange scores 0 -1 withscores
+    """
+    [result] = client.run([os.fsencode(word) for word in command])
+    if result is None and not as_json:
+        raise NoValue("no value")
+    _show(result, as_json=as_json)
+
+
+def _show(result: Value, *, as_json: bool) -> None:
+    """Print a result; without JSON, each item of a list has a line."""
+    if as_json:
+        echo(to_json(_for_json(result)))
+    elif isinstance(result, list):
+        for one in result:
+            _show(one, as_json=False)
+    elif result is None:
+        echo("")
+    else:
+        echo(result if isinstance(result, str | bytes) else to_json(result))
+
+
+def _for_json(result: Value) -> Value:
+    if isinstance(result, list):
+        return [_for_json(one) for one in result]
+    return {"base64": to_base64(result)} if isinstance(result, bytes) else result

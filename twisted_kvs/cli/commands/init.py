@@ -1,0 +1,194 @@
+"""``kvs init``: write the files of a secured cluster, and say what to do with them."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import shlex
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import click
+
+from twisted_kvs.cli.client_options import GivenPath, one_line_errors
+from twisted_kvs.cli.terminal import echo, own_command
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.names import PORT_MAX, is_ip, parse_names, split_name
+from twisted_kvs.slots import COUNTS
+
+PORT_DEFAULT = 8080
+
+
+@click.command()
+@click.argument("nodes", metavar="NODE...", nargs=-1)
+@click.option(
+    "--dir",
+    "directory",
+    type=GivenPath(file_okay=False),
+    default="kvs-cluster",
+    show_default=True,
+    help="Where the files are written.",
+)
+@click.option(
+    "--replicas",
+    type=click.IntRange(1),
+    help="How many nodes store all data; the others are proxies.  [default: 3]",
+)
+@click.option(
+    "--groups",
+    type=click.Choice(list(map(str, COUNTS))),
+    help="How many processes each node has; they use the ports above the node's.  "
+    "[default: 1]",
+)
+@click.option(
+    "--redis-port",
+    type=click.IntRange(0, PORT_MAX),
+    metavar="PORT",
+    help="For Redis clients; further nodes on a host get the next ones.  0: none.  "
+    "[default: 6379]",
+)
+@click.option(
+    "--name",
+    "names",
+    multiple=True,
+    metavar="HOST",
+    help="Another name for all certificates, such as that of a load balancer.  Can be "
+    "repeated.",
+)
+@click.option(
+    "--update-copies",
+    is_flag=True,
+    help="Give the directories of all nodes the present auth, secret and ca.crt.  "
+    "Needs no NODE.",
+)
+def init(
+    nodes: Sequence[str],
+    directory: str,
+    groups: str | None,
+    names: Sequence[str],
+    update_copies: bool,
+    **numbers: int | None,
+) -> None:
+    """
+    Write secrets, certificates and settings for a cluster.
+
+    NODE is the address at which other nodes and clients reach a node: HOST, or
+    HOST:PORT if the port is not 8080.  No node is contacted.
+
+    The nodes of the first call found the cluster.  A node of a later call joins it when
+    it starts.  No file is overwritten: to renew one, delete it and name its node again.
+    After you have changed auth, secret or ca.crt, use --update-copies.
+    """
+    if not (nodes or update_copies):
+        raise click.UsageError("Missing argument 'NODE...'.")
+    # They import Twisted and cryptography.
+    from twisted_kvs.cli.admin.cluster_files import (
+        CLIENT_ENV,
+        PLAN,
+        ClusterFiles,
+        ClusterPlan,
+        parse_host,
+    )
+
+    with one_line_errors():
+        # Most often a variable that is not set.
+        if not directory:
+            raise BadConfiguration("--dir is empty; leave it out or name a directory")
+        named = _parse_nodes(nodes) if nodes else ()
+        options: dict[str, Any] = {
+            **numbers,
+            "groups": groups and int(groups),
+            "names": tuple(map(parse_host, names)) or None,
+        }
+        given = {name: value for name, value in options.items() if value is not None}
+        files = ClusterFiles(Path(directory), datetime.now(UTC))
+        earlier = files.read_plan()
+        if not (earlier or named):
+            raise BadConfiguration(
+                f"{Path(directory, PLAN)} is missing; name the directory with --dir"
+            )
+        plan = earlier or ClusterPlan(named, **given)
+        for name, value in given.items():
+            if getattr(plan, name) != value:
+                raise BadConfiguration(
+                    f"{Path(directory, PLAN)} has another value for {name!r}; leave "
+                    "the option out, or change it there"
+                )
+        files.add(plan, named)
+        if update_copies:
+            files.update_copies()
+        written = files.write()
+        outdated, is_revoked = files.outdated_copies(), files.has_revoked_token()
+    for folder in dict.fromkeys(path.parent for path in written):
+        inside = sorted(path.name for path in written if path.parent == folder)
+        echo(f"wrote {folder}/: {' '.join(inside)}")
+    if not written:
+        complete = "" if outdated else f": {directory} has all files for these nodes"
+        echo(f"nothing written{complete}")
+    new = [node for node in named if files.path_of(node) in written]
+    if new and earlier is not None:
+        founders = ", ".join(plan.view)
+        echo(f"This adds to the cluster of {founders}; a new one needs a new --dir.")
+    if new and plan.groups > 1:
+        echo("\nWith groups, firewalls must let these TCP ports through:")
+        for line in files.describe_ports(plan, new):
+            echo(f"  {line}")
+    if new:
+        echo("\n".join(_next_steps(directory, list(map(files.path_of, new)))))
+    elif any(path.parent != Path(directory) for path in written):
+        echo("\nCopy the new files to the machines of their nodes.")
+    if outdated:
+        echo("\n".join(_about_outdated(directory, outdated)), err=True)
+    if is_revoked:
+        echo(
+            f"kvs: the token in {Path(directory, CLIENT_ENV)} is revoked; for a new "
+            "one, delete that file and run this command again",
+            err=True,
+        )
+
+
+def _about_outdated(directory: str, copies: Sequence[Path]) -> Iterator[str]:
+    for copy in copies:
+        yield f"kvs: {copy} differs from {Path(directory, copy.name)}"
+    yield (
+        "kvs: a node that starts with an old copy accepts what was revoked; if the "
+        f"originals are right, run: {own_command()} init --dir "
+        f"{shlex.quote(directory)} --update-copies"
+    )
+
+
+def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:
+    texts = [text.strip() for text in ",".join(given).split(",") if text.strip()]
+    nodes = parse_names(
+        ",".join(
+            text if ":" in text.rpartition("]")[2] else f"{text}:{PORT_DEFAULT}"
+            for text in texts
+        )
+    )
+    for node in nodes:
+        if is_ip(node) and ipaddress.ip_address(split_name(node)[0]).is_unspecified:
+            raise BadConfiguration(
+                f"got {node}, which means all addresses; expected the one at which "
+                "other nodes reach this node"
+            )
+    return nodes
+
+
+def _next_steps(directory: str, settings: Sequence[Path]) -> Iterator[str]:
+    from twisted_kvs.cli.admin.cluster_files import AUTH, CLIENT_ENV
+
+    def quoted(name: str) -> str:
+        return shlex.quote(os.path.join(directory, name))
+
+    kvs = own_command()
+    yield "\nCopy the directory of each node to its machine, and start the node there:"
+    for path in settings:
+        yield f"  {kvs} serve --env-file {shlex.quote(str(path))}"
+    yield 'For systemd and Docker, see "Run it in production" in the documentation.'
+    yield "\nThen look at the cluster from here, and issue a token for an application:"
+    yield f"  . {quoted(CLIENT_ENV)}"
+    yield f"  {kvs} status"
+    yield f"  {kvs} token --auth-file {quoted(AUTH)} --name app --rights read,write"

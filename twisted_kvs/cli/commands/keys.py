@@ -1,0 +1,223 @@
+"""Commands that read and write keys."""
+
+from __future__ import annotations
+
+import json
+from itertools import islice
+
+import click
+
+from twisted_kvs.cli.client_options import BadInput, NoValue, asks, db_option
+from twisted_kvs.cli.exact_json import to_json
+from twisted_kvs.cli.names import name_fields, sent, shown
+from twisted_kvs.cli.terminal import echo
+from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
+from twisted_kvs.client import Client, Found, KVSError, Value, Written, backup
+from twisted_kvs.client.results import decode_key, decode_names, encode_value
+from twisted_kvs.client.session import quote
+from twisted_kvs.core.errors import BadRequest
+
+from .conflicts import has_conflict
+
+BATCH_WRITES = 500
+
+
+def state(client: Client, key: str, found: Found) -> dict[str, Value]:
+    """Return the state of a key as the API writes it."""
+    fields = name_fields(client, key) | found._asdict()
+    del fields["value"], fields["kind"]
+    if found.expires is None:
+        del fields["expires"]
+    return fields | encode_value(found.value, found.kind)
+
+
+@click.command()
+@click.argument("key")
+@click.option("--raw", is_flag=True, help="Print no newline after the value.")
+@db_option
+@asks
+def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
+    """Print the value of KEY.  Text and bytes are printed as they are, else JSON."""
+    found = client.read(key)
+    if found is None:
+        raise NoValue(f"no value for {key!r}")
+    value = found.value
+    is_bytes = isinstance(value, bytes)
+    if as_json:
+        value = to_json(state(client, key, found))
+    elif found.kind:
+        fields = state(client, key, found)
+        value = to_json(fields["value"])
+        if not raw:
+            echo(f"kvs: this is a {fields['kind']}", err=True)
+    elif not isinstance(value, str | bytes):
+        value = to_json(value)
+    echo(value, nl=as_json or not (raw or is_bytes))
+
+
+@click.command(cls=ValueCommand)
+@click.argument("key")
+@click.argument("value")
+@raw_option
+@json_option
+@click.option(
+    "--if-etag",
+    metavar="ETAG",
+    help='Only if the value has this ETag, from "get --json".',
+)
+@click.option("--new", is_flag=True, help="Only if KEY has no value.")
+@click.option(
+    "--ttl",
+    type=click.IntRange(1),
+    metavar="S",
+    help="The value expires after S seconds.",
+)
+@click.option(
+    "--acks",
+    type=click.IntRange(1),
+    default=1,
+    metavar="N",
+    help="Wait until N replicas have it on disk, for 0.8 s at most.",
+)
+@db_option
+@asks
+def put(
+    client: Client,
+    key: str,
+    value: str,
+    *,
+    raw: bool,
+    from_json: bool,
+    if_etag: str | None,
+    new: bool,
+    ttl: int | None,
+    acks: int,
+    as_json: bool,
+) -> None:
+    """
+    Write VALUE under KEY; "-" stands for standard input.
+
+    VALUE is a text, unless an option says otherwise.  Put "--" before one that begins
+    with a hyphen: kvs put celsius -- -5
+    """
+    if new and if_etag is not None:
+        raise click.UsageError("--new and --if-etag exclude each other")
+    written = client.put(
+        key,
+        parse_value(value, raw=raw, from_json=from_json),
+        if_etag=if_etag,
+        if_new=new,
+        ttl_s=ttl,
+        acks=acks,
+    )
+    if written.acks < acks:
+        echo(f"kvs: on disk at {written.acks} of {acks} replicas", err=True)
+    said = "created" if written.created else "replaced"
+    echo(json.dumps(written._asdict()) if as_json else said)
+
+
+@click.command()
+@click.argument("key")
+@click.option("--recursive", is_flag=True, help="Delete all keys that begin with KEY.")
+@db_option
+@asks
+def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
+    """Delete KEY, whatever its value."""
+    if recursive and not key:
+        # As from a shell's variable that is not set.
+        raise BadInput("got an empty KEY, which would delete all keys; name a folder")
+    if recursive:
+        count = _delete_all(client, key)
+        if not count:
+            raise NoValue(f"no key begins with {key!r}")
+        said = f"deleted {count} keys" if count > 1 else "deleted 1 key"
+        echo(json.dumps({"deleted": count}) if as_json else said)
+        return
+    written = _delete_one(client, key)
+    if written is None:
+        raise NoValue(f"no value for {key!r}")
+    fields = {"node_id": written.node_id, "timestamp": written.timestamp}
+    echo(json.dumps({"deleted": True, **fields}) if as_json else "deleted")
+
+
+def _delete_one(client: Client, key: str) -> Written | None:
+    """Return the write that deletes a key; None if there was no value."""
+    try:
+        # Client.delete does not return the write.
+        with client.batch() as batch:
+            batch.delete(key)
+    except KVSError as error:
+        raise type(error)(str(error).removeprefix("writes[0]: ")) from None
+    return batch.written[0]
+
+
+def _delete_all(client: Client, prefix: str) -> int:
+    """Delete in batches; return how many keys had a value."""
+    count, keys = 0, client.keys(prefix)
+    while some := list(islice(keys, BATCH_WRITES)):
+        try:
+            with client.batch() as batch:
+                for key in some:
+                    batch.delete(key)
+            count += len(batch.written) - batch.written.count(None)
+        except BadRequest:
+            # With groups, only a load may have keys of several slots.  If the batch had
+            # another fault, the load is refused, too.
+            lines = [name_fields(client, key) | {"deleted": True} for key in some]
+            text = "".join(f"{json.dumps(line)}\n" for line in lines)
+            count += backup.load(client, [text.encode()]).written
+    return count
+
+
+@click.command()
+@click.argument("prefix", default="")
+@click.option("--recursive", is_flag=True, help="List the keys in folders, too.")
+@click.option(
+    "--conflicts",
+    is_flag=True,
+    help="List only keys of which a concurrent version has lost, in folders, too.",
+)
+@click.option(
+    "--kinds",
+    is_flag=True,
+    help="Mark counters, hashes and sets; this reads the values.",
+)
+@db_option
+@asks
+def ls(
+    client: Client,
+    prefix: str,
+    *,
+    recursive: bool,
+    conflicts: bool,
+    kinds: bool,
+    as_json: bool,
+) -> None:
+    """
+    List the keys that begin with PREFIX.
+
+    Keys with a "/" after PREFIX are shown as folders, which end with "/".  With --json,
+    each line is an object with up to 1000 keys.
+    """
+    begins = quote(sent(client, prefix))
+    query = f"/v1/keys?values={json.dumps(kinds)}&limit=1000&prefix={begins}"
+    if client.db is not None:
+        query += f"&db={client.db}"
+    if not (recursive or conflicts):
+        query += "&delimiter=/"
+    after: str | None = ""
+    while after is not None:
+        page = client.ask("GET", f"{query}&after={quote(after)}")
+        after = page["next"]
+        if conflicts:
+            page["keys"] = [
+                state
+                for state in page["keys"]
+                if "siblings" in state and has_conflict(client, decode_key(state))
+            ]
+        if as_json:
+            echo(to_json(page))
+            continue
+        marks = {decode_key(s): f" ({s['kind']})" for s in page["keys"] if "kind" in s}
+        for name in decode_names(page):
+            echo(shown(client, name) + marks.get(name, ""))

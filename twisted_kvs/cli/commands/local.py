@@ -1,0 +1,214 @@
+"""
+``kvs demo`` and ``kvs simulate``: try a cluster on this machine, or in virtual time.
+
+What they run is imported when it runs, so that help and completion are fast.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+import sys
+from pathlib import Path
+from typing import cast
+
+import click
+
+from twisted_kvs.cli.client_options import one_line_errors
+from twisted_kvs.client.nodes import DEMO_NODES, DEMO_PORT
+from twisted_kvs.simulation.faults import FAULTS
+
+DEMO_REPLICAS = 3
+NODES_MAX = 16
+
+
+@click.command()
+@click.option(
+    "--nodes",
+    "count",
+    type=click.IntRange(1, NODES_MAX),
+    default=DEMO_NODES,
+    show_default=True,
+    help="How many nodes.",
+)
+@click.option(
+    "--replicas",
+    type=click.IntRange(1, NODES_MAX),
+    default=DEMO_REPLICAS,
+    show_default=True,
+    help="K: how many of them keep the data; the others forward.",
+)
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65535),
+    help="Of the first node; the others take the next ones, then the page.  "
+    "Redis clients get the next free ones.  "
+    f"[default: {DEMO_PORT}, or the next free ones]",
+)
+@click.option(
+    "--data-dir",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Where data and logs stay.  [default: a directory that is removed at the end]",
+)
+def demo(count: int, replicas: int, port: int | None, data_dir: Path | None) -> None:
+    """
+    Run a cluster on this machine until Ctrl-C.
+
+    Shows its nodes in a browser.  Type "cut 2" to cut node 2 off from the others,
+    "heal" to end that, "kill 1" and "start 1" to kill a node and to start it again.
+    """
+    if port is not None and port + count > 65535:
+        raise click.UsageError(
+            f"--port {port} leaves no room for {count} nodes and the page"
+        )
+    # Before the import, which takes most of the time until the first node starts.
+    click.echo(f"starting {count} nodes ..." if count > 1 else "starting a node ...")
+    from twisted_kvs.cli.demo.cluster import run_demo
+    from twisted_kvs.cli.demo.plan import DemoPlan
+
+    plan = DemoPlan(
+        nodes=count,
+        replicas=replicas,
+        port=port or DEMO_PORT,
+        # A directory has the data of nodes with certain ports.
+        may_move=port is None and data_dir is None,
+        directory=data_dir,
+    )
+    with one_line_errors():
+        sys.exit(run_demo(plan, echo=click.echo))
+
+
+_fault_choice = click.Choice(tuple(FAULTS))
+
+
+@click.command()
+@click.option(
+    "--runs",
+    type=click.IntRange(1),
+    help="How many histories.  [default: 1000, or as many as --minutes allow]",
+)
+@click.option(
+    "--seed",
+    type=click.IntRange(0),
+    help="Of the first history, the next ones take the next numbers.  [default: drawn]",
+)
+@click.option("--minutes", type=click.FloatRange(0, min_open=True), help="Stop then.")
+@click.option(
+    "--jobs",
+    type=click.IntRange(1),
+    default=1,
+    show_default=True,
+    help="How many processes.",
+)
+@click.option("--only", multiple=True, type=_fault_choice, help="Only this fault.")
+@click.option("--without", multiple=True, type=_fault_choice, help="Not this fault.")
+@click.option("--no-faults", is_flag=True, help="Clients alone, in good weather.")
+@click.option(
+    "--merging",
+    is_flag=True,
+    help="Short histories of counters, hashes, sets and sorted sets.",
+)
+@click.option(
+    "--groups",
+    is_flag=True,
+    help="Short histories in which machines split into groups, and replicas move.",
+)
+@click.option(
+    "--min-judged",
+    type=click.IntRange(0, 100),
+    default=0,
+    metavar="PERCENT",
+    help="Fail if a checker has judged less of its cases, and excused the rest.",
+)
+@click.option("--faults", "list_faults", is_flag=True, help="List the faults and end.")
+@click.option(
+    "--trace",
+    "trace_file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Where all that happened in a history goes that broke a promise.",
+)
+def simulate(
+    runs: int | None,
+    minutes: float | None,
+    jobs: int,
+    trace_file: Path | None,
+    **chosen: object,
+) -> None:
+    """
+    Test the store: run clusters in virtual time.
+
+    The nodes are real, their clocks, disks and network are simulated, with every fault.
+    A seed decides everything: the same seed is the same history.  Ends with status 1 at
+    the first history in which a promise is broken, after looking for a shorter one.
+    """
+    if minutes is not None and math.isnan(minutes):
+        raise click.BadParameter("nan is no number", param_hint="--minutes")
+    from twisted_kvs.simulation.report import (
+        fault_lines,
+        summary,
+        too_lenient,
+        violation,
+    )
+    from twisted_kvs.simulation.runner import INTERRUPTED, Order, explain, run_all
+
+    if chosen["list_faults"]:
+        click.echo("\n".join(fault_lines()))
+        return
+    seed = chosen["seed"]
+    order = Order(
+        seed=secrets.randbelow(10**9) if seed is None else cast(int, seed),
+        runs=1000 if runs is None and minutes is None else runs,
+        seconds=None if minutes is None else 60 * minutes,
+        jobs=jobs,
+        faults=_allowed(chosen),
+        merging=bool(chosen["merging"]),
+        groups=bool(chosen["groups"]),
+    )
+    if trace_file is not None:
+        # Now, and not when hours have been spent.
+        _write(trace_file, "")
+    click.echo(f"seed {order.seed}")
+    result = run_all(order, lambda line: click.echo(line, err=True))
+    click.echo("\n".join(summary(result)))
+    for broken in result.broken[:1]:
+        seed, checker = broken.plan.seed, broken.checker
+        click.echo(
+            f"\nseed {seed} breaks a promise ({checker}): looking for a shorter one",
+            err=True,
+        )
+        shorter, trace = explain(broken)
+        click.echo("\n" + "\n".join(violation(shorter, trace, order)))
+        if trace_file is not None:
+            _write(trace_file, "\n".join(trace) + "\n")
+        sys.exit(1)
+    # Not a device or a link, such as /dev/stdout.
+    if trace_file is not None and trace_file.is_file() and not trace_file.is_symlink():
+        trace_file.unlink()
+    if result.interrupted:
+        sys.exit(INTERRUPTED)
+    if lenient := too_lenient(result.totals, cast(int, chosen["min_judged"])):
+        click.echo("\n" + "\n".join(lenient))
+        sys.exit(1)
+
+
+def _write(path: Path, text: str) -> None:
+    try:
+        path.write_text(text, "utf-8")
+    except OSError as error:
+        raise click.BadParameter(
+            f"{path}: {error.strerror}", param_hint="--trace"
+        ) from None
+
+
+def _allowed(chosen: dict[str, object]) -> tuple[str, ...]:
+    """Choose the faults that may be drawn, in the order of their table."""
+    only = cast("tuple[str, ...]", chosen["only"]) or tuple(FAULTS)
+    without = cast("tuple[str, ...]", chosen["without"])
+    if chosen["no_faults"]:
+        if chosen["only"] or without:
+            raise click.UsageError("--no-faults leaves none to choose from")
+        return ()
+    allowed = tuple(name for name in FAULTS if name in only and name not in without)
+    if chosen["only"] and not allowed:
+        raise click.UsageError("--only and --without leave no fault")
+    return allowed

@@ -1,0 +1,1 @@
+"""``kvs demo``: a cluster of processes on this machine, and its web page."""

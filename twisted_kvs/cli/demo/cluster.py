@@ -1,0 +1,320 @@
+"""
+``kvs demo``: a cluster of processes on loopback, in one terminal.
+
+It takes orders: cut the network between the nodes, kill a node, start it again.
+
+Invariants: no node outlives the demo, however it ends; a node that dies ends neither
+the others nor the demo; what the demo made for itself it removes.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import tempfile
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import (
+    Deferred,
+    DeferredList,
+    DeferredLock,
+    ensureDeferred,
+    succeed,
+)
+from twisted.internet.error import ReactorNotRunning
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater, react
+from twisted.python.failure import Failure
+
+from twisted_kvs.cli.terminal import own_command
+from twisted_kvs.client import TwistedClient
+from twisted_kvs.core.errors import BadRequest, KVSError
+from twisted_kvs.service.env_values import find_path
+
+from .children import Child, NodePlan, Spawn, spawn_with
+from .input_lines import follow_lines
+from .plan import HOST, DemoPlan, can_listen, find_ports, is_asked, node_plans
+from .welcome import things_to_try, welcome
+
+READY_S = 60.0
+"""For a busy machine; a node that ends is noticed at once."""
+POLL_S = 0.1
+STOP_S = 4.8
+LOG_LINES_SHOWN = 5
+
+Echo = Callable[[str], object]
+Ask = Callable[[str], Deferred[object]]
+"""Asks the node at an address whatever; fails with a ``KVSError``."""
+
+
+@dataclass(eq=False, repr=False)
+class Demo:
+    """A cluster that runs until it is stopped, and takes orders meanwhile."""
+
+    nodes: Sequence[NodePlan]
+    _: KW_ONLY
+    reactor: IReactorTime
+    spawn: Spawn
+    ask: Ask
+    echo: Echo
+    """Prints one line, or several."""
+    welcome: str
+    """Printed when all nodes answer."""
+
+    def __post_init__(self) -> None:
+        self._children: list[Child] = []
+        self._cut: frozenset[int] = frozenset()
+        """The numbers of the nodes on one side of the cut; empty: there is none."""
+        self._up = self._failed = self._stopping = False
+        self._over: Deferred[None] = Deferred()
+        self._orders = DeferredLock()
+
+    async def run(self) -> int:
+        """
+        Start all nodes, say what can be done, and wait until all are stopped.
+
+        :returns: an exit status: 1 if the cluster did not come up.
+        """
+        self._children = [self._start(node) for node in self.nodes]
+        if not await self._all_answer():
+            if not self._stopping:
+                await self.stop()
+            return 1
+        self._up = True
+        self.echo(self.welcome)
+        await self._over
+        return 0
+
+    @property
+    def state(self) -> dict[str, list[int]]:
+        """The numbers of the nodes that are cut off, and of those that run."""
+        running = [child.node.number for child in self._children if child.alive]
+        return {"cut": sorted(self._cut), "running": running}
+
+    def order(self, text: str) -> Deferred[str]:
+        """
+        Carry out an order when those before it are done, and print what it did.
+
+        :returns: fires with the line that was printed; fails with ``BadRequest`` if
+            the order is wrong.
+        """
+
+        async def obey() -> str:
+            done = await self._obey(text)
+            self.echo(done)
+            return done
+
+        return self._orders.run(lambda: ensureDeferred(obey()))
+
+    def order_typed(self, text: str) -> None:
+        """Carry out an order that was typed, and print what is wrong with it."""
+
+        def refused(failure: Failure) -> None:
+            failure.trap(BadRequest)
+            self.echo(failure.getErrorMessage())
+
+        if text:
+            self.order(text).addErrback(refused)
+
+    async def _obey(self, text: str) -> str:
+        if self._stopping or not self._up:
+            raise BadRequest("the nodes are starting or stopping")
+        known = {str(node.number): node.number for node in self.nodes}
+        word, *names = text.split() or [""]
+        chosen = {known.get(name, -1) for name in names}
+        everyone, running = set(known.values()), set(self.state["running"])
+        match word, sorted(chosen):
+            case "cut", [_, *_] if chosen < everyone:
+                self._cut_off(chosen)
+                sides = _list(chosen), _list(everyone - chosen)
+                return f"the network is cut between {sides[0]} and {sides[1]}"
+            case "heal", []:
+                self._cut_off(())
+                return "the network is healed: all nodes reach each other"
+            case "kill", [number] if number in running:
+                child = self._children[number]
+                child.kill()
+                await child.gone
+                return f"{child.end}; start it again with: start {number}"
+            case "start", [number] if number in everyone - running:
+                self._children[number] = self._start(self.nodes[number])
+                return f"node {number} is starting"
+            case "kill", [number] if number in everyone:
+                raise BadRequest(f"node {number} is not running")
+            case "start", [number] if number in everyone:
+                raise BadRequest(f"node {number} is running already")
+        raise BadRequest(
+            f"got {text[:100]!r}, expected: cut N ..., heal, kill N or start N, with N "
+            f"from 0 to {len(known) - 1}; Ctrl-C stops the demo"
+        )
+
+    def _start(self, node: NodePlan) -> Child:
+        child = Child(node, self._ended)
+        child.makeConnection(self.spawn(child, node))
+        self._tell_cut(child)
+        return child
+
+    def _cut_off(self, numbers: Iterable[int]) -> None:
+        self._cut = frozenset(numbers)
+        for child in self._children:
+            self._tell_cut(child)
+
+    def _tell_cut(self, child: Child) -> None:
+        side = child.node.number in self._cut
+        child.cut_off(n.name for n in self.nodes if (n.number in self._cut) != side)
+
+    def stop(self) -> Deferred[None]:
+        """End all nodes, in order if they let us; fires when none is left."""
+        if self._stopping:
+            return succeed(None)
+        self._stopping = True
+        return ensureDeferred(self._stop())
+
+    async def _stop(self) -> None:
+        self.echo("stopping ...")
+        gone = DeferredList([child.gone for child in self._children])
+        late = self.reactor.callLater(STOP_S, self._signal_all, "KILL")
+        self._signal_all("TERM")
+        await gone
+        if late.active():
+            late.cancel()
+        self._over.callback(None)
+
+    def _signal_all(self, name: str) -> None:
+        for child in self._children:
+            child.signal(name)
+
+    async def _all_answer(self) -> bool:
+        """Ask until all nodes have answered; False if one ended or it takes long."""
+        deadline = self.reactor.seconds() + READY_S
+        waiting = list(self._children)
+        while waiting:
+            child = waiting[0]
+            if not all(each.alive for each in self._children) or self._stopping:
+                return False
+            try:
+                await self.ask(child.node.name)
+                waiting.pop(0)
+                continue
+            except KVSError as error:
+                if self.reactor.seconds() > deadline:
+                    self.echo(f"no answer from {child.node.name}: {error}")
+                    return False
+            await deferLater(self.reactor, POLL_S)
+        return True
+
+    def _ended(self, child: Child) -> None:
+        if self._stopping or self._failed or child.condemned:
+            return
+        if self._up:
+            self.echo(f"{child.end}; start it again with: start {child.node.number}")
+        else:
+            # The others would only say the same.
+            self._failed = True
+            self.echo(f"{child.end}\n{_last_lines(child.node.log)}")
+
+
+def _list(numbers: Collection[int]) -> str:
+    return f"node{'s' * (len(numbers) > 1)} {', '.join(map(str, sorted(numbers)))}"
+
+
+def _last_lines(log: Path) -> str:
+    try:
+        lines = log.read_text("utf-8", "replace").splitlines()[-LOG_LINES_SHOWN:]
+    except OSError as error:
+        return f"  no log: {error}"
+    return "\n".join(f"  {line}" for line in lines)
+
+
+def run_demo(
+    plan: DemoPlan,
+    *,
+    echo: Echo,
+    is_free: Callable[[int], bool] = can_listen,
+) -> int:
+    """
+    Run the demo until Ctrl-C.
+
+    :returns: an exit status.
+    :raises BadConfiguration: if a port is taken.
+    """
+    directory = plan.directory or Path(tempfile.mkdtemp(prefix="kvs-demo-"))
+    directory = directory.absolute()
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        found = find_ports(plan, is_free=is_free)
+        if found.port != plan.port:
+            usual, new = (f"{p.port} to {p.page_port}" for p in (plan, found))
+            echo(f"a port from {usual} is in use: the demo takes {new}")
+        return _run(found, directory, echo, is_found=is_asked(found, is_free=is_free))
+    finally:
+        if plan.directory is None:
+            shutil.rmtree(directory, ignore_errors=True)
+
+
+def _stop_on_signals(reactor: Any) -> None:
+    """Stop at Ctrl-C, SIGTERM or a closed terminal, however often they come."""
+
+    def stop() -> None:
+        with suppress(ReactorNotRunning):
+            reactor.stop()
+
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        # With nohup, or as a background job of a script, the demo goes on.
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda *_: reactor.callFromThread(stop))
+
+
+def _run(plan: DemoPlan, directory: Path, echo: Echo, *, is_found: bool) -> int:
+    nodes = node_plans(plan, directory)
+    # Imported here because it imports Klein, which installs a reactor.
+    from .port import make_site
+
+    def say(text: str) -> None:
+        # The demo goes on if nothing reads its output, or its terminal is closed.
+        with suppress(OSError):
+            echo(text)
+
+    # Nodes inherit the variables that turn TLS on, as they do all others.
+    secured = os.environ.get("KVS_TLS_CERT")
+    ca = find_path(os.environ.get("KVS_TLS_CA") or secured) if secured else None
+
+    async def main(reactor: Any) -> None:
+        async def ask(name: str) -> object:
+            # KVS_TOKEN and KVS_CA may be those of another cluster.
+            client = TwistedClient(name, reactor=reactor, token="", ca=ca or "")
+            async with client:
+                return await client.ask("GET", "/health/live")  # Needs no token.
+
+        demo = Demo(
+            nodes,
+            reactor=reactor,
+            spawn=spawn_with(reactor, os.environ),
+            ask=lambda name: ensureDeferred(ask(name)),
+            echo=say,
+            welcome=welcome(
+                nodes,
+                plan.replicas,
+                page_port=plan.page_port,
+                to_try=things_to_try(nodes, own_command(), ca),
+                is_found=is_found,
+            ),
+        )
+        site = make_site([n.name for n in nodes], demo, reactor=reactor, ca=ca)
+        reactor.listenTCP(plan.page_port, site, interface=HOST)
+        follow_lines(reactor, demo.order_typed)
+        # Not earlier: the reactor installs its own handlers when it starts.
+        reactor.callWhenRunning(_stop_on_signals, reactor)
+        # The reactor waits for this before it stops.
+        reactor.addSystemEventTrigger("before", "shutdown", demo.stop)
+        raise SystemExit(await demo.run())
+
+    try:
+        react(lambda reactor: ensureDeferred(main(reactor)))
+    except SystemExit as end:
+        return int(end.code or 0)

@@ -1,0 +1,127 @@
+"""
+A node of ``kvs demo``: the one of ``twistd kvs``, with a network that can be cut.
+
+``python -m twisted_kvs.cli.demo.node`` reads its configuration from the environment.
+Each line of its standard input names the nodes that it cannot reach from then on, with
+spaces between them.  It starts after the first line, and stops when the input ends: so
+it does not outlive the demo, even if that is killed.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Collection
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import globalLogBeginner
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import PeerError, PeerTimedOut, PeerUnreachable
+from twisted_kvs.core.messages.peer import PeerRequest
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.peers.api import PeerTransport, Reply
+
+from .input_lines import follow_lines, read_lines
+
+
+class CuttableTransport:
+    """
+    Loses what is sent to some peers, as a network does that drops packets.
+
+    Peers must be cut off on both sides, since each side loses only what it sends.
+    """
+
+    def __init__(
+        self, transport: PeerTransport, *, clock: IReactorTime, lost: Collection[str]
+    ) -> None:
+        """:param lost: the peers that cannot be reached."""
+        self._transport = transport
+        self._clock = clock
+        self._lost = frozenset(lost)
+        self._under_way: dict[Deferred[Reply], Name] = {}
+
+    def lose(self, peers: Collection[str]) -> None:
+        """Lose all messages to these peers, also those under way, and no others."""
+        self._lost = frozenset(peers)
+        for asked, peer in list(self._under_way.items()):
+            if peer in self._lost:
+                asked.cancel()
+
+    def ask(
+        self,
+        peer: Name,
+        request: PeerRequest,
+        *,
+        connect_s: float,
+        total_s: float,
+        version: int = PROTOCOL_VERSION,
+    ) -> Deferred[Reply]:
+        """Send a request, unless it gets lost; see ``PeerTransport``."""
+        if peer in self._lost:
+            limit_s = min(connect_s, total_s)
+            return self._silence(limit_s, PeerUnreachable("cut off by the demo"))
+        give_up_at = self._clock.seconds() + total_s
+        asked = self._transport.ask(
+            peer, request, connect_s=connect_s, total_s=total_s, version=version
+        )
+        self._under_way[asked] = peer
+
+        def ended(result: Reply | Failure) -> Any:
+            del self._under_way[asked]
+            if peer not in self._lost:
+                return result
+            limit_s = give_up_at - self._clock.seconds()
+            return self._silence(limit_s, PeerTimedOut("cut off by the demo"))
+
+        return asked.addBoth(ended)
+
+    def close(self) -> Deferred[None]:
+        return self._transport.close()
+
+    def _silence(self, limit_s: float, error: PeerError) -> Deferred[Reply]:
+        """Return what no answer fires, but the end of the time limit."""
+
+        def give_up(result: Any, _: float) -> Any:
+            return Failure(error)
+
+        silence: Deferred[Reply] = Deferred()
+        return silence.addTimeout(max(0.0, limit_s), self._clock, give_up)
+
+
+def main() -> None:
+    """Run the node until standard input ends, or SIGTERM ends it."""
+    # Ctrl-C reaches all processes of a terminal.  The demo then stops the nodes.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    from twisted.internet import reactor
+
+    from twisted_kvs.tap import Options, makeService
+
+    running: Any = reactor
+
+    def wrap(transport: PeerTransport) -> PeerTransport:
+        lost = next(read_lines(), "").split()
+        cuttable = CuttableTransport(transport, clock=running, lost=lost)
+        follow_lines(
+            running,
+            lambda line: cuttable.lose(line.split()),
+            at_end=lambda: os.kill(os.getpid(), signal.SIGTERM),
+        )
+        return cuttable
+
+    options = Options()
+    options.parseOptions([])
+    service = makeService(options, wrap)
+    log = options.configuration.log
+    globalLogBeginner.beginLoggingTo([log.filtered(log.observer(sys.stdout))])
+    service.startService()
+    running.addSystemEventTrigger("before", "shutdown", service.stopService)
+    running.run()
+
+
+if __name__ == "__main__":
+    main()

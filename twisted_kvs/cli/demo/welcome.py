@@ -1,0 +1,80 @@
+"""What ``kvs demo`` prints when its nodes are up."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+
+from .children import NodePlan
+from .plan import HOST
+
+
+def things_to_try(nodes: Sequence[NodePlan], kvs: str, ca: str | None = None) -> str:
+    """
+    Return commands to paste: write at one node, read at others, count at two.
+
+    :param kvs: how a shell starts the ``kvs`` command.
+    :param ca: file that certifies the nodes, if they use TLS.
+    """
+    first, second, last = nodes[0], nodes[min(1, len(nodes) - 1)], nodes[-1]
+    scheme, option, secured = "http", "", ""
+    if ca:
+        secured = f"--tls --cacert {shlex.quote(ca)} "
+        scheme, option = "https", f"--cacert {shlex.quote(ca)} "
+        kvs = f"KVS_CA={shlex.quote(ca)} {kvs}"
+    return "\n".join(
+        (
+            f"  {kvs} put --node {first.name} greeting hello",
+            f"  {kvs} get --node {last.name} greeting",
+            f"  {kvs} incr --node {first.name} visits",
+            f"  {kvs} incr --node {nodes[min(2, len(nodes) - 1)].name} visits",
+            f"  curl {option}{scheme}://{second.name}/kv-store/greeting",
+            f"  redis-cli {secured}-p {first.redis_port} get greeting",
+        )
+    )
+
+
+def welcome(
+    nodes: Sequence[NodePlan],
+    k: int,
+    *,
+    page_port: int,
+    to_try: str,
+    is_found: bool = True,
+) -> str:
+    """
+    Say where everything is and what can be done with it.
+
+    :param is_found: whether ``kvs`` asks these nodes if none is named.
+    """
+    names = ",".join(node.name for node in nodes)
+    tell = ("Tell kvs to ask these nodes, in each terminal that you use it in:", "")
+    roles = ["replica" if node.number < k else "proxy" for node in nodes]
+    listed = [
+        f"  node {node.number}  {node.name}  {role:7}  Redis port {node.redis_port}"
+        for node, role in zip(nodes, roles, strict=True)
+    ]
+    return "\n".join(
+        [
+            f"{len(nodes)} nodes are up, {min(k, len(nodes))} of them as replicas:",
+            "",
+            *listed,
+            "",
+            f"Watch them in a browser: http://{HOST}:{page_port}/",
+            "",
+            "Type here to cut the network or kill nodes:",
+            "",
+            f"  cut {min(2, len(nodes) - 1)}    heal    kill 1    start 1",
+            "",
+            *(() if is_found else (*tell, f"  export KVS_NODE={names}", "")),
+            "Try, in another terminal:",
+            "",
+            to_try,
+            "",
+            "Count on both sides of a cut: after heal, all nodes have the sum.",
+            "",
+            f"Logs: {nodes[0].log.parent}/*.log",
+            "Stop all: Ctrl-C",
+            "",
+        ]
+    )

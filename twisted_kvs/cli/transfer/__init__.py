@@ -1,0 +1,1 @@
+"""Import and export: backup files, and the formats of Redis, Consul and etcd."""

@@ -1,0 +1,62 @@
+"""
+Shows how far a long export or import is, in one line on a terminal.
+
+Invariant: if standard error is no terminal, it gets only the warnings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+import click
+
+from twisted_kvs import clock
+from twisted_kvs.cli.terminal import echo
+
+FIRST_S = 1.0
+"""A command that is faster shows nothing."""
+EVERY_S = 0.25
+_ERASE = "\r\x1b[K"
+
+
+class Progress:
+    """Counts the lines that pass; ``close`` erases what it has shown."""
+
+    def __init__(
+        self, verb: str, *, is_shown: bool, now: Callable[[], float] = clock.seconds
+    ) -> None:
+        self._verb = verb
+        self._is_shown = is_shown
+        self._now = now
+        self._is_drawn = False
+
+    def counted(self, pieces: Iterable[bytes], total: int = 0) -> Iterator[bytes]:
+        """
+        Yield the same pieces.
+
+        :param total: how many lines they have; 0 if that is unknown.
+        """
+        due, lines, size = self._now() + FIRST_S, 0, 0
+        for piece in pieces:
+            yield piece
+            if not self._is_shown:
+                continue
+            lines, size = lines + piece.count(b"\n"), size + len(piece)
+            if self._now() >= due:
+                due = self._now() + EVERY_S
+                share = f" of {total:,} ({100 * lines // total} %)" if total else ""
+                done = f"{lines:,} lines{share}, {size / 2**20:.1f} MiB"
+                self._draw(f"{self._verb}: {done}")
+
+    def warn(self, message: str) -> None:
+        """Print a warning on a line of its own."""
+        self.close()
+        echo(f"kvs: {message}", err=True)
+
+    def close(self) -> None:
+        if self._is_drawn:
+            self._draw("")
+
+    def _draw(self, line: str) -> None:
+        click.echo(_ERASE + line, nl=False, err=True, color=True)
+        self._is_drawn = bool(line)

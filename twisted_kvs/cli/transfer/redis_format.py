@@ -1,0 +1,56 @@
+"""Writes a backup as the commands that ``redis-cli --pipe`` reads."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from twisted_kvs.client.backup import RESET
+from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
+from twisted_kvs.core.databases import database_and_name
+from twisted_kvs.core.errors import Unanswered
+from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored
+from twisted_kvs.web.bulk_lines import parse_line
+
+from .redis_connection import Words, encode_command
+
+
+def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """
+    Yield the commands for each piece of a backup.
+
+    :raises Unanswered: if the backup begins anew: deleted keys would stay in Redis.
+    """
+    selected = None
+    for number, piece in enumerate(pieces):
+        if number and piece.startswith(RESET):
+            raise Unanswered("the node has begun the export anew; run it again")
+        commands: list[Words] = []
+        for line in piece.split(b"\n"):
+            if found := parse_line(line, first=True, value_bytes_max=VALUE_BYTES_MAX):
+                database, name = database_and_name(found.write.key)
+                if database != selected:
+                    selected = database
+                    commands.append([b"SELECT", b"%d" % database])
+                commands += _commands(name, found.write)
+        yield b"".join(map(encode_command, commands))
+
+
+def _commands(name: bytes, write: Write) -> list[Words]:
+    """Return what replaces a key in one step."""
+    if write.value is None:
+        return [[b"DEL", name]]
+    content = content_of(write.value)
+    kind, items = content.kind, content.items
+    at_ms = b"%d" % -(-write.expires // 1000)
+    if kind.is_string:
+        expiry = [b"PXAT", at_ms] if write.expires else []
+        return [[b"SET", name, from_stored(items[ONLY]), *expiry]]
+    if kind is ValueKind.SET:
+        add = [b"SADD", name, *items]
+    elif kind is ValueKind.HASH:
+        add = [b"HSET", name, *[word for pair in items.items() for word in pair]]
+    else:
+        add = [b"ZADD", name, *[word for pair in items.items() for word in pair[::-1]]]
+    expire = [[b"PEXPIREAT", name, at_ms]] if write.expires else []
+    return [[b"MULTI"], [b"DEL", name], add, *expire, [b"EXEC"]]

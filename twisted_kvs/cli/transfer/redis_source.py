@@ -1,0 +1,261 @@
+"""
+Reads all keys of a running Redis, Valkey or KeyDB, or of all masters of a cluster.
+
+Invariants: nothing is written there.  The size of a value is asked first, so that a
+huge one does not block the server.  Only one value at a time is in memory.
+
+There is no ``MULTI``: a Redis at ``maxmemory`` refuses even reads in it, and a cluster
+refuses keys of several slots.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import Any, NamedTuple
+
+from twisted_kvs.commands.expiry import EXPIRES_MAX_US
+from twisted_kvs.core.crdt import numbers
+from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
+from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
+from twisted_kvs.core.databases import DATABASES
+from twisted_kvs.core.errors import BadRequest, TooLarge, Unanswered
+from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
+from twisted_kvs.slots import SLOTS
+
+from .migration import LeftOut, Moved, Outcome
+from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal, Words
+
+SCAN_COUNT = b"500"
+GROUP_BYTES = 2**20
+"""About what one pipeline reads; the server holds its replies in memory."""
+_GONE = -2
+"""The reply of ``PTTL`` for a key without a value."""
+_ITEM_BYTES = 100
+"""A guess for a field or member."""
+_DATABASE = re.compile(r"^db([0-9]+):keys=([0-9]+)(.*)", re.MULTILINE)
+_LOADING = re.compile("^(loading|master(_[0-9]+)?_sync_in_progress):1", re.MULTILINE)
+"""KeyDB numbers its masters, if it has several."""
+_LINK_DOWN = re.compile("^master(?:_[0-9]+)?_link_down_since_seconds:(-?[0-9]+)", re.M)
+_NEVER_S = 10**9
+"""For a link that was never up, Redis reports -1; old versions count from 1970."""
+_OF_ONE_KEY = {
+    "WRONGTYPE": "its type has changed meanwhile",
+    "MOVED |ASK ": "it is moving to another node of the cluster",
+    "NOPERM .*(?i:to access)": "this user may not read it",
+}
+"""Refusals after which the import goes on."""
+_FIELDS_EXPIRE = re.compile("(?:subexpiry|keys_with_volatile_items)=([1-9][0-9]*)")
+
+
+class _Type(NamedTuple):
+    """How a type of value is read."""
+
+    kind: ValueKind
+    measure: bytes
+    read: bytes
+    arguments: Words = ()
+
+
+_STRING = _Type(ValueKind.STRING, b"STRLEN", b"GET")
+_TYPES = {
+    b"string": _STRING,
+    b"hash": _Type(ValueKind.HASH, b"HLEN", b"HGETALL"),
+    b"set": _Type(ValueKind.SET, b"SCARD", b"SMEMBERS"),
+    b"zset": _Type(ValueKind.ZSET, b"ZCARD", b"ZRANGE", (b"0", b"-1", b"WITHSCORES")),
+}
+
+
+def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
+    """
+    Yield the keys of all databases, or of that of the URL.
+
+    :raises KVSError: if a server fails or refuses, or may lack the data.
+    """
+    with _logged_in(url, tls) as (redis, info):
+        if "cluster_enabled:1" not in info:
+            yield from _databases(redis, info)
+            return
+        slots = _slots(redis)
+    for master in dict.fromkeys(master for _, _, master in slots):
+        with _logged_in(master, tls) as (redis, info):
+            yield from _databases(redis, info)
+            # Keys may have gone to a master that was read before.
+            if _slots(redis) != slots:
+                raise Unanswered(
+                    f"the slots of the cluster of {url} have moved; import again"
+                )
+
+
+@contextmanager
+def _logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
+    """Connect to a server that has data; yield the connection and its ``INFO``."""
+    with closing(RedisLink(url, tls)) as redis:
+        if url.credentials:
+            redis.ask(b"AUTH", *url.credentials)
+        reply = redis.ask(b"INFO")
+        info = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
+        if "_mode:sentinel" in info:
+            raise BadRequest(f"{url} is a Sentinel; name the Redis that it monitors")
+        if _LOADING.search(info):
+            raise Unanswered(f"Redis at {url} is loading its data; try again later")
+        if "# Keyspace" not in info:
+            raise Unanswered(f"{url} is no Redis: its INFO names no databases")
+        try:
+            yield redis, info
+        except (TypeError, ValueError):
+            raise Unanswered(f"{url} does not answer as Redis does") from None
+
+
+def _slots(redis: RedisLink) -> list[tuple[int, int, RedisUrl]]:
+    """Return the first and last slot of each range of a cluster, and its master."""
+    reply: Any = redis.ask(b"CLUSTER", b"SLOTS")
+    slots = []
+    for first, last, (host, port, *_), *_ in reply:
+        # A node that does not know its own address names none.
+        name = str(host or b"", "ascii") or redis.url.host
+        slots.append((first, last, redis.url._replace(host=name, port=int(port))))
+    if unserved := SLOTS - sum(last - first + 1 for first, last, _ in slots):
+        raise BadRequest(
+            f"{unserved} slots of the cluster of {redis.url} have no master, so keys "
+            "would be missing; see: redis-cli --cluster check"
+        )
+    return sorted(slots, key=lambda one: one[0])
+
+
+def _check_master(url: RedisUrl, info: str) -> Iterator[LeftOut]:
+    """Refuse a replica that never had the data; name what a cut-off one lacks."""
+    for down_s in map(int, _LINK_DOWN.findall(info)):
+        if not (0 <= down_s < _NEVER_S and _DATABASE.search(info)):
+            raise BadRequest(
+                f"Redis at {url} is a replica that has not reached its master; name "
+                "the master, or, to copy what it has, send it: REPLICAOF NO ONE"
+            )
+        why = f"the replica {url} has not reached it for {down_s} s"
+        yield LeftOut("the last writes of the master", why, 0)
+
+
+def _databases(redis: RedisLink, info: str) -> Iterator[Outcome]:
+    yield from _check_master(redis.url, info)
+    listed = _DATABASE.findall(info)
+    if "server_name:twisted-kvs" in info:
+        # This store counts its keys in the background, so INFO may lack some.
+        listed = [(number, 0, "") for number in range(DATABASES)]
+    for number, keys, more in listed:
+        database = int(number)
+        if redis.url.database not in {None, database}:
+            continue
+        if database >= DATABASES:
+            why = f"there are only databases 0 to {DATABASES - 1}"
+            yield LeftOut(f"database {database}", why, int(keys))
+            continue
+        if found := _FIELDS_EXPIRE.search(more):
+            what = f"the times to live of single fields in database {database}"
+            yield LeftOut(what, f"they do not expire here (hashes: {found[1]})", 0)
+        if database:
+            redis.ask(b"SELECT", b"%d" % database)
+        yield from _scan(redis, database)
+
+
+def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
+    cursor = b"0"
+    while True:
+        page: Any = redis.ask(b"SCAN", cursor, b"COUNT", SCAN_COUNT)
+        cursor, names = page
+        yield from _page(redis, database, names)
+        if cursor == b"0":
+            return
+
+
+def _ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]:
+    """
+    Yield replies; a refusal that concerns only its key has the reason in our words.
+
+    :raises BadRequest: for any other refusal.
+    """
+    for words, reply in zip(commands, redis.pipeline(commands), strict=True):
+        if isinstance(reply, Refusal):
+            whys = [y for x, y in _OF_ONE_KEY.items() if re.match(x, reply.message)]
+            if not whys:
+                raise redis.refused(words[0], reply)
+            yield Refusal(whys[0])
+        else:
+            yield reply
+
+
+def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outcome]:
+    typed = []
+    types = list(_ask_about_keys(redis, [[b"TYPE", name] for name in names]))
+    for name, type_name in zip(names, types, strict=True):
+        if isinstance(type_name, Refusal):
+            yield LeftOut.key(database, name, type_name.message)
+        elif type_name in _TYPES:
+            typed.append((name, _TYPES[type_name]))
+        elif type_name != b"none":
+            yield LeftOut.key(database, name, f"it is a {str(type_name, 'latin-1')}")
+    counts = list(_ask_about_keys(redis, [[t.measure, n] for n, t in typed]))
+    group: list[tuple[bytes, _Type]] = []
+    size = 0
+    for (name, of), count in zip(typed, counts, strict=True):
+        try:
+            size += _estimate(of, count)
+        except TooLarge as error:
+            yield LeftOut.key(database, name, str(error))
+            continue
+        group.append((name, of))
+        if size >= GROUP_BYTES:
+            yield from _values(redis, database, group)
+            group, size = [], 0
+    yield from _values(redis, database, group)
+
+
+def _estimate(of: _Type, count: int | Refusal) -> int:
+    """Return about how many bytes a value has; raise ``TooLarge`` for too many."""
+    if isinstance(count, Refusal):
+        return 0  # The next step reports it.
+    limit, unit = (VALUE_BYTES_MAX, "bytes") if of is _STRING else (ITEMS_MAX, "items")
+    if count > limit:
+        raise TooLarge(f"the value has {count} {unit}; the limit is {limit}")
+    return count if of is _STRING else count * _ITEM_BYTES
+
+
+def _values(
+    redis: RedisLink, database: int, group: list[tuple[bytes, _Type]]
+) -> Iterator[Outcome]:
+    commands: list[Words] = []
+    for name, of in group:
+        # In this order, a key that expires in between is not kept for ever.
+        commands += [of.read, name, *of.arguments], [b"PTTL", name]
+    # Before the server answers, so that no value lives longer than it would there.
+    now_us = time.time_ns() // 1000
+    replies = _ask_about_keys(redis, commands)
+    for (name, of), reply, ttl_ms in zip(group, replies, replies, strict=True):
+        if refusals := [one for one in (reply, ttl_ms) if isinstance(one, Refusal)]:
+            yield LeftOut.key(database, name, refusals[0].message)
+        elif reply not in (None, []) and ttl_ms != _GONE:
+            expires = min(now_us + ttl_ms * 1000, EXPIRES_MAX_US) if ttl_ms >= 0 else 0
+            try:
+                yield Moved(database, name, _stored(of, reply), expires)
+            except TooLarge as error:
+                yield LeftOut.key(database, name, str(error))
+
+
+def _stored(of: _Type, reply: Any) -> bytes:
+    """Return a value as it is stored; raise ``TooLarge`` if it cannot be."""
+    if isinstance(reply, TooLarge):
+        raise reply
+    if of is _STRING:
+        return to_stored(reply, VALUE_BYTES_MAX)
+    if of.kind is ValueKind.SET:
+        items = dict.fromkeys(reply, b"")
+    else:
+        items = dict(zip(reply[::2], reply[1::2], strict=True))
+    if of.kind is ValueKind.ZSET:
+        items = {name: numbers.spell_score(float(x)) for name, x in items.items()}
+    _estimate(of, len(items))
+    size = sum(map(len, items)) + sum(map(len, items.values()))
+    if size > BYTES_MAX:
+        raise TooLarge(f"the value has {size} bytes; the limit is {BYTES_MAX}")
+    return pack_content(Content(of.kind, items))

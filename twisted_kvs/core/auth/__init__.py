@@ -1,0 +1,1 @@
+"""The access tokens of clients, and the secrets that the nodes share."""

@@ -1,0 +1,212 @@
+"""
+Access tokens: what a client may do, signed with a secret that all nodes have.
+
+A token is a JSON Web Token (RFC 7519) signed with HMAC-SHA256, so that programs in any
+language can issue tokens and show what they contain.
+
+Invariants: nothing of a token is parsed before its signature was verified.  Claims and
+header parameters that are not defined here are refused: they might restrict the token.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Sequence
+from typing import Annotated, Literal, NamedTuple
+
+import msgspec
+
+from twisted_kvs.core.databases import is_marked, marked_key
+from twisted_kvs.core.errors import BadConfiguration, Forbidden, Unauthorized
+
+from .secret_lines import secret_lines
+
+RIGHTS = ("read", "write", "admin")
+TOKEN_BYTES_MAX = 4096
+SECRET_CHARACTERS_MIN = 32
+"""HMAC-SHA256 needs secrets of 256 bits: whoever has a token can try shorter ones."""
+SECRETS_MAX = 100
+"""Limit for the lines of an auth file: each costs time for every invalid token."""
+
+_SECRET = re.compile(rf"([!-~]{{{SECRET_CHARACTERS_MIN},}})(?:\s+#.*)?")
+"""A secret has no blanks, so a comment may follow it."""
+_NAME = r"[A-Za-z0-9._@-]{1,64}"
+_RIGHT = f"(?:{'|'.join(RIGHTS)})"
+_HEADER = b'{"alg":"HS256","typ":"JWT"}'
+
+
+class AccessToken(NamedTuple):
+    """What one client may do, and until when."""
+
+    name: str
+    """Of the client, for the log."""
+    rights: frozenset[str]
+    """Some of ``RIGHTS``."""
+    prefix: str
+    """Of the keys that the client may use; empty: all keys."""
+    expires_s: float
+    """Seconds since the epoch."""
+
+    @property
+    def reads_all(self) -> bool:
+        """Whether it may read every key, and so may know how many there are."""
+        return "read" in self.rights and not self.prefix
+
+    def check_key(self, key: str) -> None:
+        """
+        Check whether the client may use a key, or all keys that begin with a prefix.
+
+        :param key: the key or the prefix.
+        :raises Forbidden: if it does not begin with this token's prefix.
+        """
+        prefix = self.prefix
+        if prefix and is_marked(key):
+            # The prefix holds for the name, in every database (R35).
+            prefix = key[0] + marked_key(0, prefix.encode())[1:]
+        if not key.startswith(prefix):
+            raise Forbidden(
+                f"the token of {self.name} allows only keys that begin with "
+                f"{self.prefix!r}"
+            )
+
+    def check_right(self, right: str) -> None:
+        if right not in self.rights:
+            raise Forbidden(f"the token of {self.name} does not have the right {right}")
+
+
+class AuthSecrets(NamedTuple):
+    """What an auth file contains."""
+
+    by_line: dict[int, bytes]
+    """The secrets in the order of the file.  Blank lines are not counted; comments are,
+    so that the numbers stay when a secret is commented out."""
+    former: tuple[int, ...]
+    """The line numbers of comments that were secrets up to release 0.3.0."""
+
+    @property
+    def secrets(self) -> tuple[bytes, ...]:
+        return tuple(self.by_line.values())
+
+
+class _Header(msgspec.Struct, forbid_unknown_fields=True):
+    alg: Literal["HS256"]
+    typ: str = "JWT"
+    kid: str = ""
+    """Names the key.  It is not needed: all secrets are tried."""
+
+
+class _Claims(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """All but ``prefix`` are registered claims (RFC 7519, RFC 8693)."""
+
+    sub: Annotated[str, msgspec.Meta(pattern=rf"^{_NAME}\Z")]
+    scope: Annotated[str, msgspec.Meta(pattern=rf"^{_RIGHT}(?: {_RIGHT})*\Z")]
+    prefix: str
+    exp: float
+    iat: float = 0.0
+    """When the token was issued; many libraries add it."""
+
+
+_read_header = msgspec.json.Decoder(_Header).decode
+_read_claims = msgspec.json.Decoder(_Claims).decode
+
+
+def encode_token(token: AccessToken, secret: bytes) -> str:
+    """
+    Return a signed token.
+
+    :param secret: a line of the auth file.
+    :raises BadConfiguration: if the name is invalid or the prefix is too long.
+    """
+    if not re.fullmatch(_NAME, token.name):
+        raise BadConfiguration(
+            f"got the name {token.name!r}, expected 1 to 64 letters, digits and ._@-"
+        )
+    scope = " ".join(right for right in RIGHTS if right in token.rights)
+    claims = _Claims(token.name, scope, token.prefix, token.expires_s)
+    signed = b".".join(map(_to_base64, (_HEADER, msgspec.json.encode(claims))))
+    text = b"%b.%b" % (signed, _signature(signed, secret))
+    if len(text) > TOKEN_BYTES_MAX:
+        raise BadConfiguration("the prefix is too long")
+    return text.decode()
+
+
+def decode_token(text: bytes, secrets: Sequence[bytes]) -> AccessToken:
+    """
+    Return what a token contains; it may have expired.
+
+    :param secrets: those of the auth file; one of them must have signed the token.
+    :raises Unauthorized: if the token is invalid.
+    """
+    signed, _, signature = text.rpartition(b".")
+    if len(text) > TOKEN_BYTES_MAX or not any(
+        hmac.compare_digest(signature, _signature(signed, secret)) for secret in secrets
+    ):
+        raise Unauthorized(
+            "the token is invalid: no line of this node's auth file has signed it"
+        )
+    header, _, payload = signed.partition(b".")
+    try:
+        _read_header(_from_base64(header))
+        claims = _read_claims(_from_base64(payload))
+    # Errors of older releases of msgspec are no ValueError.
+    except (ValueError, msgspec.MsgspecError) as error:
+        raise Unauthorized(f"the token is signed, but invalid: {error}") from None
+    rights = frozenset(claims.scope.split(" "))
+    return AccessToken(claims.sub, rights, claims.prefix, claims.exp)
+
+
+def decode_header(header: bytes, secrets: Sequence[bytes]) -> AccessToken:
+    """
+    Return the token in the header ``Authorization`` of a request.
+
+    :raises Unauthorized: if there is none, or as ``decode_token`` does.
+    """
+    scheme, _, text = header.partition(b" ")
+    if scheme.lower() != b"bearer":
+        raise Unauthorized(
+            "a token is needed; send the header Authorization: Bearer TOKEN"
+        )
+    return decode_token(text.strip(b" "), secrets)
+
+
+def parse_auth_file(text: str) -> AuthSecrets:
+    """
+    Return the secrets in an auth file, one per line; without any, no token is valid.
+
+    :raises BadConfiguration: if a line is neither secret nor comment, or there are too
+        many.  The message shows nothing of the file.
+    """
+    secrets, former = {}, []
+    for counted, (number, line, is_comment) in enumerate(secret_lines(text), 1):
+        found = _SECRET.fullmatch(line)
+        if is_comment:
+            if found and found[1] == line:
+                former.append(number)
+        elif found:
+            secrets[counted] = found[1].encode()
+        else:
+            raise BadConfiguration(
+                f"got a bad secret in line {number}, expected at least "
+                f"{SECRET_CHARACTERS_MIN} visible ASCII characters without spaces, as "
+                "from: openssl rand -hex 32"
+            )
+    if len(secrets) > SECRETS_MAX:
+        raise BadConfiguration(
+            f"got {len(secrets)} secrets, expected at most {SECRETS_MAX}"
+        )
+    return AuthSecrets(secrets, tuple(former))
+
+
+def _signature(signed: bytes, secret: bytes) -> bytes:
+    return _to_base64(hmac.digest(secret, signed, hashlib.sha256))
+
+
+def _to_base64(content: bytes) -> bytes:
+    return urlsafe_b64encode(content).rstrip(b"=")
+
+
+def _from_base64(text: bytes) -> bytes:
+    return urlsafe_b64decode(text + b"=" * (-len(text) % 4))

@@ -1,0 +1,73 @@
+"""
+Gossip: what an exchange compares first, and which member is asked next (R19).
+
+An exchange starts with one hash of (VV, view, K, retired actors).  If it is equal on
+both sides there is nothing to exchange, and it costs the same for ten keys and for a
+million.
+
+The next member is drawn from a shuffled deck of *all* members.  Each has one turn per
+deck, while random choice would leave some out for long in small clusters.  Members
+believed dead are included: after a partition both sides believe the other dead, and
+would never talk again (hole H13).
+
+Follows Demers et al., "Epidemic algorithms for replicated database maintenance" (1987)
+and Doerr and Kostrygin, "Randomized rumor spreading revisited" (ICALP 2017).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import random
+from collections.abc import Collection
+
+import msgspec
+
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector
+
+from .view import ReplicaCount, View
+
+DIGEST_BYTES = 16
+_encoder = msgspec.msgpack.Encoder(order="sorted")
+
+
+def digest(
+    vv: VersionVector,
+    view: View,
+    replica_count: ReplicaCount | None,
+    *,
+    retired: str,
+    cuts: VersionVector = EMPTY,
+) -> bytes:
+    """
+    Return a 16-byte hash of everything that an exchange compares.
+
+    :param retired: ``Retired.log``.
+    :param cuts: where writes were given up (R28).
+    """
+    compared = [vv, view.entries, replica_count, retired, *([cuts] if cuts else [])]
+    packed = _encoder.encode(compared)
+    return hashlib.blake2b(packed, digest_size=DIGEST_BYTES).digest()
+
+
+class Deck:
+    """All members in random order; shuffled anew when each was drawn once."""
+
+    def __init__(self) -> None:
+        self._cards: list[Name] = []
+
+    def draw(self, members: Collection[Name], rng: random.Random) -> Name | None:
+        """
+        Return the member whose turn it is.
+
+        :param members: all but this node, including those believed dead.  A new member
+            takes part from the next shuffle on.
+        :returns: None if there are no members.
+        """
+        while self._cards:
+            name = self._cards.pop()
+            if name in members:
+                return name
+        if not members:
+            return None
+        self._cards = rng.sample(sorted(members), len(members))
+        return self._cards.pop()

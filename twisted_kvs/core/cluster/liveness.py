@@ -1,0 +1,175 @@
+"""
+Which members are believed alive, and what counts as evidence (R15, R19).
+
+Invariant: belief follows from the latest evidence alone.  Evidence never moves back in
+time, and what was merely presumed is never passed on as evidence.
+
+Three rules keep a dead member from being believed alive again:
+
+* A member that was just added to the view is presumed alive, but peers are not told so.
+  Otherwise, when a node restarts, all others would believe its dead peers alive again.
+* Evidence that came from a peer is passed on with ``relay_s`` added to its age.  Each
+  message makes an age too small by its own travel time, so nodes that repeat each other
+  would keep a dead member alive for as long as they talk.
+* After a failed probe, evidence from peers revives the member only if it is later than
+  the probe by ``relay_s``.
+
+Moments are monotonic seconds.  If the clock jumps by hours because the process was
+suspended, all members count as dead until new evidence comes, which takes one exchange.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping
+
+from twisted_kvs.core.causality import Name
+
+_NEVER = -math.inf
+_ROUNDING_S = 1e-6
+"""Tolerance for rounding errors in sums and differences of moments."""
+
+
+class _Evidence:
+    """
+    Latest moment of each kind of evidence for one member; ``_NEVER`` if there is none.
+    """
+
+    __slots__ = ("direct", "found_dead", "presumed", "relayed")
+
+    def __init__(self, presumed: float) -> None:
+        self.presumed = presumed
+        self.direct = _NEVER
+        self.relayed = _NEVER
+        self.found_dead = _NEVER
+
+    def last(self) -> float:
+        return max(self.presumed, self.direct, self.relayed)
+
+
+class Liveness:
+    """What one node believes of its peers.  The node itself always counts as alive."""
+
+    def __init__(self, me: Name, *, dead_after_s: float, probe_after_s: float) -> None:
+        """
+        :param dead_after_s: silence after which a member is believed dead, > 0.
+        :param probe_after_s: silence after which a member should be dialled, > 0.
+        """
+        assert dead_after_s > 0 and probe_after_s > 0
+        self._me = me
+        self._dead_after_s = dead_after_s
+        self._probe_after_s = probe_after_s
+        self.relay_s = dead_after_s / 10
+        """Added to the age of relayed evidence; longer than a message normally
+        takes."""
+        self._watched: dict[Name, _Evidence] = {}
+        self._alive: frozenset[Name] = frozenset([me])
+        self._alive_since = math.inf
+        """When ``_alive`` was computed; infinite if it has to be computed again."""
+        self._alive_until = _NEVER
+        """Until then only new evidence can change ``_alive``, not the passing of
+        time."""
+
+    def watch(self, members: Collection[Name], now: float) -> None:
+        """Follow a new view: presume new members alive, forget those that left."""
+        watched = self._watched
+        self._watched = {
+            name: watched.get(name) or _Evidence(now)
+            for name in sorted(members)
+            if name != self._me
+        }
+        self._alive_since = math.inf
+
+    def heard(self, name: Name, now: float) -> None:
+        """Record a verified message from a member; other nodes are ignored."""
+        evidence = self._watched.get(name)
+        if evidence is not None:
+            evidence.direct = max(evidence.direct, now)
+            if name not in self._alive:
+                self._alive_since = math.inf
+
+    def heard_of(self, ages_ms: Mapping[Name, int], now: float) -> None:
+        """
+        Record what a peer has heard of other members.
+
+        :param ages_ms: how long before ``now`` the peer had heard of each,
+            milliseconds.  Entries for this node and for nodes that are not members are
+            ignored; a negative age counts as 0.
+        :param now: for an answer, pass the moment of the request: the peer's ages are
+            never older than that.
+        """
+        for name, age_ms in ages_ms.items():
+            evidence = self._watched.get(name)
+            if evidence is not None:
+                moment = now - max(0, age_ms) / 1000
+                if moment > evidence.found_dead + self.relay_s:
+                    evidence.relayed = max(evidence.relayed, moment)
+                    if name not in self._alive:
+                        self._alive_since = math.inf
+
+    def found_dead(self, name: Name, now: float) -> None:
+        """Record a failed probe: dead until evidence later than ``now`` comes."""
+        evidence = self._watched.get(name)
+        if evidence is not None:
+            evidence.found_dead = max(evidence.found_dead, now)
+            self._alive_since = math.inf
+
+    def ages_ms(self, now: float) -> dict[Name, int]:
+        """
+        Return the age of the latest evidence of each member, for peers.
+
+        :returns: whole milliseconds, rounded up.  This node itself is left out, and so
+            are members without any evidence yet.
+        """
+        ages: dict[Name, int] = {}
+        for name, evidence in self._watched.items():
+            moment = max(evidence.direct, evidence.relayed - self.relay_s)
+            if moment > _NEVER:
+                ages[name] = max(0, math.ceil((now - moment) * 1000))
+        return ages
+
+    def alive(self, now: float) -> frozenset[Name]:
+        """
+        Return the members believed alive, and always this node.
+
+        Returns the same object as long as the answer does not change.
+        """
+        if not self._alive_since <= now < self._alive_until:
+            lives = {x: e for x, e in self._watched.items() if self._lives(e, now)}
+            alive = frozenset([self._me, *lives])
+            if alive != self._alive:
+                self._alive = alive
+            self._alive_since = now
+            soonest = min((e.last() for e in lives.values()), default=math.inf)
+            self._alive_until = soonest + self._dead_after_s - _ROUNDING_S
+        return self._alive
+
+    def suspects(self, now: float) -> list[Name]:
+        return [x for x, e in self._watched.items() if not self._lives(e, now)]
+
+    def quiet(self, now: float) -> list[Name]:
+        """
+        Return the members to dial out of turn, because they are silent or dead; sorted.
+        """
+        return [
+            name
+            for name, evidence in self._watched.items()
+            if now - evidence.last() >= self._probe_after_s
+            or not self._lives(evidence, now)
+        ]
+
+    def last_heard_s(self, name: Name, now: float) -> float | None:
+        """
+        Return the seconds since the latest evidence of a member.
+
+        :returns: seconds since it became a member if there is no evidence yet; 0.0 for
+            this node; None for a node that is not a member.
+        """
+        if name == self._me:
+            return 0.0
+        evidence = self._watched.get(name)
+        return None if evidence is None else max(0.0, now - evidence.last())
+
+    def _lives(self, evidence: _Evidence, now: float) -> bool:
+        last = evidence.last()
+        return last > evidence.found_dead and now - last < self._dead_after_s

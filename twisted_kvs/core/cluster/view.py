@@ -1,0 +1,277 @@
+"""
+The view: which nodes are members, in which order, with which numbers (R15, R16).
+
+Invariant: joining views is commutative, associative and idempotent.  So nodes that have
+exchanged their views agree on members, order, numbers and roles, whichever nodes were
+added and removed on whichever side of a partition.
+
+``n`` is a Lamport counter over the whole view: a change that was made with knowledge of
+another one wins over it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from functools import cached_property
+from typing import Annotated, TypeAlias
+
+import msgspec
+
+from twisted_kvs.core.causality import COUNTER_MAX, Name
+from twisted_kvs.core.names import is_name, name_order
+from twisted_kvs.core.protocol import PROTOCOL_MIN, Protocol
+
+_Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
+
+
+class Member(msgspec.Struct, frozen=True, array_like=True):
+    """What a view says about one name."""
+
+    n: _Natural
+    """When the name was last added, moved or removed; the greater wins, at a tie
+    removed wins."""
+    present: bool
+    """False after a removal."""
+    first: tuple[_Natural, _Natural]
+    """When the name was first added, and its place then; the smaller wins."""
+
+    def join(self, other: Member) -> Member:
+        """Return the newer state of the membership, with the older first addition."""
+        newer = max(self, other, key=lambda member: (member.n, not member.present))
+        return Member(newer.n, newer.present, min(self.first, other.first))
+
+
+class View:
+    """
+    The names that a node knows; immutable, equal if the entries are equal.
+
+    A name is never forgotten: removed ones stay known, with their number.
+    """
+
+    def __init__(self, entries: Mapping[Name, Member] | None = None) -> None:
+        """Make a view of these entries; without any for a node that serves alone."""
+        given = entries or {}
+        # Sorted, so that equal views are encoded and hashed equally.
+        self._entries = {name: given[name] for name in sorted(given)}
+
+    @classmethod
+    def start(cls, names: Sequence[Name]) -> View:
+        """
+        Return the view of the first nodes, numbered in this order.
+
+        :param names: all different.
+        """
+        assert len(set(names)) == len(names)
+        return cls({name: Member(1, True, (1, i)) for i, name in enumerate(names)})
+
+    @property
+    def entries(self) -> dict[Name, Member]:
+        """What is known of each name, sorted by name; not to be changed."""
+        return self._entries
+
+    @cached_property
+    def members(self) -> frozenset[Name]:
+        """
+        The names that are present; if all were removed, those removed last.
+
+        The sides of a partition can remove each other until none is left.  Then all
+        whose removal began with the partition stay.
+        """
+        present = frozenset(name for name, x in self._entries.items() if x.present)
+        if present or not self._entries:
+            return present
+        # The sides have counted on from the same n, so the first one that occurs twice
+        # shows when they parted.
+        counts = Counter(member.n for member in self._entries.values())
+        twice = (n for n, count in counts.items() if count > 1)
+        parted = min(twice, default=max(counts))
+        return frozenset(name for name, x in self._entries.items() if x.n >= parted)
+
+    @cached_property
+    def order(self) -> tuple[Name, ...]:
+        """
+        The members, in the order in which they were added or put last.
+
+        New and returning members come last, so they displace no replica.
+        """
+        entries = self._entries
+        return tuple(
+            sorted(
+                self.members,
+                key=lambda x: (entries[x].n, entries[x].first, name_order(x)),
+            )
+        )
+
+    @cached_property
+    def numbers(self) -> Mapping[Name, int]:
+        """
+        The number of every known name: 0, 1, 2 ... in the order of first additions.
+
+        A name keeps its number when it is removed and when it returns.  Numbers can
+        shift only if two sides of a partition have added different nodes.
+        """
+        entries = self._entries
+        names = sorted(entries, key=lambda x: (entries[x].first, name_order(x)))
+        return {name: number for number, name in enumerate(names)}
+
+    def knows(self, name: Name) -> bool:
+        return name in self._entries
+
+    def removed(self, name: Name) -> bool:
+        return name in self._entries and name not in self.members
+
+    def shares_name(self, other: View) -> bool:
+        """Return whether any name is known to both, be it removed."""
+        return not self._entries.keys().isdisjoint(other._entries)
+
+    def change(self, name: Name, *, present: bool) -> View:
+        """
+        Return a view with one name added or removed.
+
+        :returns: this object itself if that changes nothing.  A name never seen counts
+            as removed.  The last member cannot be removed.
+        """
+        if (name in self.members) == present or self.members == {name}:
+            return self
+        return self._with(name, present=present)
+
+    def put_last(self, name: Name) -> View:
+        """
+        Return a view with a member at the end of the order.
+
+        It counts as one change, so it loses against a removal of that member that was
+        made from the same view.
+
+        :returns: this object itself if the member is the last one already.
+        """
+        assert name in self.members
+        return self if self.order[-1] == name else self._with(name, present=True)
+
+    def _with(self, name: Name, *, present: bool) -> View:
+        n = 1 + max((member.n for member in self._entries.values()), default=0)
+        entries = dict(self._entries)
+        for member in self.order:
+            if not entries[member].present:
+                # A removed name that still counted as a member becomes an ordinary one
+                # again.
+                entries[member] = Member(n, True, entries[member].first)
+                n += 1
+        first = entries[name].first if name in entries else (n, 0)
+        entries[name] = Member(n, present, first)
+        return View(entries)
+
+    def join(self, other: View) -> View:
+        """
+        Return this view joined with another node's.
+
+        :returns: this object itself if the other view says nothing new.
+        """
+        entries = dict(self._entries)
+        for name, theirs in other._entries.items():
+            mine = entries.get(name)
+            entries[name] = theirs if mine is None else mine.join(theirs)
+        return self if entries == self._entries else View(entries)
+
+    def replicas(self, k: int, alive: Collection[Name]) -> tuple[Name, ...]:
+        """
+        Return the replicas: the first ``k`` live members, in view order (R15).
+
+        :param k: number of replicas wanted, > 0; the result is shorter if fewer are
+            alive.
+        :param alive: nodes believed alive; those that are not members are ignored.
+        """
+        assert k > 0
+        return tuple(name for name in self.order if name in alive)[:k]
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, View):
+            return NotImplemented
+        return self._entries == other._entries
+
+    def __hash__(self) -> int:
+        return self._hash
+
+    @cached_property
+    def _hash(self) -> int:
+        return hash(frozenset(self._entries.items()))
+
+    def __bool__(self) -> bool:
+        """
+        Return whether any name was ever in the view: False for a node without a view.
+        """
+        return bool(self._entries)
+
+    def __repr__(self) -> str:
+        return f"View({self._entries!r})"
+
+
+class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
+    """The register of K: the greater ``n`` wins, then the greater K (R16)."""
+
+    n: _Natural
+    """Goes up each time a node is started with another K than at its last start."""
+    k: Annotated[int, msgspec.Meta(ge=1, le=COUNTER_MAX)]
+    """Number of replicas wanted."""
+
+    @classmethod
+    def given(cls, k: int | None) -> ReplicaCount:
+        """
+        Return the register of a node that starts with an empty store.
+
+        :param k: K as the operator set it; None if it was not set: any other register
+            wins.
+        """
+        return REPLICA_COUNT_DEFAULT if k is None else cls(1, k)
+
+    def join(self, other: ReplicaCount) -> ReplicaCount:
+        """Return the newer of two registers."""
+        return max(self, other, key=lambda count: (count.n, count.k))
+
+    def restarted_with(self, k: int) -> ReplicaCount:
+        """
+        Return a register that replaces this one.
+
+        :param k: the K that the operator wants now, > 0.
+        """
+        assert k > 0
+        return ReplicaCount(self.n + 1, k)
+
+
+REPLICA_COUNT_DEFAULT = ReplicaCount(0, 3)
+"""The register of a node without the option; with it, ``ReplicaCount(1, K)``."""
+
+
+class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node stores of its membership, apart from the data that it replicates."""
+
+    entries: dict[Name, Member] = {}
+    """Those of the view."""
+    replica_count: ReplicaCount = REPLICA_COUNT_DEFAULT
+    started_with_k: int | None = None
+    """K as the operator set it at the last start; None if it was not set."""
+    protocol: Protocol = PROTOCOL_MIN
+    """The protocol version that all members have agreed on; it only grows (R29)."""
+    assumed: int = 0
+    """The version of the program that created the store; 0 once the node has heard of
+    a member that uses an older one."""
+    after_move: bool = False
+    """Whether members were moved while this node was a replica that did not serve, and
+    it has not served since.  It then waits for the data of all members (R16)."""
+
+
+NO_MEMBERSHIP = ViewRecord()
+
+
+def may_adopt(mine: View, theirs: View, *, me: Name) -> bool:
+    """
+    Return whether a peer's view may be joined with ours (R16).
+
+    A node without a view only takes one that names it.  A node with a view refuses one
+    that neither names it nor has a name in common: two clusters would become one.  A
+    view with an invalid name is always refused, or soon every node would try to dial
+    it.
+    """
+    if not (theirs.knows(me) or (mine and mine.shares_name(theirs))):
+        return False
+    return all(map(is_name, theirs.entries))

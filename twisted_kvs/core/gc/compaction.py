@@ -1,0 +1,133 @@
+"""
+What a replica may forget, and when (R9, R11, R12).
+
+A version is *stable* when every member has reported that it has the version and
+everything that the version comes after.  A report also promises that every later write
+of its node replaces what it covers of the key, or is at least made later.  So a stable
+version is before all writes of its key that are still to come (after the causal
+stability of Baquero, Almeida, Shoker, arXiv 1710.04469), and history can be removed in
+three steps:
+
+1. The past of a stable version is dropped: every member has applied all that it names.
+2. When a deletion has won, or a value that has expired everywhere, and the whole key is
+   stable, one replica writes a *seal* over it.  From then on it no longer wins against
+   concurrent writes.
+3. When the seal is stable it is dropped, and nothing is left of the key.
+
+The seal is needed because replicas drop things at different times.  Without it, an
+older concurrent write that arrives late would lose on replicas that still have the
+tombstone, and bring a value back on the others (hole H4).  A seal is replicated like
+any write; once it is stable, dropping it changes no outcome, whatever arrives later.
+
+So a delete removes two rows from the store: the seal replaces the row of the tombstone,
+then the seal's own row is dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from twisted_kvs.core.causality import (
+    COUNTER_MAX,
+    EMPTY,
+    VersionVector,
+    join,
+    leq,
+    meet,
+)
+from twisted_kvs.core.values import EMPTIED, merges
+from twisted_kvs.core.versions import Antichain, Version, winner
+
+RANGE_VALUE_BYTES_MAX = 1024
+"""A row is written again when it loses its past; this limits the bytes of a range."""
+
+
+def stable(
+    own: VersionVector, reports: Iterable[VersionVector | None]
+) -> VersionVector:
+    """
+    Return the stable vector: the pointwise minimum of VV and all reports (R12).
+
+    :param own: the durable VV.
+    :param reports: the last one of every other member, None for a member that has not
+        reported; then nothing is stable.
+    """
+    low = own
+    for report in reports:
+        if report is None:
+            return EMPTY
+        low = meet(low, report)
+    return low
+
+
+def forget_stable(
+    chain: Antichain, stable: VersionVector
+) -> tuple[Antichain, VersionVector]:
+    """
+    Drop the pasts of stable versions, and stable seals (R9, R11).
+
+    :returns: the antichain that is left, ``chain`` itself if nothing changes; and the
+        vector that the floor must cover from now on.
+    """
+    left: list[Version] = []
+    floor: VersionVector = EMPTY
+    # Passes find siblings that have emptied each other only by their pasts (R32).
+    awaited = len(chain) > 1 and _is_emptied(winner(chain))
+    # Or by a tombstone, which may stay for months (R28).
+    awaited = awaited and all(v.value is not None or v.is_seal for v in chain)
+    for version in chain:
+        upto = version.upto
+        if ((version.past and not awaited) or version.is_seal) and leq(upto, stable):
+            floor = join(upto, floor) if floor else upto
+            if version.is_seal:
+                continue
+            version = msgspec.structs.replace(version, past={})
+        left.append(version)
+    return (tuple(left), floor) if floor else (chain, EMPTY)
+
+
+def loses_by_range(version: Version) -> bool:
+    """Return whether a version has a past that can go without a look at its key."""
+    value = version.value
+    small = value is not None and len(value) <= RANGE_VALUE_BYTES_MAX
+    return bool(version.past) and small and not merges(value)
+
+
+def _is_emptied(won: Version | None) -> bool:
+    return won is not None and won.expires == EMPTIED and merges(won.value)
+
+
+def dropped_seals(before: Antichain, after: Antichain) -> list[Version]:
+    """Return the seals that ``forget_stable`` has dropped from an antichain."""
+    return [v for v in before if v.is_seal and all(v is not left for left in after)]
+
+
+def awaits_seal(
+    chain: Antichain,
+    stable: VersionVector,
+    *,
+    passed_us: int = 0,
+    cuts: VersionVector = EMPTY,
+    kept_from_us: int = COUNTER_MAX,
+) -> bool:
+    """
+    Return whether a key has no value any more and its antichain is stable (R9, R27).
+
+    :param passed_us: a time that the wall clocks of all members have passed.
+    :param cuts: where writes were given up (R28).
+    :param kept_from_us: merging values that were emptied since then stay (R34).
+    """
+    if cuts and any(v.value is None and v.expires > passed_us for v in chain):
+        # The tombstone may be stable only because what it replaces was given up.  That
+        # returns under a new dot, and would win against a seal (hole H27).
+        return False
+    won = winner(chain)
+    return (
+        won is not None
+        and won.is_over(passed_us)
+        and not won.is_seal
+        and not (won.ts >= kept_from_us and _is_emptied(won))
+        and all(leq(version.upto, stable) for version in chain)
+    )

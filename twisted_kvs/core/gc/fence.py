@@ -1,0 +1,60 @@
+"""
+Fences: which versions survive a full join (R10).
+
+Replicas forget history: no replica can tell a node that was away which versions it has
+to remove.  So a full join lists the dots of *all* versions that are live at the sender,
+together with its claim (what it knows).  The receiver decides for each of its own
+versions::
+
+    above the claim               unknown to the sender:                 stays
+    below the claim, listed       live at the sender:                    stays
+    below the claim, not listed   overwritten or deleted at the sender:  removed
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left
+from collections.abc import Mapping, Sequence
+from typing import TypeAlias
+
+from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers
+
+LiveDots: TypeAlias = dict[Actor, list[int]]
+"""Counters of live versions by actor, in ascending order."""
+
+
+class Fence:
+    """The claim of a full join, and the dots that it lists; eight bytes each."""
+
+    def __init__(self, claim: VersionVector) -> None:
+        """Start with an empty list: every version below ``claim`` is removed."""
+        self.claim = claim
+        self._live: dict[Actor, array[int]] = {}
+
+    def __len__(self) -> int:
+        return sum(map(len, self._live.values()))
+
+    def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:
+        """
+        :param live: in ascending order for each actor, over all calls.
+        :raises ValueError: if they are not.
+        """
+        for actor, counters in live.items():
+            known = self._live.setdefault(actor, array("q"))
+            last = known[-1] if known else 0
+            for counter in counters:
+                if counter <= last:
+                    raise ValueError("dots of a full join are not in ascending order")
+                last = counter
+            known.extend(counters)
+
+    def dooms(self, dot: Dot) -> bool:
+        """Return whether a version was overwritten or deleted at the sender."""
+        if not covers(self.claim, dot):
+            return False
+        counters = self._live.get(dot[0])
+        if counters is None:
+            return True
+        place = bisect_left(counters, dot[1])
+        return place == len(counters) or counters[place] != dot[1]

@@ -1,0 +1,288 @@
+"""
+Retired actors: old writers that vectors no longer list one by one (R20).
+
+Every start of a process that writes adds an actor to the version vectors, and no actor
+can be forgotten: its writes would count as new ones.  So the cluster agrees on lists of
+old actors and gives each list a short name:
+
+* An actor is *retired* when it writes no more and every member has its last write.
+* A *generation* is a set of retired actors with their last counters.
+* A *marker* stands for all entries of a generation in a vector.  It is written only for
+  a reader that is known to know the generation, and the reader expands it again.
+
+If generation ``5f0c...`` retires ``a`` at 7 and ``b`` at 2::
+
+    {a: 7, b: 2, c: 4}    is written as    {retired#5f0c...: 1, c: 4}
+
+A wrong decision to retire costs a few bytes only: an actor that writes after all is
+listed in vectors again.
+
+Invariants: the name of a generation is computed from the hashes of all its entries, so
+it means the same on every node, for good.  A node never forgets a generation, because
+payloads of clients may name it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Mapping
+from functools import cached_property
+from typing import NamedTuple
+
+import msgspec
+
+from twisted_kvs.core.causality import EMPTY, Actor, VersionVector, join, leq
+from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.names import is_actor
+from twisted_kvs.core.wire import WireVector
+
+GENERATION_BYTES = 8
+NOTHING = ""
+"""Name of the generation without retired actors."""
+MARKER = "retired#"
+"""Start of a marker; the name of the generation follows.  Cannot be an actor: the name
+of a node has a port."""
+_REMEMBERED_MAX = 8
+_encoder = msgspec.msgpack.Encoder(order="sorted")
+
+
+class Generation(NamedTuple):
+    """A generation, given by the entries that it adds to its parent."""
+
+    name: str
+    parent: str
+    added: WireVector
+
+
+class _Log(msgspec.Struct, frozen=True, array_like=True):
+    head: str
+    generations: list[Generation]
+    """Parents before their children."""
+
+
+_decoder = msgspec.msgpack.Decoder(_Log)
+
+
+class Retired:
+    """The generations that a node knows, and the one that it uses; immutable."""
+
+    def __init__(
+        self, generations: Mapping[str, Generation] | None = None, head: str = NOTHING
+    ) -> None:
+        """
+        :param generations: by name, parents before their children.
+        :param head: the one to use: the join of all.
+        """
+        self._generations = dict(generations or {})
+        self.head = head
+        self._entries: dict[str, VersionVector] = {}
+        self._encoded: bytes | None = None
+
+    @cached_property
+    def log(self) -> str:
+        """
+        Hash of the names of all known generations.
+
+        If it differs between two nodes, one of them knows a generation that the other
+        lacks.  Their heads can be equal even then: they may have retired the same
+        actors in different steps.
+        """
+        names = "".join(sorted(self._generations)).encode()
+        return hashlib.blake2b(names, digest_size=GENERATION_BYTES).hexdigest()
+
+    def knows(self, generation: str) -> bool:
+        """Return whether markers of this generation can be expanded."""
+        return generation == NOTHING or generation in self._generations
+
+    def entries(self, generation: str) -> VersionVector:
+        """Return the retired actors of a known generation, with their last counters."""
+        if generation == NOTHING:
+            return EMPTY
+        found = self._entries.get(generation)
+        if found is None:
+            added = []
+            at = generation
+            while at != NOTHING:
+                added.append(self._generations[at].added)
+                at = self._generations[at].parent
+            found = join({}, *added)
+            if len(self._entries) >= _REMEMBERED_MAX:
+                self._entries.clear()
+            self._entries[generation] = found
+        return found
+
+    def retire(self, more: VersionVector) -> Retired:
+        """:returns: this object itself if all of them are retired already."""
+        before = self.entries(self.head)
+        after = join(before, more)
+        if after is before:
+            return self
+        added = {a: n for a, n in after.items() if before.get(a, 0) < n}
+        name = _name(self.head, before, added)
+        if self.knows(name):
+            return Retired(self._generations, name)
+        generation = Generation(name, self.head, added)
+        return Retired({**self._generations, name: generation}, name)
+
+    def join(self, other: Retired) -> Retired:
+        """Return the generations known to either, with the actors retired by either."""
+        if other.head == self.head and other._generations.keys() <= (
+            self._generations.keys()
+        ):
+            return self
+        known = {**self._generations}
+        for name, generation in other._generations.items():
+            known.setdefault(name, generation)
+        both = Retired(known, self.head)
+        theirs = other.entries(other.head)
+        if leq(self.entries(self.head), theirs):
+            return Retired(known, other.head)
+        return both.retire(theirs)
+
+    def pack(self, vector: VersionVector, generation: str) -> VersionVector:
+        """
+        Replace the entries of a generation by its marker, if ``vector`` covers them.
+        """
+        entries = self.entries(generation)
+        if not entries or not leq(entries, vector):
+            return vector
+        packed = {a: n for a, n in vector.items() if entries.get(a) != n}
+        packed[Actor(MARKER + generation)] = 1
+        return packed
+
+    def unpack(self, vector: VersionVector) -> VersionVector:
+        """
+        Expand markers: the reverse of ``pack``.
+
+        The marker of an unknown generation stays; no VV ever covers it.
+        """
+        for actor in vector:
+            if actor.startswith(MARKER):
+                break
+        else:
+            return vector
+        found = dict(vector)
+        for actor in vector:
+            generation = actor.removeprefix(MARKER)
+            if generation != actor and self.knows(generation):
+                del found[actor]
+                found = dict(join(found, self.entries(generation)))
+        return found
+
+    def encode(self) -> bytes:
+        """
+        Return all known generations as bytes, for the disk and peers; empty if none.
+        """
+        if self._encoded is None:
+            log = _Log(self.head, list(self._generations.values()))
+            self._encoded = _encoder.encode(log) if self._generations else b""
+        return self._encoded
+
+    @classmethod
+    def decode(cls, encoded: bytes, *, known: Retired | None = None) -> Retired:
+        """
+        Return what ``encode`` has encoded, joined with ``known``.
+
+        :param known: generations that are not checked again.  Checking the name of a
+            generation takes a hash of each entry that it adds.
+        :raises BadPeerMessage: if ``encoded`` is invalid.
+        """
+        if not encoded:
+            return cls()
+        try:
+            log = _decoder.decode(encoded)
+        except (msgspec.DecodeError, ValueError) as error:
+            raise BadPeerMessage(f"retired actors cannot be decoded: {error}") from None
+        generations = {} if known is None else dict(known._generations)
+        at, entries = NOTHING, dict[Actor, int]()
+        for generation in log.generations:
+            if generation.name in generations:
+                continue
+            if generation.parent != NOTHING and generation.parent not in generations:
+                raise BadPeerMessage(
+                    "retired actors: a generation comes before its parent"
+                )
+            if not all(map(is_actor, generation.added)):
+                raise BadPeerMessage(
+                    "retired actors: a generation has an invalid actor"
+                )
+            if generation.parent != at:
+                entries = dict(cls(generations).entries(generation.parent))
+            if any(n <= entries.get(a, 0) for a, n in generation.added.items()):
+                raise BadPeerMessage("retired actors: a generation repeats its parent")
+            # All nodes rely on this: one name always stands for the same entries.
+            if _name(generation.parent, entries, generation.added) != generation.name:
+                raise BadPeerMessage("retired actors: a name does not fit its entries")
+            # The next generation is usually a child of this one, and continues with its
+            # entries instead of a copy.
+            entries |= generation.added
+            at = generation.name
+            generations[at] = generation
+        if log.head not in generations:
+            raise BadPeerMessage("retired actors: the current generation is missing")
+        return cls(generations, log.head)
+
+
+NOBODY = Retired()
+"""Knows no generation: no actor is retired."""
+
+
+def is_marker(actor: str) -> bool:
+    """Return whether this is a marker, which stands for a whole generation."""
+    return actor.startswith(MARKER)
+
+
+def has_marker(vector: Iterable[Actor]) -> bool:
+    """Return whether a vector still has a marker after ``Retired.unpack``."""
+    for actor in vector:  # noqa: SIM110  # a generator takes longer
+        if actor.startswith(MARKER):
+            return True
+    return False
+
+
+def may_retire(
+    vv: VersionVector,
+    *,
+    clock: VersionVector,
+    stable: VersionVector,
+    writing: Collection[Actor],
+) -> WireVector:
+    """
+    Return the actors that can be retired, with their last counters (R20).
+
+    Every member has all their writes, and no member writes under them any more.
+
+    :param clock: names writes that are not here, if there are any.
+    :param writing: the actors under which members write now.
+    """
+    return {
+        actor: counter
+        for actor, counter in vv.items()
+        if stable.get(actor, 0) == counter
+        and clock.get(actor, 0) <= counter
+        and actor not in writing
+    }
+
+
+def _name(parent: str, entries: VersionVector, added: VersionVector) -> str:
+    """
+    Return the name of a generation: the sum of the hashes of all its entries.
+
+    Equal sets have equal names, in whatever steps they were built.  The time it takes
+    depends on the number of added entries only.
+
+    :param parent: name of the generation that has all of ``entries``.
+    :param added: entries that are new, or have a greater counter than there.
+    """
+    total = int(parent or "0", 16)
+    for actor, counter in added.items():
+        total += _entry_hash(actor, counter)
+        if actor in entries:
+            total -= _entry_hash(actor, entries[actor])
+    return f"{total % 2 ** (8 * GENERATION_BYTES):0{2 * GENERATION_BYTES}x}"
+
+
+def _entry_hash(actor: Actor, counter: int) -> int:
+    entry = f"{actor}:{counter}".encode()
+    digest = hashlib.blake2b(entry, digest_size=GENERATION_BYTES).digest()
+    return int.from_bytes(digest, "big")

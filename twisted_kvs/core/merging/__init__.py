@@ -1,1 +1,0 @@
-"""Values that merge: counters, hashes, sets and sorted sets (R32 to R34)."""

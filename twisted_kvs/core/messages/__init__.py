@@ -1,0 +1,1 @@
+"""Messages between nodes, the requests and results in them, and their encoding."""

@@ -1,0 +1,163 @@
+"""
+Encoding and decoding of peer messages.
+
+The first byte of a message says how the rest is packed (0: MessagePack, 1: MessagePack
+compressed with zstd).  Decoding checks packed and unpacked size, types and ranges.  An
+invalid message raises ``BadPeerMessage`` before it has changed any state.
+"""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+
+import msgspec
+import zstandard
+
+from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.gc.retired_actors import is_marker
+from twisted_kvs.core.names import is_actor
+from twisted_kvs.core.versions import Version
+
+from .forwards import Forward, Forwarded, ForwardGets
+from .peer import MESSAGE_BYTES_MAX, Delta, Header, PeerAnswer, PeerRequest, Vectors
+from .requests import Executed
+from .results import Changed, Read
+
+COMPRESS_ABOVE_BYTES = 1024
+SAMPLE_BYTES = 32 * 1024
+SAMPLE_SHARE_MAX = 2 / 3
+"""A client waits for a forwarded message.  It is compressed only if it is longer than a
+sample, and the sample shrinks to this share.  Else compression takes more time than it
+saves on a fast link: 70 ms to save a quarter of 16 MiB of base64."""
+_FORWARDED = Forward, Forwarded, ForwardGets
+_PLAIN, _ZSTD = b"\0", b"\1"
+# ValueError: a text is not valid UTF-8.
+_NOT_UNDERSTOOD = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
+
+_T = TypeVar("_T")
+
+
+class Codec:
+    """
+    Encodes and decodes peer messages.  Not thread-safe: it reuses its compressors.
+    """
+
+    def __init__(self, *, bytes_max: int = MESSAGE_BYTES_MAX) -> None:
+        """
+        Make a codec for one thread.
+
+        :param bytes_max: limit for a message, packed and unpacked.
+        """
+        self._bytes_max = bytes_max
+        self._encoder = msgspec.msgpack.Encoder()
+        self._requests: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
+            PeerRequest
+        )
+        self._answers: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
+            PeerAnswer
+        )
+        self._compressor = zstandard.ZstdCompressor(level=1)
+        self._decompressor = zstandard.ZstdDecompressor()
+
+    def encode(self, message: PeerRequest | PeerAnswer) -> bytes:
+        """Return a message as bytes; compressed if that is worth the time."""
+        packed = self._encoder.encode(message)
+        if len(packed) <= COMPRESS_ABOVE_BYTES or (
+            isinstance(message, _FORWARDED) and not self._shrinks(packed)
+        ):
+            return _PLAIN + packed
+        return _ZSTD + self._compressor.compress(packed)
+
+    def _shrinks(self, packed: bytes) -> bool:
+        start = (len(packed) - SAMPLE_BYTES) // 2
+        if start < 0:
+            return False
+        sample = self._compressor.compress(packed[start : start + SAMPLE_BYTES])
+        return len(sample) <= SAMPLE_BYTES * SAMPLE_SHARE_MAX
+
+    def decode_request(self, body: bytes) -> PeerRequest:
+        """:raises BadPeerMessage: if ``body`` is not a valid request."""
+        request: PeerRequest = self._decode(self._requests, body)
+        return request
+
+    def decode_answer(self, body: bytes) -> PeerAnswer:
+        """:raises BadPeerMessage: if ``body`` is not a valid answer."""
+        answer: PeerAnswer = self._decode(self._answers, body)
+        return answer
+
+    def _decode(self, decoder: msgspec.msgpack.Decoder[_T], body: bytes) -> _T:
+        if len(body) > self._bytes_max + 1:
+            raise BadPeerMessage(
+                f"message has {len(body)} bytes, at most {self._bytes_max} are accepted"
+            )
+        # A slice of the bytes would be a copy.
+        form, packed = body[:1], memoryview(body)[1:]
+        if form == _ZSTD:
+            packed = memoryview(self._unpack(packed))
+        elif form != _PLAIN:
+            raise BadPeerMessage("message is empty or has an unknown first byte")
+        try:
+            message = decoder.decode(packed)
+        except _NOT_UNDERSTOOD as error:
+            raise BadPeerMessage(f"message cannot be decoded: {error}") from None
+        for version in _versions(message):
+            if version.is_seal and version.value is not None:
+                raise BadPeerMessage(f"seal of {version.actor[:80]!r} has a value")
+        for actor in _actors(message):
+            # Reject it here: otherwise a client's request fails later, when a payload
+            # with this actor is encoded.
+            if not is_actor(actor) and not is_marker(actor):
+                raise BadPeerMessage(f"message has an invalid actor: {actor[:80]!r}")
+        return message
+
+    def _unpack(self, packed: memoryview) -> bytes:
+        try:
+            size = zstandard.frame_content_size(packed)
+            if not 0 <= size <= self._bytes_max:
+                raise BadPeerMessage(
+                    f"message unpacks to {size} bytes (-1: unknown), at most "
+                    f"{self._bytes_max} are accepted"
+                )
+            # The size stated in the frame was checked, and a frame cannot exceed it.
+            return self._decompressor.decompress(packed, max_output_size=size)
+        except zstandard.ZstdError as error:
+            raise BadPeerMessage(f"message cannot be decompressed: {error}") from None
+
+
+def _versions(message: object) -> list[Version]:
+    found: list[Version] = getattr(
+        getattr(message, "delta", None) or message, "versions", []
+    )
+    return found
+
+
+def _actors(message: object) -> set[str]:
+    found: set[str] = set()
+    for field in ("vv", "base", "vector", "upto", "live"):
+        found.update(getattr(message, field, ()))
+    if isinstance(message, ForwardGets):
+        return found.union(*(get.vector for get in message.gets))
+    if isinstance(message, Forwarded):
+        for result in filter(None, message.results):
+            found.update(result.payload.vector)
+            if isinstance(result, Read) and result.version:
+                found.add(result.version.actor)
+            elif isinstance(result, Changed) and result.executed:
+                found.add(result.executed.first[0])
+        return found
+    header = getattr(message, "header", None)
+    if isinstance(header, Header):
+        found.add(header.actor)
+    vectors = getattr(message, "vectors", None)
+    if isinstance(vectors, Vectors):
+        found.update(vectors.vv, vectors.clock)
+    delta = getattr(message, "delta", None)
+    if isinstance(delta, Delta):
+        found.update(delta.base, delta.claim, delta.floor)
+    executed = getattr(delta or message, "executed", None) or ()
+    for request in [executed] if isinstance(executed, Executed) else executed:
+        found.add(request.first[0])
+    for version in _versions(message):
+        found.add(version.actor)
+        found.update(version.past)
+    return found

@@ -1,0 +1,115 @@
+"""
+Replaces retired actors in peer messages by markers, and back (R20).
+
+A message has a marker only if its receiver is known to know the generation.  Markers
+are expanded before a received message is used.  Only a client's causal payload can keep
+one: all nodes that knew its generation may have lost their disks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from operator import is_not
+from typing import Any, TypeVar
+
+import msgspec
+
+from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.gc.retired_actors import Retired, has_marker
+
+from .forwards import Forwarded, ForwardGets
+from .peer import Delta, PeerAnswer, PeerRequest, Vectors
+from .results import Result
+
+_Conversion = Callable[[VersionVector], VersionVector]
+_Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
+_OF_MESSAGE = ("base", "staged", "upto")
+_OF_VECTORS = ("vv", "clock", "dropped")
+_OF_DELTA = ("base", "claim", "floor")
+
+
+def shrink(message: _Message, retired: Retired, generation: str) -> _Message:
+    """Return a message for a receiver that knows ``generation``."""
+    if not generation or not retired.knows(generation):
+        return message
+    pack = partial(retired.pack, generation=generation)
+    return _converted(message, pack, pack)
+
+
+def grow(message: _Message, retired: Retired) -> _Message:
+    """
+    Return a received message with all markers expanded.
+
+    :raises BadPeerMessage: if a marker outside of a client's payload names a
+        generation that is not known here.
+    """
+
+    def convert(vector: VersionVector) -> VersionVector:
+        full = retired.unpack(vector)
+        if has_marker(full):
+            raise BadPeerMessage(
+                "message names a generation of retired actors that is unknown here"
+            )
+        return full
+
+    return _converted(message, convert, retired.unpack)
+
+
+def _converted(
+    message: _Message, convert: _Conversion, convert_payload: _Conversion
+) -> _Message:
+    changed = _changes(message, _OF_MESSAGE, convert)
+    changed |= _changes(message, ("vector",), convert_payload)
+    if isinstance(message, ForwardGets):
+        changes = [_changes(get, ("vector",), convert_payload) for get in message.gets]
+        if any(changes):
+            changed["gets"] = [
+                msgspec.structs.replace(get, **change)
+                for get, change in zip(message.gets, changes, strict=True)
+            ]
+    if isinstance(message, Forwarded):
+        results = [one and _result(one, convert_payload) for one in message.results]
+        if any(map(is_not, results, message.results)):
+            changed["results"] = results
+    vectors = getattr(message, "vectors", None)
+    if isinstance(vectors, Vectors):
+        _replace_part(
+            changed, "vectors", vectors, _changes(vectors, _OF_VECTORS, convert)
+        )
+    delta = getattr(message, "delta", None)
+    if isinstance(delta, Delta):
+        _replace_part(changed, "delta", delta, _changes(delta, _OF_DELTA, convert))
+    if not changed:
+        return message
+    converted: _Message = msgspec.structs.replace(message, **changed)
+    return converted
+
+
+def _result(result: Result, convert: _Conversion) -> Result:
+    payload = result.payload
+    vector = convert(payload.vector)
+    if vector is payload.vector:
+        return result
+    return msgspec.structs.replace(result, payload=payload._replace(vector=vector))
+
+
+def _changes(
+    part: msgspec.Struct, fields: tuple[str, ...], convert: _Conversion
+) -> dict[str, Any]:
+    changed = {}
+    for field in fields:
+        vector = getattr(part, field, None)
+        if vector:
+            converted = convert(vector)
+            if converted is not vector:
+                changed[field] = converted
+    return changed
+
+
+def _replace_part(
+    changed: dict[str, Any], field: str, part: msgspec.Struct, changes: dict[str, Any]
+) -> None:
+    if changes:
+        changed[field] = msgspec.structs.replace(part, **changes)

@@ -1,0 +1,177 @@
+"""
+Finds one page of keys (R24).
+
+A page shows the durable state of one instant.  The server keeps nothing between pages:
+the next one continues after the last key or folder that this one has examined.
+
+Invariant: a page that is not the last one makes progress, also if it is empty because
+all keys that it examined are deleted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from twisted_kvs.core.causality import Actor, VersionVector, join
+from twisted_kvs.core.databases import FIRST_PLAIN
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.keys import KEY_CODE_POINTS_MAX
+from twisted_kvs.core.messages.requests import Selection
+from twisted_kvs.core.replica.pending import PendingChains
+from twisted_kvs.core.values import shown_bytes
+from twisted_kvs.core.versions import Antichain, visible
+
+PAGE_BYTES_MAX = 2**20
+READ_BYTES_MAX = 4 * 2**20
+"""Limit for the values that are read for a page, also those that it does not show."""
+EXAMINED_MAX = 2000
+"""Limit for the keys and folders that one page examines, deleted keys included."""
+_STATE_BYTES = 250
+"""What a listed key takes at most, without key and value."""
+_CODE_POINT_BYTES = 4
+_LAST = chr(0x10FFFF) * KEY_CODE_POINTS_MAX
+"""Sorts after the rest of every key."""
+
+
+class KeyPage(NamedTuple):
+    """Keys that were found, and what the answer depends on."""
+
+    keys: list[tuple[str, Antichain]]
+    """Keys with a value; if the client has named the keys, also those without one."""
+    folders: list[str]
+    next: str | None
+    """``Selection.after`` of the next page; None if this is the last one."""
+    upto: VersionVector
+    """The join of ``upto`` of everything examined: also of deleted keys and of versions
+    that are not shown."""
+
+
+def read_keys(chains: PendingChains, selection: Selection) -> KeyPage:
+    """
+    Return the keys that a client has named, at one instant.
+
+    :raises TooLarge: if they exceed ``PAGE_BYTES_MAX``.
+    """
+    found: list[tuple[str, Antichain]] = []
+    listed = chains.lister(values=False)
+    size = 0
+    for key in selection.keys:
+        if selection.values:
+            chain = chains.durable(key)
+        else:
+            other, chain = next(listed(key), ("", ()))
+            chain = chain if other == key else ()
+        found.append((key, chain))
+        size += answer_bytes(key, chain, values=selection.values)
+        if len(found) > 1 and size > PAGE_BYTES_MAX:
+            raise TooLarge(
+                f"these keys have more than {PAGE_BYTES_MAX} bytes together, so ask "
+                "for fewer keys, or with values=false"
+            )
+    return KeyPage(found, [], None, join_upto([chain for _, chain in found]))
+
+
+def find_page(
+    chains: PendingChains,
+    selection: Selection,
+    *,
+    wall_us: int = 0,
+    bytes_max: int = PAGE_BYTES_MAX,
+    examined_max: int = EXAMINED_MAX,
+) -> KeyPage:
+    """
+    Return the first page of keys after ``selection.after``.
+
+    :param wall_us: the wall clock; values that have expired are left out.
+    :param bytes_max: limit for its keys and values; a larger value comes alone.
+    :param examined_max: > 1.
+    """
+    keys: list[tuple[str, Antichain]] = []
+    folders: list[str] = []
+    examined: list[Antichain] = []
+    listed = chains.lister(values=selection.values)
+    room, read, last, deleted = bytes_max, 0, selection.after, ""
+    first: str | None = _start(selection)
+    while first is not None:
+        found = listed(first)
+        first = None
+        for key, chain in found:
+            if not key.startswith(selection.prefix):
+                break
+            if deleted and not key.startswith(deleted):
+                last = deleted  # Nothing else is in this folder.
+            deleted = ""
+            folder = _folder(key, selection)
+            value_bytes = _value_bytes(chain) if selection.values else 0
+            size = _name_bytes(key) + (0 if folder else value_bytes)
+            shown = len(keys) + len(folders)
+            enough = len(examined) >= examined_max or read > READ_BYTES_MAX
+            if (
+                shown == selection.limit
+                or (shown and size > room)
+                or (last != selection.after and enough)
+            ):
+                return KeyPage(keys, folders, last, join_upto(examined))
+            examined.append(chain)
+            read += value_bytes
+            if visible(chain, wall_us=wall_us) is None:
+                if key == folder:
+                    deleted = key  # As ``next`` it would skip the whole folder.
+                else:
+                    last = key
+                continue
+            room -= size
+            if folder:
+                folders.append(folder)
+                last, first = folder, folder + _LAST
+                break
+            keys.append((key, chain))
+            last = key
+    return KeyPage(keys, folders, None, join_upto(examined))
+
+
+def _start(selection: Selection) -> str:
+    """Return a text that no wanted key sorts before, and no other one after."""
+    after, prefix = selection.after, selection.prefix
+    if after < prefix or not after:
+        return prefix or FIRST_PLAIN
+    if after.startswith(prefix) and after and _folder(after, selection) == after:
+        return after + _LAST
+    return after + "\0"
+
+
+def _folder(key: str, selection: Selection) -> str:
+    """Return the folder of a key, up to its first delimiter; empty if it is in none."""
+    folder = ""
+    for delimiter in selection.delimiter:
+        if end := (folder or key).find(delimiter, len(selection.prefix)) + 1:
+            folder = key[:end]
+    return folder
+
+
+def answer_bytes(key: str, chain: Antichain, *, values: bool) -> int:
+    """Return the most bytes that a key takes in an answer."""
+    return _name_bytes(key) + (_value_bytes(chain) if values else 0)
+
+
+def _name_bytes(key: str) -> int:
+    """Return the most bytes that a key takes in an answer, without its value."""
+    return _STATE_BYTES + _CODE_POINT_BYTES * len(key)
+
+
+def _value_bytes(chain: Antichain) -> int:
+    return sum([shown_bytes(version.value) for version in chain])
+
+
+def join_upto(examined: Iterable[Antichain]) -> VersionVector:
+    """Return the join of ``upto`` of all versions; most have forgotten their past."""
+    dots: dict[Actor, int] = {}
+    pasts = []
+    for chain in examined:
+        for version in chain:
+            if version.counter > dots.get(version.actor, 0):
+                dots[version.actor] = version.counter
+            if version.past:
+                pasts.append(version.past)
+    return join(dots, *pasts)

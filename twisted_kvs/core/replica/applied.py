@@ -1,0 +1,241 @@
+"""
+The vectors of a replica, and how its changes become durable (R6).
+
+Changes are collected into commits for the caller to store.  A result names the commit
+that must be durable before the result may leave the node: persist first, then answer or
+send.
+
+There are two states (R6).  New writes and merges use the *applied* state; clients and
+peers see the *durable* one, which lacks the commits under way.  The vectors of a state
+(VV, clock, floor) are explained at ``Frontier``.
+"""
+
+from __future__ import annotations
+
+import random
+
+import msgspec
+
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Actor,
+    Name,
+    VersionVector,
+    join,
+    own_writes,
+)
+from twisted_kvs.core.gc.retired_actors import NOTHING, Retired
+from twisted_kvs.core.versions import Version
+from twisted_kvs.core.wire import WireVector
+
+from .commits import CommitCollector
+from .crdt_editor import Editor
+from .cuts import Cuts
+from .executed import ExecutedRequests
+from .graveyard import Graveyard
+from .membership import Membership
+from .outcomes import Frontier
+from .pending import PendingChains
+from .reader import VersionReader
+from .staging import Staging
+from .state import Burials, Commit, ReplicaState
+from .writers import Writers
+
+
+class AppliedState:
+    """The state of one process; ``Replica`` adds reads, writes and merges."""
+
+    def __init__(
+        self,
+        *,
+        name: Name,
+        reader: VersionReader,
+        stored: ReplicaState,
+        rng: random.Random,
+        graves_min: int,
+    ) -> None:
+        """
+        Start from the durable state, under a new incarnation (R1).
+
+        :param stored: the state record of the last commit, or ``fresh_state``.
+        :param rng: draws the incarnation, and the number of the first stage.
+        :param graves_min: the graveyard always has room for so many graves (R26).
+        """
+        self.name = name
+        self._reader = reader
+        self.chains = PendingChains(reader)
+        self.writers = Writers(name, rng)
+        self._commits = CommitCollector(self.chains, self._close_commit)
+        self.cuts = Cuts(self._commits.state_changed)
+        self._graveyard = Graveyard(reader, graves_min=graves_min)
+        self.staging = Staging(self._commits, rng)
+        """Deltas in parts; ``finish_stage`` makes one visible."""
+        self.executed = ExecutedRequests()
+        self.editor = Editor(lambda: self.actor)
+        self._load(stored)
+        self.durable_commit = 0
+
+    @property
+    def actor(self) -> Actor:
+        """The actor that this node names to its peers: the first one of two."""
+        return self.writers.first.actor
+
+    def _load(self, stored: ReplicaState) -> None:
+        self._retired = Retired.decode(stored.retired)
+        known = self._retired.knows(stored.shared)
+        self.shared_generation = stored.shared if known else NOTHING
+        """The last generation that every member is known to have (R20)."""
+        self._frontiers: dict[int, Frontier] = {}
+        """By number, for the commits under way."""
+        self.durable = frontier = self.frontier_of(stored)
+        self._vv: VersionVector = frontier.vv
+        self._clock = frontier.clock
+        self._floor: VersionVector = frontier.floor
+        self._dropped: VersionVector = frontier.dropped
+        self.cuts.load(frontier.cuts)
+        self._graveyard.load(stored, frontier.horizon)
+        self._lamport = stored.lamport
+        self._holds_all = stored.holds_all
+        self.membership = Membership(
+            stored.membership, on_change=self._commits.state_changed
+        )
+
+    @property
+    def applied(self) -> Frontier:
+        """The vectors and L, including changes that are not durable yet."""
+        return Frontier(
+            self._vv,
+            self._clock,
+            self._lamport,
+            self._floor,
+            self._retired,
+            self._dropped,
+            self._graveyard.horizon,
+            self.cuts.known,
+        )
+
+    def frontier_of(self, state: ReplicaState) -> Frontier:
+        """Return the vectors and L in a state record of this node's store."""
+        return Frontier.of(state, self._retired)
+
+    @property
+    def holds_all(self) -> bool:
+        """Whether this node pulls all versions; False for a proxy (R13)."""
+        return self._holds_all
+
+    @property
+    def idle(self) -> bool:
+        return self.durable_commit == self.last_commit
+
+    @property
+    def last_commit(self) -> int:
+        """The commit that makes everything applied so far durable."""
+        return self._commits.number if self._commits.dirty else self._commits.number - 1
+
+    def uncommitted(self) -> list[Version]:
+        """Return own writes in commits that were not taken yet; for checks."""
+        return self._commits.each_minted()
+
+    def retire(self, more: Retired) -> None:
+        """Take over the retired actors of another node (R20)."""
+        both = self._retired.join(more)
+        if both is not self._retired:
+            self._retired = both
+            self._commits.state_changed()
+
+    def share(self, generation: str) -> None:
+        """Record a generation that every member knows (R20)."""
+        if generation != self.shared_generation:
+            self.shared_generation = generation
+            self._commits.state_changed()
+
+    def take_incarnation(self, rng: random.Random) -> None:
+        """Mint under new actors from now on (R1).  Their counters start at 0."""
+        self.writers = Writers(self.name, rng)
+
+    def set_holds_all(self, holds_all: bool) -> None:
+        """Begin to pull as a lagging replica, or stop pulling (R13, R15)."""
+        if holds_all != self._holds_all:
+            self._holds_all = holds_all
+            self._commits.state_changed()
+
+    def forget_all(self, rng: random.Random) -> int:
+        """
+        Drop all data but the clock, and become a proxy under a new incarnation (R15).
+
+        Only while ``idle``, and when every replica covers what this one has.
+        """
+        assert self.idle, "versions under way would be dropped"
+        self._clock = join(self._clock, self._vv)
+        # Every member has all writes of retired actors: no report waits for them.
+        retired = self._retired.entries(self._retired.head)
+        dropped = join(self._dropped, own_writes(self._vv, self.name))
+        self._dropped = {a: n for a, n in dropped.items() if retired.get(a, 0) < n}
+        self._vv = self._floor = EMPTY
+        self._holds_all = False
+        self.executed.keep(EMPTY)
+        self.take_incarnation(rng)
+        self.chains.forget_all(self._commits.number)
+        self.staging.forget_all()
+        self._graveyard.lose()
+        return self._commits.close(forget_all=True)
+
+    def take_commit(self) -> Commit | None:
+        """Return the next commit to be stored; None if there is none."""
+        if not self._commits.waiting and self._commits.dirty:
+            self._commits.close()
+        return self._commits.take()
+
+    def committed(self, commit: Commit) -> None:
+        """Note that a commit is durable: what it holds may leave the node."""
+        assert commit.number == self.durable_commit + 1, "durable in order (R6)"
+        self.durable_commit = commit.number
+        self.staging.committed(commit)
+        self.durable = self._frontiers.pop(commit.number)
+        self.membership.durable = commit.state.membership
+        self.chains.published(commit.number)
+
+    def reload(self, stored: ReplicaState, rng: random.Random) -> None:
+        """
+        Return to the durable state after a failed commit (R6).
+
+        Takes a new incarnation if this one has minted anything.  Commits that were not
+        taken yet are dropped; their numbers are not reused.
+        """
+        self.chains.clear()
+        self.durable_commit = self._commits.drop_all()
+        self._load(stored)
+        self.executed.keep(self._vv)
+        if self.writers.used:
+            self.take_incarnation(rng)
+
+    def _close_commit(self) -> tuple[ReplicaState, Burials | None]:
+        retired = self._retired
+        burials = self._graveyard.close(self._floor, retired)
+        clock = join(self._clock, self._vv)
+        frontier = msgspec.structs.replace(self.applied, clock=clock)
+        self._frontiers[self._commits.number] = frontier
+        state = ReplicaState(
+            vv=_as_dict(self._vv),
+            clock=_as_dict(retired.pack(frontier.clock, retired.head)),
+            lamport=self._lamport,
+            holds_all=self._holds_all,
+            membership=self.membership.record,
+            floor=_as_dict(retired.pack(self._floor, retired.head)),
+            retired=retired.encode(),
+            shared=self.shared_generation,
+            dropped=_as_dict(self._dropped),
+            horizon=_as_dict(self._graveyard.packed_horizon),
+            cuts=_as_dict(self.cuts.known),
+        )
+        return state, burials
+
+    def _know(self, vv: VersionVector, floor: VersionVector) -> None:
+        floor = join(self._floor, floor)
+        if vv is not self._vv or floor is not self._floor:
+            self._vv, self._floor = vv, floor
+            self._commits.state_changed()
+
+
+def _as_dict(vector: VersionVector) -> WireVector:
+    return vector if isinstance(vector, dict) else dict(vector)

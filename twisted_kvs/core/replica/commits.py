@@ -1,0 +1,153 @@
+"""
+Collects applied changes into commits (R6).
+
+Invariant: commits are numbered from 1 in the order in which changes are applied.  The
+number of the open commit is known before a change goes into it, so the result of the
+change can name the commit that makes it durable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted_kvs.core.versions import Version
+
+from .pending import PendingChains
+from .stage_changes import StagePart, ValidateStage
+from .state import Burials, Commit, Pasts, ReplicaState
+
+
+class CommitCollector:
+    """The open commit, and closed commits that wait to be taken."""
+
+    def __init__(
+        self,
+        pending: PendingChains,
+        close: Callable[[], tuple[ReplicaState, Burials | None]],
+    ) -> None:
+        """
+        Open commit 1.
+
+        :param pending: knows what a commit changes at each key.
+        :param close: called when a commit is closed; returns its state record, and what
+            it changes in the graveyard.
+        """
+        self._pending = pending
+        self._close = close
+        self.number = 1
+        self._ready: list[Commit] = []
+        self._clear()
+
+    def _clear(self) -> None:
+        self._touched: dict[str, None] = {}
+        self._minted: list[Version] = []
+        self._pasts: list[Pasts] = []
+        self._stage_part: StagePart | None = None
+        self._drop_stage: int | None = None
+        self._fold_versions = 0
+        self._changed = False
+
+    @property
+    def dirty(self) -> bool:
+        return bool(
+            self._touched
+            or self._stage_part
+            or self._drop_stage
+            or self._fold_versions
+            or self._changed
+        )
+
+    @property
+    def staging(self) -> bool:
+        return self._stage_part is not None or self._drop_stage is not None
+
+    @property
+    def filling(self) -> bool:
+        return self._stage_part is not None
+
+    def state_changed(self) -> None:
+        self._changed = True
+
+    def touch(self, key: str) -> None:
+        self._touched[key] = None
+
+    def minted(self, version: Version) -> None:
+        """Add a new write of this node, to be pushed when the commit is durable."""
+        self._touched[version.key] = None
+        self._minted.append(version)
+
+    def forget(self, pasts: Pasts) -> None:
+        self._pasts.append(pasts)
+        self._changed = True
+
+    def stage(self, part: StagePart) -> None:
+        """Store a part of a stage; only while not ``filling``."""
+        self._stage_part = part
+
+    def drop_stage(self, stage: int) -> None:
+        """Drop a stage; only while not ``staging``."""
+        self._drop_stage = stage
+
+    def fold(self, versions: int) -> None:
+        """Fold up to ``versions`` staged versions."""
+        self._fold_versions = versions
+
+    def close(
+        self, validate: ValidateStage | None = None, *, forget_all: bool = False
+    ) -> int:
+        """
+        Close the open commit and open the next one.
+
+        :returns: the number of the closed commit.
+        """
+        number = self.number
+        changes = self._pending.difference(self._touched, number)
+        state, burials = self._close()
+        self._ready.append(
+            Commit(
+                number=number,
+                state=state,
+                insert=tuple(changes.inserted),
+                remove=tuple([(v.actor, v.counter) for v in changes.removed]),
+                removed=tuple(changes.removed),
+                forget_pasts=tuple(changes.without_past),
+                forget_ranges=tuple(self._pasts),
+                stage=self._stage_part,
+                validate=validate,
+                drop_stage=self._drop_stage,
+                fold_versions=self._fold_versions,
+                forget_all=forget_all,
+                burials=burials,
+                conflicts=changes.conflicts,
+                minted=tuple(self._minted),
+            )
+        )
+        self._clear()
+        self.number += 1
+        return number
+
+    @property
+    def waiting(self) -> bool:
+        return bool(self._ready)
+
+    def take(self) -> Commit | None:
+        """
+        Return the oldest closed commit, which is then taken; None if there is none.
+        """
+        return self._ready.pop(0) if self._ready else None
+
+    def each_minted(self) -> list[Version]:
+        """Return this node's writes in all commits that were not taken."""
+        closed = [version for commit in self._ready for version in commit.minted]
+        return closed + self._minted
+
+    def drop_all(self) -> int:
+        """
+        Drop all commits that were not taken, after one has failed.
+
+        :returns: the last number that was in use; numbers are not reused.
+        """
+        self._ready.clear()
+        self._clear()
+        self.number += 1
+        return self.number - 1

@@ -1,0 +1,156 @@
+"""Opens merging values for one process (R33), and lets them forget history (R34)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from functools import lru_cache
+from typing import NamedTuple
+
+from twisted_kvs.core.causality import (
+    COUNTER_MAX,
+    EMPTY,
+    Actor,
+    Dot,
+    VersionVector,
+    covers,
+)
+from twisted_kvs.core.crdt.cells import TAG_BYTES
+from twisted_kvs.core.crdt.contents import content_of
+from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.crdt.state import Lifetime, State, Sweep
+from twisted_kvs.core.errors import TooLarge, ValueDamaged
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.values import DAMAGED, merges
+from twisted_kvs.core.versions import Antichain, doubted, winner
+
+
+@lru_cache(maxsize=256)
+def writer_of(actor: Actor) -> bytes:
+    """Return the name of a process in tags; both of its actors have the same."""
+    return (int(actor[-16:], 16) | 1).to_bytes(8)
+
+
+class Forgettable(NamedTuple):
+    """What a replica knows to be safe to forget."""
+
+    stable: VersionVector = EMPTY
+    passed_us: int = 0
+    """A time that the wall clocks of all members have passed (R27)."""
+    kept_from_us: int = COUNTER_MAX
+    """Later removals are kept for a removed node that may return."""
+    ended: Callable[[], Container[bytes]] = tuple
+    """Returns the writers that are retired (R20), with all of their writes stable."""
+    writers_kept: int = Settings().writers_kept
+
+
+class Editor:
+    """Opens merging values for one process."""
+
+    def __init__(self, actor: Callable[[], Actor]) -> None:
+        """:param actor: returns one under which the process writes now."""
+        self._actor = actor
+        self._stamp = 2**32
+        """With lower stamps a packed cell could be as short as a tag."""
+        self._known = Forgettable()
+        self._doubted: dict[Dot, None] = {}
+
+    @property
+    def stable(self) -> VersionVector:
+        """Covers the writes whose history this process may drop."""
+        return self._known.stable
+
+    def learn(self, known: Forgettable) -> None:
+        """Note what may be forgotten from now on."""
+        self._known = known
+
+    def inspect(self, chain: Antichain) -> None:
+        """Note the siblings of which a join may have ignored writes."""
+        self._doubted.update(dict.fromkeys(doubted(chain)))
+
+    def take_doubted(self) -> list[Dot]:
+        """Return what ``inspect`` has noted since the last call."""
+        found, self._doubted = list(self._doubted), {}
+        return found
+
+    def begin(self, chain: Antichain, wall_us: int, *, replaces: bool = False) -> Draft:
+        """
+        Begin to change a key.
+
+        :param replaces: whether the caller will only replace the whole value.
+        :raises ValueDamaged: if this node cannot read it.
+        """
+        won = winner(chain)
+        if won is None or won.is_seal:
+            return self.resume(State.of(None), wall_us)
+        if won.value == DAMAGED:
+            raise ValueDamaged("a value is damaged on the disk of this node")
+        decode = State.to_clear if replaces else State.of
+        state = decode(won.value, won.ts, won.expires)
+        history, kept = state.history, self._known.writers_kept
+        if not (won.expires or merges(won.value)):
+            # Most likely it never had a time to live, so a concurrent one holds.
+            history.lifetime = Lifetime()
+        if len(chain) > 1:
+            self.inspect(chain)
+        elif history.sweep or history.removed or len(history.seen) > kept:
+            self._sweep(state)
+            self._plan_sweep(state, won.dot, won.ts)
+            self._sweep(state)
+        return self.resume(state, wall_us)
+
+    def resume(self, state: State, wall_us: int) -> Draft:
+        """Go on to change a key, in the turn in which it was opened."""
+        history, writer = state.history, writer_of(self._actor())
+        # Above all that any node may fold, and else by the clock of this one.  One
+        # fast clock would otherwise decide all later conflicts of the value.
+        floor, kept = history.horizon, self._known.writers_kept
+        if len(history.seen) > kept:
+            floor = max(floor, sorted(history.seen.values())[-kept - 1])
+        self._stamp = max(wall_us, self._stamp + 1, floor + 1)
+        return Draft(state, self._tick, writer, wall_us)
+
+    def _tick(self) -> int:
+        self._stamp += 1
+        return self._stamp - 1
+
+    def replacing(
+        self, chain: Antichain, value: bytes | None, expires: int, wall_us: int
+    ) -> tuple[bytes | None, int]:
+        """Return a write of a whole value as one that says what it has removed."""
+        try:
+            draft = self.begin(chain, wall_us, replaces=True)
+            draft.replace(None if value is None else content_of(value), expires)
+            return draft.close(), draft.state.expires
+        except (TooLarge, ValueDamaged):
+            return value, expires
+
+    def _plan_sweep(self, state: State, dot: Dot, ts: int) -> None:
+        """Note what can be forgotten once every member has this version."""
+        history, known = state.history, self._known
+        if history.sweep:
+            return
+        writers, kept = [], known.writers_kept
+        if len(history.seen) > kept:
+            ended, until = known.ended(), min(known.passed_us, known.kept_from_us)
+            oldest = sorted(history.seen, key=history.seen.__getitem__)[:-kept]
+            writers = [w for w in oldest if w in ended and history.seen[w] < until]
+        if writers or history.removed:
+            history.leaving, history.removed = history.removed, {}
+            history.sweep = Sweep(dot, ts, writers)
+
+    def _sweep(self, state: State) -> None:
+        history, known = state.history, self._known
+        sweep = history.sweep
+        if not sweep or sweep.ts >= known.kept_from_us:
+            return
+        if not covers(known.stable, sweep.dot):
+            return
+        history.leaving, history.sweep = {}, None
+        if writers := history.seen.keys() & sweep.writers:
+            stamps = [history.seen.pop(writer) for writer in writers]
+            history.horizon = max(history.horizon, *stamps)
+            for name, mark in list(state.marks.items()):
+                if len(mark) > TAG_BYTES and any(map(mark.__contains__, writers)):
+                    cell = state.cell(name)
+                    cell.fold(writers)
+                    state.store(name, cell)

@@ -1,0 +1,91 @@
+"""
+The graveyard: which deletions a store remembers after it dropped them (R26).
+
+A deletion ends with a seal that is dropped (R9).  A reader of the feed that was away
+meanwhile would keep the deleted value for ever.  So the store keeps the dot and the key
+of each dropped seal, which is a *grave*, and the feed reports it like a version.
+
+If there are too many graves, or if keys were removed without one, the *horizon* rises
+to the floor.  A reader whose checkpoint covers the horizon misses no deletion.
+
+Invariant: graves are removed one commit after the horizon has risen above them.  The
+store may show a commit before it is published, and until then the old horizon counts.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.core.causality import EMPTY, VersionVector
+from twisted_kvs.core.gc.retired_actors import Retired
+from twisted_kvs.core.versions import Version
+
+from .reader import Change, VersionReader
+from .state import Burials, ReplicaState
+
+GRAVES_SHARE = 10
+"""The horizon rises above ``Settings.graves_min`` graves, if they are also more than a
+tenth of the visible versions."""
+
+
+class Graveyard:
+    """The horizon, and what the open commit changes in the graveyard."""
+
+    def __init__(self, reader: VersionReader, *, graves_min: int) -> None:
+        """
+        Start without graves; call ``load`` next.
+
+        :param reader: counts the durable graves and versions.
+        :param graves_min: the horizon never rises because of so few graves.
+        """
+        self._reader = reader
+        self._graves_min = graves_min
+        self.horizon: VersionVector = EMPTY
+        self.packed_horizon: VersionVector = EMPTY
+        """The same as it is stored, with markers (R20).  Packed only when it rises,
+        because every commit stores it."""
+        self._clear(0)
+
+    def _clear(self, graves: int) -> None:
+        self._graves = graves
+        self._new: list[Change] = []
+        self._traceless = self._outdated = False
+
+    def load(self, stored: ReplicaState, horizon: VersionVector) -> None:
+        """
+        Return to the durable state.
+
+        :param horizon: that of ``stored``, with expanded markers.
+        """
+        self._clear(self._reader.count_graves())
+        self.horizon = horizon
+        self.packed_horizon = stored.floor if stored.horizon is None else stored.horizon
+
+    def bury(self, seals: list[Version]) -> None:
+        """Note that the open commit drops seals."""
+        # Also if other versions of the key are left: a reader may have received these
+        # while the deletion won against them.
+        self._new += [(seal.dot, seal.key) for seal in seals]
+
+    def lose(self) -> None:
+        """Note that the open commit removes keys without a trace."""
+        self._traceless = True
+
+    def close(self, floor: VersionVector, retired: Retired) -> Burials | None:
+        """
+        Return what the open commit changes in the store; it may also raise the horizon.
+
+        :param floor: after this commit; covers every seal that was dropped.
+        :param retired: packs the horizon.
+        """
+        if not (self._new or self._traceless or self._outdated):
+            return None
+        new, emptied = self._new, self._outdated
+        graves = len(new) if emptied else self._graves + len(new)
+        limit = max(self._graves_min, self._reader.count() // GRAVES_SHARE)
+        rises = self._traceless or graves > limit
+        self._clear(graves)
+        if rises:
+            self.horizon = floor
+            self.packed_horizon = retired.pack(floor, retired.head)
+            self._outdated = True
+            new = []
+        return Burials(emptied=emptied, graves=tuple(new))

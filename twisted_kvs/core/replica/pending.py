@@ -1,0 +1,331 @@
+"""
+Changes that are applied but not yet durable (R6).
+
+Writes and merges use the *applied* state; everything that leaves the node shows the
+last *durable* one.  The two differ only at keys that commits under way have changed.
+Those keys are kept here as a list of steps; all others are read from the store::
+
+    [(0, (x,)), (7, (y,)), (8, ())]    x is durable; commit 7 replaces it by y,
+                                       commit 8 removes y
+
+Here a read shows x, while a write already finds an empty key.
+
+Invariant: the first step is the durable antichain, and the numbers of the commits
+ascend.  A key is kept as long as one of its steps is not durable.
+
+Durable antichains that were read or written lately are cached: to read one from the
+store takes longer than all other work on a request.
+"""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from operator import itemgetter
+from typing import NamedTuple
+
+from twisted_kvs.core.causality import Dot, VersionVector, covers
+from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.versions import Antichain, Version, maximal
+
+from .reader import Change, VersionReader
+
+CACHE_BYTES_MAX = 16 * 2**20
+_KEY_BYTES = 150
+_VERSION_BYTES = 330
+_ACTOR_BYTES = 80
+"""About what a key without its characters, a version without its value, and an actor in
+its past take in memory."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Validation:
+    """A stage that becomes valid with a commit that is not durable yet."""
+
+    commit: int
+    stage: int
+    covered: VersionVector
+    fence: Fence | None
+
+
+class Difference(NamedTuple):
+    """What a commit changes at some keys."""
+
+    inserted: list[Version]
+    removed: list[Version]
+    without_past: list[Dot]
+    """Versions that lose their past (R11)."""
+    conflicts: int
+    """Keys that got a version and have siblings now."""
+
+
+class PendingChains:
+    """The steps of every key that commits under way have changed."""
+
+    def __init__(self, reader: VersionReader) -> None:
+        """:param reader: reads the durable state."""
+        self._reader = reader
+        self._steps: dict[str, list[tuple[int, Antichain]]] = {}
+        self._validations: list[_Validation] = []
+        self._forgotten: int | None = None
+        """The commit under way that drops everything stored before it."""
+        self._recent: Recent[str, Antichain] = Recent(CACHE_BYTES_MAX, size=_size)
+
+    def __len__(self) -> int:
+        """Return the number of keys with changes that are not durable."""
+        return len(self._steps)
+
+    def _stored(self, key: str) -> Antichain:
+        chain = self._recent.get(key)
+        if chain is None:
+            chain = self._reader.versions(key)
+            self._recent.put(key, chain)
+        return chain
+
+    def prepare(self, keys: Iterable[str]) -> None:
+        """Load keys into the cache with one query, unless their values are large."""
+        unread = [
+            key
+            for key in keys
+            if key not in self._steps and self._recent.get(key) is None
+        ]
+        if unread:
+            for key, chain in self._reader.versions_of(unread).items():
+                self._recent.put(key, chain)
+
+    def applied(self, key: str) -> Antichain:
+        steps = self._steps.get(key)
+        if steps is not None:
+            return steps[-1][1]
+        if self._forgotten is not None:
+            return ()
+        chain = self._stored(key)
+        for validation in self._validations:
+            chain = self._with_staged(validation, key, chain)
+        return chain
+
+    def durable(self, key: str) -> Antichain:
+        steps = self._steps.get(key)
+        return self._stored(key) if steps is None else steps[0][1]
+
+    def pending_keys(self) -> list[str]:
+        """Return the keys that commits change which are not durable yet."""
+        return list(self._steps)
+
+    def lister(
+        self, *, values: bool = True, applied: bool = False
+    ) -> Callable[[str], Iterator[tuple[str, Antichain]]]:
+        """
+        Return a function that lists keys in the durable state, from a given one on.
+
+        Use it within one turn of the reactor; see ``VersionReader.listed``.
+
+        :param applied: list the applied state.
+        :raises Overloaded: if that is not possible until a commit is durable.
+        """
+        if applied and (self._validations or self._forgotten is not None):
+            raise Overloaded("this node is storing many writes of others; try again")
+        step = -1 if applied else 0
+        if not self._steps:
+            return partial(self._listed, values=values)
+        # The store may already show commits that are not published.
+        pending = sorted(self._steps)
+
+        def listed(first: str) -> Iterator[tuple[str, Antichain]]:
+            stored = self._listed(first, values=values)
+            places = range(bisect_left(pending, first), len(pending))
+            return heapq.merge(
+                ((pending[at], self._steps[pending[at]][step][1]) for at in places),
+                (found for found in stored if found[0] not in self._steps),
+                key=itemgetter(0),
+            )
+
+        return listed
+
+    def _listed(self, first: str, *, values: bool) -> Iterator[tuple[str, Antichain]]:
+        for key, chain in self._reader.listed(first, values=values):
+            if not values and len(chain) > 1:
+                # Only their values say what siblings show (R31, R32).
+                chain = self.durable(key)
+            yield key, chain
+
+    def changed(
+        self, done: VersionVector, upto: VersionVector, *, examined_max: int
+    ) -> tuple[list[Change], Dot | None]:
+        """
+        Return changes in the durable state; see ``VersionReader.changed``.
+
+        :param upto: at most the durable VV.
+        """
+        found, last = self._reader.changed(done, upto, examined_max=examined_max)
+        if self._steps:
+            # The store may already lack versions that an unpublished commit removes.
+            durable = {
+                (version.dot, key)
+                for key, steps in self._steps.items()
+                for version in steps[0][1]
+                if covers(upto, version.dot)
+                and not covers(done, version.dot)
+                and (last is None or version.dot <= last)
+            }
+            found = sorted(durable.union(found))
+        return found, last
+
+    def change(
+        self,
+        key: str,
+        chain: Antichain,
+        commit: int,
+        *,
+        before: Antichain | None = None,
+    ) -> None:
+        """
+        Record that ``commit``, the newest one, changes a key to ``chain``.
+
+        :param before: what ``applied`` returned in this turn; None: it is read again.
+        """
+        steps = self._steps.get(key)
+        if steps is None:
+            steps = self._steps[key] = self._steps_from(key, before)
+        assert steps[-1][0] <= commit, "commits are applied in order"
+        if steps[-1][0] == commit:
+            steps[-1] = (commit, chain)
+        else:
+            steps.append((commit, chain))
+
+    def _steps_from(
+        self, key: str, applied: Antichain | None
+    ) -> list[tuple[int, Antichain]]:
+        under_way = self._forgotten is not None or self._validations
+        if applied is not None and not under_way:
+            # Without a commit under way the applied antichain is the durable one.
+            return [(0, applied)]
+        steps = [(0, self._stored(key))]
+        if self._forgotten is not None:
+            steps.append((self._forgotten, ()))
+        for validation in self._validations:
+            staged = self._with_staged(validation, key, steps[-1][1])
+            steps.append((validation.commit, staged))
+        return steps
+
+    @property
+    def validating(self) -> bool:
+        """Whether a commit under way makes a stage valid."""
+        return bool(self._validations)
+
+    def difference(self, keys: Iterable[str], commit: int) -> Difference:
+        """
+        Return what ``commit``, the newest one, changes at some keys.
+
+        A version that came and went within the commit does not appear.
+        """
+        inserted: list[Version] = []
+        removed: list[Version] = []
+        without_past: list[Dot] = []
+        conflicts = 0
+        for key in keys:
+            steps = self._steps[key]
+            assert steps[-1][0] == commit and len(steps) > 1
+            before, after = steps[-2][1], steps[-1][1]
+            if len(after) == 1 and len(before) < 2:
+                # So it is for nearly all keys.
+                dot = after[0].dot
+                if not before or before[0].dot != dot:
+                    inserted += after
+                    removed += before
+                elif before[0].past and not after[0].past:
+                    without_past.append(dot)
+                continue
+            old = {v.dot: v for v in before}
+            came = [v for v in after if v.dot not in old]
+            stayed = {v.dot: v for v in after if v.dot in old}
+            inserted += came
+            removed += [v for v in before if v.dot not in stayed]
+            without_past += [d for d, v in stayed.items() if old[d].past and not v.past]
+            conflicts += len(after) > 1 and bool(came)
+        return Difference(inserted, removed, without_past, conflicts)
+
+    def validate(
+        self,
+        stage: int,
+        covered: VersionVector,
+        *,
+        commit: int,
+        fence: Fence | None = None,
+    ) -> None:
+        """
+        Make a stage valid in the applied state; its parts must be durable.
+
+        :param commit: the newest commit, which makes the stage valid on disk.
+        :param fence: of a full join; the versions that it dooms are gone (R10).
+        """
+        validation = _Validation(commit, stage, covered, fence)
+        for key, steps in self._steps.items():
+            before = steps[-1][1]
+            after = self._with_staged(validation, key, before)
+            if after is not before:
+                steps.append((commit, after))
+        self._validations.append(validation)
+
+    def forget_all(self, commit: int) -> None:
+        """Drop everything with ``commit``.  No other commit may be under way."""
+        assert not self._steps and not self._validations
+        self._forgotten = commit
+
+    def published(self, commit: int) -> None:
+        """Note that ``commit`` is durable, and all commits before it."""
+        if self._forgotten is not None and self._forgotten <= commit:
+            self._forgotten = None
+            self._recent.clear()
+        if self._validations:
+            # Their stages may hold any key.
+            self._validations = [v for v in self._validations if v.commit > commit]
+            self._recent.clear()
+        left = {}
+        for key, steps in self._steps.items():
+            last, chain = steps[-1]
+            if last <= commit:
+                self._recent.put(key, chain)
+                continue
+            while steps[1][0] <= commit:
+                del steps[0]
+            left[key] = steps
+        self._steps = left
+
+    def clear(self) -> None:
+        """Drop every change that is not durable, after a failed commit (R6)."""
+        self._steps.clear()
+        self._validations.clear()
+        self._forgotten = None
+        self._recent.clear()
+
+    def _with_staged(
+        self, validation: _Validation, key: str, chain: Antichain
+    ) -> Antichain:
+        fence = validation.fence
+        if fence is not None and any(fence.dooms(version.dot) for version in chain):
+            chain = tuple(v for v in chain if not fence.dooms(v.dot))
+        staged = [
+            version
+            for version in self._reader.staged(validation.stage, key)
+            if not covers(validation.covered, version.dot)
+            # The list may come from a later snapshot than a staged version.
+            and (fence is None or not fence.dooms(version.dot))
+        ]
+        if not staged:
+            return chain
+        return maximal((*chain, *staged))
+
+
+def _size(key: str, chain: Antichain) -> int:
+    # A text with one character beyond ASCII may take four bytes for each.
+    size = _KEY_BYTES + len(key) * (1 if key.isascii() else 4)
+    for version in chain:
+        size += _VERSION_BYTES + _ACTOR_BYTES * len(version.past)
+        size += len(version.value or b"")
+    return size

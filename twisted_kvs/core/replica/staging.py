@@ -1,0 +1,209 @@
+"""
+Deltas in parts that are being received: stage numbers, and what is on disk (R7).
+
+Invariants: no stage number is used twice, not even after a restart while an old stage
+is still being folded.  Stages that take disk space and will never become valid are
+known, so that they can be dropped.
+"""
+
+from __future__ import annotations
+
+import random
+
+from twisted_kvs.core.causality import (
+    DOT_COUNTER_MAX,
+    EMPTY,
+    Actor,
+    VersionVector,
+    covers,
+    join,
+    leq,
+)
+from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.gc.fence import Fence, LiveDots
+from twisted_kvs.core.messages.peer import Delta
+from twisted_kvs.core.versions import Version
+
+from .commits import CommitCollector
+from .outcomes import Stage
+from .stage_changes import StagePart
+from .state import Commit
+
+STAGE_BITS = 48
+COUNTER_PROBE = DOT_COUNTER_MAX + 1
+"""No write reaches this counter: it marks the version of ``try_space``."""
+
+
+class Staging:
+    """The stages of one replica."""
+
+    def __init__(self, commits: CommitCollector, rng: random.Random) -> None:
+        """:param rng: draws the number of the first stage."""
+        self._commits = commits
+        self._last = rng.getrandbits(STAGE_BITS)
+        self._receiving: set[int] = set()
+        self._stored: set[int] = set()
+        """Stages that take disk space and are not valid."""
+        self._forgotten = 0
+        """Stages up to this number were dropped together with all other data."""
+
+    def begin(self, delta: Delta) -> Stage:
+        """
+        Start receiving a delta; it stays invisible until ``Replica.finish_stage``.
+
+        :raises BadPeerMessage: if the delta contradicts itself (``refuse_floor``).
+        """
+        assert delta.session, "a whole delta is applied at once"
+        refuse_floor(delta)
+        self._last += 1
+        self._receiving.add(self._last)
+        return Stage(
+            self._last,
+            delta.base,
+            delta.claim,
+            delta.lamport,
+            EMPTY,
+            floor=delta.floor,
+            fence=Fence(delta.claim) if delta.full else None,
+            executed=delta.executed,
+            cuts=delta.cuts,
+        )
+
+    def resume(self, stage: Stage, delta: Delta) -> None:
+        """
+        Go on with a delta from a later snapshot, which leaves out ``stage.staged``.
+
+        :raises BadPeerMessage: if the delta contradicts itself, or comes from a store
+            that knows or has forgotten less than before.  Drop the stage then.
+        """
+        refuse_floor(delta)
+        if not (leq(stage.claim, delta.claim) and leq(stage.floor, delta.floor)):
+            # Without that floor, nothing says that staged versions lack their pasts.
+            raise BadPeerMessage("the sender of a delta has an older store; pull again")
+        stage.base = join(stage.base, delta.base)
+        stage.claim, stage.floor = delta.claim, delta.floor
+        stage.lamport, stage.executed = delta.lamport, delta.executed
+        stage.cuts = delta.cuts
+        stage.fence = Fence(delta.claim) if delta.full else None
+        stage.last, stage.relists = None, True
+
+    def add(
+        self, stage: Stage, versions: list[Version], live: LiveDots | None = None
+    ) -> int:
+        """
+        Store a part; it stays invisible.
+
+        :param live: more dots of the list of a full join (R10).
+        :returns: the commit that makes it durable.
+        :raises BadPeerMessage: if a version is above the claim, or the list is not in
+            order.  Drop the stage then.
+        """
+        refuse_early(versions, stage.claim)
+        if live:
+            _spare(stage, live)
+            # The list comes after all versions.
+            stage.staged = dict(stage.claim)
+        if self._commits.filling:
+            self._commits.close()
+        part = StagePart(stage.number, tuple(versions), live or {}, stage.relists)
+        self._commits.stage(part)
+        stage.relists = False
+        for version in versions:
+            stage.upto = join(stage.upto, version.upto)
+            if stage.last not in (None, version.actor):
+                stage.staged[stage.last] = stage.claim[stage.last]
+            stage.staged[version.actor], stage.last = version.counter, version.actor
+        stage.versions += len(versions)
+        return self._commits.number
+
+    def void(self, stage: Stage, vv: VersionVector) -> bool:
+        """
+        Return whether a stage must not become valid any more.
+
+        Either VV does not cover its base any more, because this node has lost data
+        (hole H5), or all data was dropped meanwhile.
+        """
+        return stage.number <= self._forgotten or not leq(stage.base, vv)
+
+    def drop(self, stage: Stage) -> None:
+        """Drop an unfinished delta, and free the disk space of its parts."""
+        self._drop(stage.number)
+        self._receiving.discard(stage.number)
+
+    def drop_leftovers(self) -> None:
+        """Drop stages that could not be dropped while the disk was full (R6)."""
+        for number in sorted(self._stored - self._receiving):
+            self._drop(number)
+
+    def _drop(self, number: int) -> None:
+        if self._commits.staging:
+            self._commits.close()
+        self._commits.drop_stage(number)
+
+    def try_space(self, actor: Actor, value_bytes: int) -> int:
+        """
+        Test whether the disk has room: store an invisible version, then drop it.
+
+        A node whose disk was full does this before it mints again (R6).
+
+        :param actor: under which it writes.
+        :returns: the commit after which there is certainly room for such a value.
+        """
+        value = bytes(max(value_bytes, 1))
+        version = Version(actor, COUNTER_PROBE, "space", value, 0, {})
+        self._last += 1
+        if self._commits.filling:
+            self._commits.close()
+        self._commits.stage(StagePart(self._last, (version,)))
+        self._commits.close()
+        self._commits.drop_stage(self._last)
+        return self._commits.close()
+
+    def forget_all(self) -> None:
+        """Note that all parts are dropped together with all other data."""
+        self._forgotten = self._last
+
+    def committed(self, commit: Commit) -> None:
+        if commit.stage is not None:
+            self._stored.add(commit.stage.stage)
+        if commit.validate is not None:
+            self._stored.discard(commit.validate.stage)
+            self._receiving.discard(commit.validate.stage)
+        if commit.drop_stage is not None:
+            self._stored.discard(commit.drop_stage)
+        if commit.forget_all:
+            self._stored.clear()
+
+
+def refuse_early(versions: list[Version], claim: VersionVector) -> None:
+    """
+    Check that the claim of a delta covers all its versions: nothing early (R6).
+
+    :raises BadPeerMessage: if it does not.
+    """
+    for version in versions:
+        if not covers(claim, version.dot):
+            raise BadPeerMessage(
+                f"delta has a version of {version.origin} that its claim does not cover"
+            )
+
+
+def refuse_floor(delta: Delta) -> None:
+    """
+    Check that a delta is a full join if its base is below the sender's floor (R10).
+
+    :raises BadPeerMessage: if it is not.
+    """
+    if not leq(delta.floor, delta.claim if delta.full else delta.base):
+        raise BadPeerMessage(
+            "delta has a floor above its base and is not a valid full join"
+        )
+
+
+def _spare(stage: Stage, live: LiveDots) -> None:
+    if stage.fence is None:
+        raise BadPeerMessage("delta lists live versions but is not a full join")
+    try:
+        stage.fence.spare(live)
+    except ValueError as error:
+        raise BadPeerMessage(str(error)) from None

@@ -1,0 +1,250 @@
+"""
+One pass of compaction over the store, in slices (R9, R11, R27).
+
+Each slice reads some versions, changes them in one commit and pauses, so that clients
+are served in between.  But a pass must be faster than the writes that come meanwhile,
+or a store of expiring values would grow without limit.  So new writes end its pause,
+and it goes on in their turn until it is ahead of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import VersionVector, leq
+from twisted_kvs.core.replica.state import Pasts
+from twisted_kvs.storage.api import START, Cursor, Expiry
+
+from .replica_set import Group
+
+VISITS_PER_WRITE = 4
+"""A value that expires is read up to three times until it is gone."""
+RANGE_SHARE = 10
+"""To forget so many pasts by range takes less time than to visit one key."""
+BEHIND_TURN_S = 0.25
+"""How long a pass that is behind may keep the event loop: enough for a batch of 500
+writes on a slow machine."""
+SLICE_S_MAX = 0.5
+"""More does not count for the duration of a pass: the machine was suspended."""
+
+
+class Goal(NamedTuple):
+    """What a pass goes by."""
+
+    stable: VersionVector
+    """What every member has reported (R12)."""
+    seal: bool
+    """Whether this node writes seals."""
+    due: Expiry | None
+    """The version that has expired last; None: write no seals for these."""
+
+
+class Interrupted(Exception):
+    """The pass cannot go on."""
+
+
+class Passes:
+    """Runs the passes of one node, one at a time."""
+
+    def __init__(self, runtime: Runtime, group: Group) -> None:
+        self._runtime = runtime
+        self._group = group
+        self._versions = runtime.settings.compact_versions
+        """How many versions the next slice reads at most."""
+        self._resting: Deferred[None] | None = None
+        self._pause: IDelayedCall | None = None
+        self._writes = 0
+        """What ``_count_writes`` returned when the pass began."""
+        self._visits = 0.0
+        self._valid: Callable[[], bool] = lambda: True
+        self._turn_ends = self._slice_began = self._counted_at = 0.0
+        self.took_s = 0.0
+        """The duration of the last pass."""
+        self.stopped = False
+        self.done: Goal | None = None
+        """Of the last complete pass."""
+        self.examined = 0
+        self.compacted = 0
+        """Versions that lost their past, and keys that lost or got a seal."""
+        self.seals = 0
+
+    @property
+    def able(self) -> bool:
+        """Whether compaction may run: no stage is being folded, the disk has room."""
+        committer = self._group.committer
+        return (
+            self._group.replica.compactable
+            and not committer.result.unfolded
+            and not committer.full
+            and not self.stopped
+        )
+
+    async def run(
+        self,
+        goal: Goal,
+        *,
+        passed_us: int,
+        kept_from_us: int,
+        valid: Callable[[], bool],
+    ) -> None:
+        """
+        Remove what can be removed.
+
+        :param passed_us: a time that the wall clocks of all members have passed.
+        :param kept_from_us: merging values that were emptied since then stay (R34).
+        :param valid: returns whether the other arguments still hold.
+        :raises Interrupted: if they do not, or compaction is not ``able`` any more.
+        :raises DiskFull: if one of its commits fails.
+        """
+        replica, self._valid = self._group.replica, valid
+        self._writes, self._visits = self._count_writes(), 0
+        self._turn_ends = self._slice_began = self._counted_at = self._runtime.now()
+        self.took_s = 0.0
+        # If only time has passed, what the last pass could not remove stays.
+        before = self.done if self.done and self.done[:2] == goal[:2] else None
+        if before is None:
+            await self._forget_pasts(goal.stable)
+        commit = 0
+        for keys in self._slices(goal, before):
+            compacted = replica.compact(
+                keys,
+                goal.stable,
+                seal=goal.seal,
+                passed_us=passed_us,
+                kept_from_us=kept_from_us,
+            )
+            self.examined += len(keys)
+            self.compacted += compacted.changed
+            self.seals += compacted.seals
+            commit = compacted.commit if compacted.changed else commit
+            if not self._hurries(len(keys)):
+                await self._rest(commit)
+        await self._group.committer.durable(commit, with_others=True)
+        self.done = goal
+
+    async def _forget_pasts(self, stable: VersionVector) -> None:
+        """Forget the pasts of small plain values, a range of dots at a time (R11)."""
+        replica, after = self._group.replica, START
+        covered: list[Pasts] = []
+        while found := self._group.storage.pasts(
+            stable, after, versions_max=RANGE_SHARE * self._versions
+        ):
+            pasts, after = found
+            if pasts is not None and leq(pasts.upto, stable):
+                replica.raise_floor(pasts.upto)
+                covered.append(pasts)
+            if not self._hurries(pasts.count / RANGE_SHARE if pasts else 0):
+                await self._forget(covered)
+        await self._forget(covered)
+        # Else the next slices would find these versions again.
+        await self._group.committer.durable(replica.last_commit, with_others=True)
+        self._go_on()
+
+    async def _forget(self, covered: list[Pasts]) -> None:
+        """Wait until the floor is durable, pause, and forget the ranges below it."""
+        replica = self._group.replica
+        if covered:
+            await self._group.committer.durable(replica.last_commit, with_others=True)
+        await self._rest(0)
+        for pasts in covered:
+            replica.forget_pasts(pasts)
+            self.examined += pasts.count
+            self.compacted += pasts.count
+        covered.clear()
+
+    def _slices(self, goal: Goal, before: Goal | None) -> Iterator[list[str]]:
+        """
+        Yield the keys on which there may be work, a slice at a time.
+
+        :param before: if given, only keys whose values have expired since that pass.
+        """
+        storage, settings = self._group.storage, self._runtime.settings
+        after = START if before is None else None
+        while after is not None:
+            keys, after = storage.unsettled(
+                goal.stable,
+                after,
+                versions_max=self._versions,
+                bytes_max=settings.compact_bytes,
+            )
+            yield keys
+        seen = (before and before.due) or Expiry(0, START)
+        below = goal.due and goal.due._replace(dot=Cursor(goal.due.dot + 1))
+        while below is not None:
+            expired = storage.expiring(below, versions_max=self._versions)
+            found = [one for one in expired if one[0] > seen]
+            below = found[-1][0] if found else None
+            yield list(dict.fromkeys(key for _, key in found))
+
+    def _count_writes(self) -> int:
+        """Return a number that grows with each write but the seals of this node."""
+        return sum(self._group.replica.applied.vv.values()) - self.seals
+
+    @property
+    def _is_behind(self) -> bool:
+        return self._visits < VISITS_PER_WRITE * (self._count_writes() - self._writes)
+
+    def _hurries(self, visits: float) -> bool:
+        """End a slice; return whether the next one follows in the same turn."""
+        now = self._runtime.now()
+        self._fit(now - self._slice_began)
+        self._visits += visits
+        self.took_s += min(now - self._counted_at, SLICE_S_MAX)
+        self._counted_at = now
+        self._slice_began = now
+        return now < self._turn_ends and self._is_behind
+
+    def _fit(self, took_s: float) -> None:
+        """Adapt the size of the next slice: pasts with many actors take longer."""
+        settings = self._runtime.settings
+        if took_s > settings.compact_turn_s:
+            self._versions = max(1, self._versions // 2)
+        elif took_s < settings.compact_turn_s / 2:
+            grown = self._versions + 1 + self._versions // 4
+            self._versions = min(grown, settings.compact_versions)
+
+    async def _rest(self, commit: int) -> None:
+        """Wait for a commit and pause, unless new writes end that."""
+        self._resting = resting = Deferred[None]()
+
+        def stored(failure: Failure | None) -> None:
+            if self._resting is not resting:
+                return
+            if failure is None and not self.stopped:
+                pause_s = self._runtime.settings.compact_pause_s
+                self._pause = self._runtime.clock.callLater(pause_s, self._wake)
+            else:
+                self._resting = None
+                resting.errback(failure or Interrupted())
+
+        self._group.committer.durable(commit, with_others=True).addBoth(stored)
+        await resting
+        self._go_on()
+
+    def _go_on(self) -> None:
+        if not (self.able and self._valid()):
+            raise Interrupted
+        self._slice_began = self._runtime.now()
+        self._turn_ends = self._slice_began + BEHIND_TURN_S
+
+    def keep_pace(self) -> None:
+        """Let a pass go on if it is behind; call it after writes were applied."""
+        if self._resting is not None and self._is_behind:
+            self._wake()
+
+    def _wake(self) -> None:
+        if self._pause is not None and self._pause.active():
+            self._pause.cancel()
+        resting, self._resting, self._pause = self._resting, None, None
+        if resting is not None:
+            resting.callback(None)
+
+    def stop(self) -> None:
+        self.stopped = True
+        self._wake()

@@ -1,0 +1,295 @@
+"""
+A replica group: this node's replica and store, and what is known about its peers' data.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import NEVER, Moment, Runtime
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Actor,
+    Dot,
+    Name,
+    VersionVector,
+    covers,
+    join,
+    leq,
+)
+from twisted_kvs.core.cluster.gossip import digest
+from twisted_kvs.core.gc.retired_actors import NOTHING
+from twisted_kvs.core.messages.peer import RedisAddress, Standing, Vectors
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.metrics import WriteAges
+from twisted_kvs.storage.api import Storage
+from twisted_kvs.storage.committer import Committer
+
+
+@dataclass(slots=True)
+class CaughtUp:
+    """Until when this node has everything that a peer had."""
+
+    _until: Moment = NEVER
+    _next: tuple[Moment, VersionVector] | None = None
+    """Also until this later moment, as soon as this node covers this vector."""
+
+    def told(self, asked_at: Moment, had: VersionVector, mine: VersionVector) -> None:
+        """
+        Record what the peer had when it was asked.
+
+        :param mine: this node's durable VV.
+        """
+        self.until(mine)
+        # Under constant writes each new vector is a little ahead of this node.  So keep
+        # an earlier one until it is covered.
+        if self._next is None or leq(had, mine):
+            self._next = asked_at, had
+
+    def until(self, mine: VersionVector) -> Moment:
+        """Return that moment; ``NEVER`` if it is unknown."""
+        if self._next is not None and leq(self._next[1], mine):
+            self._until = max(self._until, self._next[0])
+            self._next = None
+        return self._until
+
+
+@dataclass(slots=True)
+class PeerState:
+    """What a peer has last reported about itself in this group."""
+
+    actor: Actor | None = None
+    """The actor under which it writes now."""
+    retired: str = NOTHING
+    """The generation of retired actors that it uses (R20)."""
+    log: str = ""
+    """A hash of all generations that it knows."""
+    clock_ahead_s: float = 0.0
+    """How far its wall clock is ahead of this node's; the time that its last message
+    took makes this too small."""
+    wall_us: int = 0
+    """Its wall clock in its last message, microseconds since the epoch."""
+    release: str | None = None
+    """Of its program; None until it has sent a header."""
+    auth: bytes | None = None
+    """``Header.auth`` of its last message."""
+    standing: Standing = Standing.LAGGING
+    place: int = 0
+    """Its place in the queue of those that decide conditions (R23); 0: none."""
+    redis: RedisAddress | None = None
+    """Where it takes Redis clients; None: nowhere."""
+    holds_all: bool = False
+    vv: VersionVector = field(default_factory=dict)
+    """Its VV; empty after it has restarted."""
+    report: VersionVector | None = None
+    """Its report (R12).  None if it has not reported since any peer restarted."""
+
+    acknowledged: CaughtUp = field(default_factory=CaughtUp)
+    """With all writes that the peer had acknowledged (R25)."""
+    stored: CaughtUp = field(default_factory=CaughtUp)
+    """With all writes that the peer had on its disk (R28)."""
+    cuts: VersionVector = field(default_factory=dict)
+    """Where it has given up writes (R28)."""
+    named: VersionVector = field(default_factory=dict)
+    """Closed; all writes that the peer has heard of (R28)."""
+
+    def restarted(self) -> None:
+        """Forget what the peer may have lost by restarting."""
+        self.standing, self.place = Standing.LAGGING, 0
+        self.vv = EMPTY
+        self.actor = self.redis = self.release = None
+        self.retired, self.log = NOTHING, ""
+
+
+class Group:
+    """A set of replicas that hold the same keys, from the view of this node."""
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        members: Members,
+        *,
+        replica: Replica,
+        storage: Storage,
+        committer: Committer,
+    ) -> None:
+        self.replica = replica
+        self.storage = storage
+        self.committer = committer
+        self._runtime = runtime
+        self._members = members
+        self._states: dict[Name, PeerState] = {}
+        self._digest: tuple[object, bytes] | None = None
+        self.clashed = False
+        """Whether this node has cut its own actor, and the others do not know (R28)."""
+        self.hash_mismatches = 0
+        """How often a peer had the same VV and other data (R17)."""
+        self.write_ages = WriteAges()
+        self.write_ages.found(replica.durable.vv, runtime.me, runtime.now())
+
+    def of(self, peer: Name) -> PeerState:
+        """Return the state of a peer; created on first use."""
+        found = self._states.get(peer)
+        if found is None:
+            found = self._states[peer] = PeerState()
+        return found
+
+    def forget_strangers(self) -> None:
+        """Forget peers that were never in the view."""
+        for name in [n for n in self._states if not self._members.view.knows(n)]:
+            del self._states[name]
+
+    def restarted(self, peer: Name) -> None:
+        """Forget what a peer may have lost by restarting, and all reports (R12)."""
+        self.of(peer).restarted()
+        for state in self._states.values():
+            state.report = None
+
+    def forget_reports(self) -> None:
+        """Forget all reports: they are valid only while this node keeps its data."""
+        for state in self._states.values():
+            state.report = None
+            state.acknowledged, state.stored = CaughtUp(), CaughtUp()
+
+    def serving_peers(self) -> list[Name]:
+        """
+        List the other live replicas that serve, in view order.
+
+        Peers that clients' requests avoid are left out.
+        """
+        members = self._members
+        return [
+            name
+            for name in members.replicas()
+            if name != members.me
+            and self.of(name).standing is Standing.SERVING
+            and not members.skipped(name)
+        ]
+
+    def copies(self, dot: Dot) -> int:
+        """Return how many replicas are known to have a write on disk."""
+        return len(self.holders(dot))
+
+    def holders(self, dot: Dot) -> list[Name]:
+        """List the replicas that are known to have a write on disk."""
+        return [n for n in self._members.replicas() if covers(self.vv_of(n), dot)]
+
+    def vv_of(self, name: Name) -> VersionVector:
+        """Return what a node, maybe this one, is known to have on disk."""
+        return self.replica.durable.vv if name == self._members.me else self.of(name).vv
+
+    def told(
+        self,
+        peer: Name,
+        asked_at: Moment,
+        stored: VersionVector,
+        acknowledged: VersionVector | None,
+    ) -> None:
+        """
+        Record what a peer had when this node asked it.
+
+        :param asked_at: when the question left.
+        :param stored: its VV.
+        :param acknowledged: covers all writes that it had acknowledged by then; None if
+            that is unknown.
+        """
+        state, mine = self.of(peer), self.replica.durable.vv
+        state.stored.told(asked_at, stored, mine)
+        if acknowledged is not None:
+            state.acknowledged.told(asked_at, acknowledged, mine)
+
+    def has_all_until(self, peer: Name) -> Moment:
+        """
+        Return when a peer had acknowledged nothing that this node lacks now (R25).
+
+        :returns: ``NEVER`` if that is unknown.
+        """
+        return self.of(peer).acknowledged.until(self.replica.durable.vv)
+
+    def digest(self) -> bytes:
+        """
+        Return a hash of (VV, view, K, retired actors), for gossip.
+
+        View and K are the current ones, the rest is durable.
+        """
+        durable, view = self.replica.durable, self._members.reported_view
+        count = self.replica.membership.replica_count if view.entries else None
+        key = (durable.vv, view, count, durable.retired.log, durable.cuts)
+        if self._digest is None or self._digest[0] != key:
+            made = digest(
+                durable.vv,
+                view,
+                count,
+                retired=durable.retired.log,
+                cuts=durable.cuts,
+            )
+            self._digest = (key, made)
+        return self._digest[1]
+
+    def lag_s(self, peer: Name) -> float | None:
+        """
+        Return the age of the oldest own write that a peer has not confirmed.
+
+        :returns: seconds since that write became durable here; 0.0 if the peer has
+            confirmed all; None for a proxy, which does not store them.
+        """
+        state = self.of(peer)
+        if not state.holds_all:
+            return None
+        return self.write_ages.oldest_lacking_s(state.vv, self._runtime.now())
+
+    def share_generation(self) -> None:
+        """
+        Start to use the current generation in clients' payloads (R20).
+
+        That happens once every member has reported to know it.  A member never forgets
+        a generation, unless it loses its disk: then it flags its answers until it has
+        learned the generation again.
+        """
+        head = self.replica.durable.retired.head
+        if head != self.replica.shared_generation and all(
+            self.of(peer).retired == head for peer in self._members.peers
+        ):
+            self.replica.share(head)
+            self.committer.kick()
+
+    def learn_report(self, peer: Name, vectors: Vectors) -> None:
+        """
+        Accept a peer's vectors as its report if this node has all they cover (R12).
+
+        Otherwise writes that the peer made earlier may still be under way (hole H17).
+        These include writes that the peer has dropped, as all replicas had them, while
+        this node was away.
+        """
+        if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
+            state = self.of(peer)
+            state.report = vectors.vv
+            # A proxy that stores writes would build on these, however old (R34).
+            if not state.holds_all and not vectors.vv:
+                state.report = join(vectors.clock, vectors.vv)
+
+    def keeps(self, vector: VersionVector) -> bool:
+        """Return whether this node has these writes on disk, and will keep them."""
+        replica = self.replica
+        return leq(vector, replica.durable.vv) and leq(vector, replica.applied.vv)
+
+    def notice_clash(self, peer: Name, vv: VersionVector) -> None:
+        """Take a new incarnation if a peer has writes of our actor, not ours (R1)."""
+        clashes = self.replica.writers.clash(vv)
+        if clashes:
+            self._log.error(
+                "{peer} has writes under this node's identity {actor} that this node "
+                "never made; continuing under a new identity (this happens when a "
+                "running machine is cloned or restored from a snapshot)",
+                peer=peer,
+                actor=self.replica.actor,
+            )
+            self.replica.take_incarnation(self._runtime.rng)
+            # All nodes write again what they have above, so both histories stay.
+            self.replica.cuts.hear(clashes)
+            self.clashed = True

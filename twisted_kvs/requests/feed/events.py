@@ -1,0 +1,235 @@
+"""
+Says what has happened to keys, for Redis' keyspace notifications (R36).
+
+The feed (R26) shows only the current state of a key.  So while there are readers, a
+replica also remembers what its last commits have changed.  Expiries are no writes: they
+come from the store's index of times.
+
+Invariant: the place of a reader is its checkpoint and its ``ExpiryPlace``.  Each dot
+and each time is passed once, so no event is told twice, whichever replica is asked.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable
+from typing import NamedTuple
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
+from twisted_kvs.core.crdt.contents import content_of
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.messages.requests import ExpiryPlace
+from twisted_kvs.core.messages.results import EventName, KeyEvent
+from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.versions import Antichain, Version, has_merging, visible, winner
+from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.storage.api import START, Cursor, Expiry
+
+EXPIRY_S = 0.1
+"""How often a reader asks which values have expired."""
+GRACE_US = 250_000
+"""An expiry is told so much later: a renewal from another node may be on its way."""
+UNREAD_S = 15.0
+"""A replica remembers no changes if no reader has asked for so long."""
+CHANGES_BYTES_MAX, CHANGE_BYTES = 8 * 2**20, 250
+"""Limit for the remembered changes, and about what one takes beside its key."""
+
+
+class KeyChange(NamedTuple):
+    """What a write has done to its key."""
+
+    dot: Dot
+    key: str
+    names: tuple[EventName, ...] = ()
+    lapsed: int = 0
+    """If the value before it had expired: when."""
+    expires: int = 0
+    """When the value that it has set or renewed expires; 0: never."""
+    late: KeyChange | None = None
+    """If the value before it has expired while the write was on its way: what the write
+    has done for a reader that was told so."""
+
+
+def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> KeyChange:
+    """Return what a write has done, by the siblings of its key before and after."""
+    old, new = winner(before), winner(after)
+    assert new is not None, "a write leaves a version"
+    if old and old.expires == new.expires and _is_same_write(old, new):
+        return KeyChange(dot, new.key)
+    had = visible(before, wall_us=wall_us)
+    lapsed = old.expires if old and not had and not old.is_over(0) else 0
+    if new.is_over(0):
+        # Without a value before, one may have come and gone within the commit.
+        is_second = old is not None and any(one.dot == old.dot for one in after)
+        is_told = had or not (new.is_seal or lapsed or is_second)
+        return KeyChange(dot, new.key, ("del",) if is_told else (), lapsed)
+    names: list[EventName] = [] if had else ["new"]
+    if not (had and _is_same_write(had, new)):
+        names.append("set")
+    elif not new.expires:
+        names.append("persist")
+    if new.expires and not (had and had.expires == new.expires):
+        names.append("expire")
+    return KeyChange(dot, new.key, tuple(names), lapsed, new.expires)
+
+
+def _is_same_write(one: Version, other: Version) -> bool:
+    """Return whether both show the same, apart from the expiry (R31, R32)."""
+    if other.ts - one.ts not in (0, 1):  # See ``shown_among``.
+        return False
+    if one.value == other.value or one.value is None or other.value is None:
+        return one.value == other.value
+    try:
+        return content_of(one.value) == content_of(other.value)
+    except ValueDamaged:
+        return False
+
+
+class KeyEvents:
+    """The events at one replica."""
+
+    def __init__(self, runtime: Runtime, group: Group) -> None:
+        self._runtime, self._group = runtime, group
+        self._commits: deque[tuple[VersionVector, list[KeyChange]]] = deque()
+        """The VV after each of the last commits, and its changes."""
+        self._size_bytes = 0
+        self._wanted_until = -1.0
+
+    def committed(self, commit: Commit) -> None:
+        """Remember what a commit has changed; call it when that has become durable."""
+        if self._runtime.now() > self._wanted_until:
+            self._commits.clear()
+            self._size_bytes = 0
+        elif commit.insert:
+            self._commits.append((commit.state.vv, self._changes(commit)))
+            self._size_bytes += _size(self._commits[-1][1])
+            while self._size_bytes > CHANGES_BYTES_MAX:
+                self._size_bytes -= _size(self._commits.popleft()[1])
+
+    def _changes(self, commit: Commit) -> list[KeyChange]:
+        durable, wall_us = self._group.replica.chains.durable, self._runtime.wall_us()
+        removed: defaultdict[str, list[Version]] = defaultdict(list)
+        for version in commit.removed:
+            removed[version.key].append(version)
+        came, changes, keys = {one.dot for one in commit.insert}, [], set()
+        for version in commit.insert:
+            key = version.key
+            if key in keys or not (after := durable(key)):
+                changes.append(KeyChange(version.dot, key))
+                continue
+            keys.add(key)
+            before = (*[one for one in after if one.dot not in came], *removed[key])
+            change = describe(version.dot, before, after, wall_us)
+            if not version.is_seal and version.ts < change.lapsed:
+                in_time = describe(version.dot, before, after, version.ts)
+                change = in_time._replace(late=change)
+            changes.append(change)
+        return changes
+
+    def read(
+        self, page: FeedPage, done: VersionVector, place: ExpiryPlace
+    ) -> tuple[list[KeyEvent], ExpiryPlace]:
+        """
+        Return the events of a page that was read in this turn, and the next place.
+
+        :param done: of the reader's checkpoint before the page.
+        """
+        self._wanted_until = self._runtime.now() + UNREAD_S
+        wall_us = self._runtime.wall_us()
+        if not place.upto_us:
+            place = ExpiryPlace(wall_us, wall_us)
+        events = []
+        for one in self._changes_of(page, done):
+            is_told = one.late and not place.is_ahead(one.late.lapsed)
+            change = one.late if one.late and is_told else one
+            if place.is_ahead(change.lapsed):
+                events.append(KeyEvent(change.key, "expired"))
+            events += [KeyEvent(change.key, name) for name in change.names]
+            if change.expires and not place.is_ahead(change.expires):
+                events.append(KeyEvent(change.key, "expired"))
+        if page.live:
+            # Only now has the reader been told of all that the index shows or lacks.
+            expired, place = self._expired(place, wall_us)
+            events += [KeyEvent(key, "expired") for key in expired]
+        return events, place
+
+    def _changes_of(self, page: FeedPage, done: VersionVector) -> list[KeyChange]:
+        def is_new(dot: Dot) -> bool:
+            return covers(page.checkpoint.done, dot) and not covers(done, dot)
+
+        remembered: list[KeyChange] = []
+        for vv, changes in reversed(self._commits):
+            if leq(vv, done):
+                break
+            remembered += [one for one in reversed(changes) if is_new(one.dot)]
+        known = {change.dot for change in remembered}
+        others = _guess(page, lambda dot: is_new(dot) and dot not in known)
+        return [*reversed(remembered), *others]
+
+    def _expired(
+        self, place: ExpiryPlace, wall_us: int
+    ) -> tuple[list[str], ExpiryPlace]:
+        """Return the next keys whose values have expired, and the place after them."""
+        if place.is_complete:
+            upto_us = max(place.upto_us, self._settled_us(place, wall_us - GRACE_US))
+            place = ExpiryPlace(place.upto_us, upto_us, upto_us + 1, START)
+        found = self._due(place)
+        if len(found) < EXAMINED_MAX:
+            after = ExpiryPlace(place.upto_us, place.upto_us)
+        else:
+            after = ExpiryPlace(place.done_us, place.upto_us, *found[-1][0])
+        chains = self._group.replica.chains
+        expired: dict[str, None] = {}
+        for position, key in reversed(found):
+            shown = visible(chains.durable(key))
+            if shown and shown.expires == position.expires:
+                expired[key] = None
+        # The index may already lack what a commit that is under way removes.
+        for key in chains.pending_keys():
+            shown = visible(chains.durable(key))
+            ends = shown.expires if shown else 0
+            if place.is_ahead(ends) and not after.is_ahead(ends):
+                expired[key] = None
+        return list(expired), after
+
+    def _settled_us(self, place: ExpiryPlace, upto_us: int) -> int:
+        """Return a time up to which no commit under way changes an expiry."""
+        chains = self._group.replica.chains
+        for key in chains.pending_keys():
+            shown = visible(chains.durable(key))
+            if shown and place.upto_us < shown.expires <= upto_us:
+                applied = visible(chains.applied(key))
+                if applied is None or applied.expires != shown.expires:
+                    upto_us = shown.expires - 1
+        return upto_us
+
+    def _due(self, place: ExpiryPlace) -> list[tuple[Expiry, str]]:
+        below, found = Expiry(place.below_us, Cursor(place.below_row)), []
+        # Mostly nothing is due, and the index may be full of earlier times.
+        for most in (1, EXAMINED_MAX):
+            found = self._group.storage.expiring(below, versions_max=most)
+            found = [one for one in found if one[0].expires > place.done_us]
+            if not found:
+                break
+        return found
+
+
+def _guess(page: FeedPage, is_unknown: Callable[[Dot], bool]) -> list[KeyChange]:
+    """Describe changes that are not remembered, such as those of a delta in parts."""
+    changes = []
+    for _, chain in page.keys:
+        won = winner(chain)
+        if won is None:
+            continue
+        parts = chain if has_merging(chain) else (won,)
+        if any(is_unknown(one.dot) and not one.is_seal for one in parts):
+            change = describe(won.dot, (), chain, 0)
+            names = tuple([name for name in change.names if name != "new"])
+            changes.append(change._replace(names=names))
+    return changes
+
+
+def _size(changes: list[KeyChange]) -> int:
+    return sum([CHANGE_BYTES + len(change.key) for change in changes])

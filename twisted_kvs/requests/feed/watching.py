@@ -1,0 +1,463 @@
+"""
+Answers readers of the feed (R26): a stream of pages.
+
+A node that serves reads the pages itself.  Any other node fetches each page from one
+that serves, and asks such a node which keys have changed, once for all of its readers.
+
+A stream may end at any time: its reader continues with its last checkpoint, at any
+node.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+import msgspec
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import VersionVector, join, leq
+from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
+from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.messages.requests import (
+    NOW,
+    ExpiryPlace,
+    Following,
+    Operation,
+    RequestOptions,
+)
+from twisted_kvs.core.messages.results import Entry, Followed, Rejected
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
+from twisted_kvs.core.queries.feed import Feed, FeedPage, Place, from_reader
+from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.causal_fetch import CausalFetch
+from twisted_kvs.requests.lookups import Lookups
+from twisted_kvs.requests.page_throttle import Pace
+from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.routing.forwarding import Forwarder
+from twisted_kvs.requests.tokens import ClientTokens
+
+from .events import EXPIRY_S, KeyEvents
+from .waiters import Live
+
+PIECE_BYTES = 64 * 1024
+CHECKPOINT_S = 10.0
+"""A reader gets a checkpoint at least this often."""
+CATCH_UP_S = 5.0
+"""How long to look for writes that a reader has received and this node lacks."""
+RETRY_S = 0.1
+RELAY_WAIT_S = 0.15
+"""How long another node waits for a change before it answers.  Less than
+``read_hedge_s``, or a second node would be asked, too."""
+
+SHARED_S = 1.0
+"""Readers share a page that was read so long ago."""
+SHARED_BYTES_MAX = 4 * PIECE_BYTES
+"""Larger pages are not kept for others."""
+PAGES_BYTES_MAX = 8 * 1024 * 1024
+PAGE_BYTES, ENTRY_BYTES = 4096, 250
+"""About what a kept page takes beside its entries, and an entry beside its value."""
+
+
+class SharedPage(NamedTuple):
+    """A page that readers share who are at the same place."""
+
+    begin: Place
+    """Keeps the vectors whose identity names the place."""
+    end: Place
+    page: Followed
+    until: float
+
+
+class Watches:
+    """The readers of this node."""
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        group: Group,
+        *,
+        standing: OwnStanding,
+        forwarder: Forwarder,
+        fetch: CausalFetch,
+        tokens: ClientTokens,
+        lookups: Lookups,
+        pace: Pace,
+    ) -> None:
+        self.runtime = runtime
+        self.group = group
+        self.live = Live(runtime.clock, group.replica, pace)
+        self.events = KeyEvents(runtime, group)
+        self._standing = standing
+        self._forwarder = forwarder
+        self._fetch = fetch
+        self._tokens = tokens
+        self._lookups = lookups
+        self._relaying = False
+        self.heard: Payload = EMPTY_PAYLOAD
+        """Covers the changes that other nodes have reported to wake readers here."""
+        self.readers: set[Watch] = set()
+        self.lines = self.resets = 0
+        """How many lines were sent, and how many resets among them."""
+        self._pages: Recent[object, SharedPage] = Recent(
+            PAGES_BYTES_MAX, size=lambda _, shared: PAGE_BYTES + 2 * _size(shared.page)
+        )
+        """By where they begin."""
+
+    async def open(
+        self, following: Following, payload: Payload, *, ends: bool
+    ) -> Watch:
+        """
+        :param ends: whether the stream ends when the reader has received everything.
+        :raises NotServing: if neither this node nor one that it reaches serves.
+        :raises BadCheckpoint: if it cannot continue there.
+        :raises BadRequest: as ``ask`` does.
+        """
+        if following.since not in {"", NOW}:
+            self._tokens.read_checkpoint(following.since, prefix=following.prefix)
+        payload = self.group.replica.durable.expand(payload)
+        await self._forwarder.ready()
+        if self.serves and self.group.replica.lacks("", payload.vector):
+            deadline = self.runtime.now() + self.runtime.settings.request_s
+            await self._fetch.for_read("", payload.vector, deadline)
+            payload = self.group.replica.durable.expand(payload)
+        watch = Watch(self, following, payload, ends=ends)
+        if not await watch.begin():
+            raise NotServing("no replica has what this reader has received; try again")
+        self.readers.add(watch)
+        return watch
+
+    @property
+    def serves(self) -> bool:
+        """Whether this node reads pages itself."""
+        return self._standing.serves
+
+    # Pages of this node.
+
+    def begin(self, following: Following) -> Feed:
+        """Return the feed of a reader, from where it continues."""
+        since: Checkpoint | None = None
+        if following.since == NOW:
+            vv = self.group.replica.durable.vv
+            since = Checkpoint(following.prefix, vv, vv)
+        elif following.since:
+            token, prefix = following.since, following.prefix
+            since = self._tokens.read_checkpoint(token, prefix=prefix)
+            since = from_reader(since, self.group.replica.durable)
+        return Feed(
+            following.prefix,
+            since,
+            values=following.values,
+            hidden=_wants_hidden(following),
+            lists=following.events is None,
+            everywhere=following.all or following.events is not None,
+            bytes_max=PIECE_BYTES,
+        )
+
+    async def catch_up(self, feed: Feed, until: float) -> bool:
+        """Pull what a reader has received; return whether this node has it then."""
+        replica, now = self.group.replica, self.runtime.now
+        while feed.lacks(replica.durable.vv):
+            if now() >= until:
+                return False
+            assert feed.checkpoint is not None
+            await self._fetch.for_read("", feed.checkpoint.seen, until)
+            if feed.lacks(replica.durable.vv):
+                await deferLater(self.runtime.clock, RETRY_S)
+        return True
+
+    def read(self, feed: Feed, payload: Payload, following: Following) -> Followed:
+        """Return the next page, which readers at the same place share."""
+        if following.events is not None:
+            return self._read_events(feed, following.events)
+        now, begin, hidden = self.runtime.now(), feed.place, following.hidden
+        key = feed.prefix, following.values, following.all, hidden, _identity(begin)
+        replica, shared = self.group.replica, self._pages.get(key)
+        if (
+            shared is not None
+            and now <= shared.until
+            and _covers(shared.page.payload, payload)
+        ):
+            vv, since = replica.durable.vv, shared.end.since
+            # A page that says "live" must show what the node shows now.
+            if not shared.page.live or (since and leq(vv, since.done)):
+                feed.go_on(shared.end)
+                return shared.page
+        found = feed.read(replica.chains, replica.durable)
+        page = self._finish(found, payload, following)
+        end = feed.place
+        if (
+            # Without progress, a reader would get the same page again.
+            _identity(end) != key[-1]
+            and _size(page) <= SHARED_BYTES_MAX
+            # Others must not depend on writes that only this reader knows.
+            and leq(payload.vector, replica.durable.clock)
+        ):
+            self._pages.put(key, SharedPage(begin, end, page, now + SHARED_S))
+        return page
+
+    def _read_events(self, feed: Feed, place: ExpiryPlace) -> Followed:
+        replica, since = self.group.replica, feed.checkpoint
+        page = feed.read(replica.chains, replica.durable)
+        events, place = self.events.read(page, (since or page.checkpoint).done, place)
+        # Not the clock: Redis clients would wait for writes that no node has.
+        vector = join(replica.durable.closed, page.upto)
+        return Followed(
+            reset=False,
+            entries=[],
+            events=events,
+            place=place,
+            checkpoint=self._tokens.checkpoint(page.checkpoint),
+            live=page.live and place.is_complete,
+            payload=replica.seen((), Payload(vector, 0)),
+        )
+
+    def lag_s(self) -> float:
+        """Return how long ago the slowest reader had received everything."""
+        now, vv = self.runtime.now(), self.group.replica.durable.vv
+        return max((reader.lag_s(vv, now) for reader in self.readers), default=0.0)
+
+    def _finish(
+        self, page: FeedPage, payload: Payload, following: Following
+    ) -> Followed:
+        """Return a page for a reader that has sent ``payload``."""
+        replica, lookups = self.group.replica, self._lookups
+        if _wants_hidden(following):
+            entries = [lookups.whole_entry(key, chain) for key, chain in page.keys]
+        else:
+            entry, values = lookups.entry, following.values
+            entries = [entry(key, chain, values=values) for key, chain in page.keys]
+        # The clock is closed, and covers everything that was ever reported here.
+        vector = join(replica.durable.clock, payload.vector)
+        return Followed(
+            reset=page.reset,
+            entries=entries,
+            checkpoint=self._tokens.checkpoint(page.checkpoint),
+            live=page.live,
+            payload=replica.seen((), Payload(vector, payload.lamport)),
+            fresh=not replica.lacks("", vector),
+        )
+
+    async def page(self, request: KeyRequest) -> Followed | Rejected:
+        """Answer another node with one page; this node serves."""
+        following = request.options.following
+        feed, vv = self.begin(following), self.group.replica.durable.vv
+        until = request.deadline - self.runtime.settings.answer_reserve_s
+        if not await self.catch_up(feed, until) and not following.may_reset:
+            return Rejected.of(
+                NotServing("this node lacks what the reader has received")
+            )
+        if following.wait_s and feed.is_live(vv):
+            await self.live.wait(following.prefix, feed, following.wait_s)
+        return self.read(feed, request.payload, following)
+
+    # Pages of other nodes.
+
+    async def ask(self, following: Following, payload: Payload) -> Followed | None:
+        """
+        Return a page that another node has read; None if it lacks writes for that.
+
+        :raises NotServing: if this node reaches no replica that serves.
+        """
+        targets = self._forwarder.targets()
+        if following.events is not None:
+            # Only a replica that has readers remembers its changes.
+            targets.sort()
+        request = KeyRequest(
+            operation=Operation.WATCH,
+            writes=(),
+            options=RequestOptions(following=following),
+            payload=payload,
+            deadline=self.runtime.now() + self.runtime.settings.request_s,
+        )
+        try:
+            answer = await self._forwarder.forward(request, targets)
+        except Overloaded:
+            answer = None
+        if answer is None:
+            raise NotServing("this node reaches no replica that serves: ask another")
+        return answer if isinstance(answer, Followed) else None
+
+    def wait_for_others(self, prefix: str, limit_s: float) -> Deferred[None]:
+        """Wait until another node reports a change, or time is up."""
+        waiting = self.live.wait(prefix, None, limit_s)
+        if not self._relaying:
+            self._relaying = True
+            ensureDeferred(self._relay()).addErrback(
+                lambda failure: self._log.failure("internal error", failure=failure)
+            )
+        return waiting
+
+    async def _relay(self) -> None:
+        """Ask which keys have changed, as long as readers wait for that."""
+        since = NOW
+        try:
+            while len(self.live) and not self.serves:
+                following = Following(
+                    since=since, values=False, all=True, wait_s=RELAY_WAIT_S
+                )
+                try:
+                    found = await self.ask(following, EMPTY_PAYLOAD)
+                except NotServing:
+                    found = None
+                if found is None:
+                    self.live.changed(None)
+                    await deferLater(self.runtime.clock, RETRY_S)
+                    continue
+                self.heard = join_payloads([self.heard, found.payload])
+                if found.reset or found.entries or since == NOW:
+                    # Readers may have missed what has changed before the first page.
+                    keys = [entry.key for entry in found.entries]
+                    self.live.changed(None if since == NOW or found.reset else keys)
+                since = found.checkpoint
+        finally:
+            self._relaying = False
+            self.live.changed(None)
+
+
+class Watch:
+    """One reader."""
+
+    def __init__(
+        self, owner: Watches, following: Following, payload: Payload, *, ends: bool
+    ) -> None:
+        """
+        :param ends: whether the stream ends when the reader has received everything.
+        """
+        self._owner = owner
+        self._ends = ends
+        self._following = following
+        self._payload = payload
+        self._feed: Feed | None = None
+        """Its place, while this node serves."""
+        self._first: Followed | None = None
+        self._is_live = self._ended = False
+        self._told_at = -math.inf
+        self._live_at = owner.runtime.now()
+        self._behind_until: float | None = None
+        """While no node has what the reader has received: how long to look."""
+
+    async def begin(self) -> bool:
+        """Read the first page ahead; return whether there is one."""
+        self._first = await self.next()
+        return self._first is not None
+
+    async def next(self) -> Followed | None:
+        """Return the next page; None at the end.  Ask for one at a time."""
+        piece, self._first = self._first, None
+        while piece is None and not self._ended:
+            if self._owner.serves:
+                piece = await self._read_here()
+            else:
+                piece = await self._read_elsewhere()
+        return piece
+
+    def close(self) -> None:
+        self._ended = True
+        self._owner.readers.discard(self)
+
+    def lag_s(self, vv: VersionVector, now: float) -> float:
+        """Return how long ago the reader had received everything."""
+        if self._feed is None or self._feed.is_live(vv):
+            return 0.0
+        return max(now - self._live_at, 0.0)
+
+    def _idle_s(self) -> float:
+        """Return how long the reader may wait for a write."""
+        left_s = self._told_at + CHECKPOINT_S - self._owner.runtime.now()
+        return left_s if self._following.events is None else min(left_s, EXPIRY_S)
+
+    async def _read_here(self) -> Followed | None:
+        owner = self._owner
+        if self._feed is None:
+            self._feed = owner.begin(self._following)
+        feed = self._feed
+        if self._is_live:
+            await owner.live.wait(self._following.prefix, feed, self._idle_s())
+        else:
+            await owner.live.turn()
+        await owner.catch_up(feed, owner.runtime.now() + CATCH_UP_S)
+        if not owner.serves:
+            return None
+        try:
+            page = owner.read(feed, self._payload, self._following)
+        except ValueDamaged as damaged:
+            try:
+                return await self._read_elsewhere()
+            except NotServing:
+                raise damaged from None
+        return self._told(page)
+
+    async def _read_elsewhere(self) -> Followed | None:
+        owner, following, now = self._owner, self._following, self._owner.runtime.now
+        self._feed = None
+        if self._is_live and (left_s := self._idle_s()) > 0:
+            await owner.wait_for_others(following.prefix, left_s)
+        found = await owner.ask(following, join_payloads([self._payload, owner.heard]))
+        if found is None:
+            if self._behind_until is None:
+                self._behind_until = now() + CATCH_UP_S
+            elif now() >= self._behind_until:
+                if following.may_reset:
+                    self._ended = True
+                self._following = msgspec.structs.replace(following, may_reset=True)
+            await deferLater(owner.runtime.clock, RETRY_S)
+            return None
+        self._behind_until = None
+        return self._told(found)
+
+    def _told(self, page: Followed) -> Followed | None:
+        """Return a page for the reader, unless it says nothing new."""
+        now = self._owner.runtime.now()
+        lines = page.reset + len(page.entries) + len(page.events)
+        self._following = msgspec.structs.replace(
+            self._following,
+            since=page.checkpoint,
+            may_reset=False,
+            events=page.place or self._following.events,
+        )
+        due = now >= self._told_at + CHECKPOINT_S
+        if self._is_live and page.live and not lines and not due:
+            return None
+        self._is_live, self._told_at = page.live, now
+        if page.live:
+            self._live_at = now
+        self._ended = self._ends and page.live
+        self._owner.lines += lines + 1
+        self._owner.resets += page.reset
+        return page
+
+
+def _wants_hidden(following: Following) -> bool:
+    return following.all and following.values and following.hidden
+
+
+def _identity(place: Place) -> object:
+    """Return what tells a place from all others while its vectors exist."""
+    since, upto = place
+    if since is None:
+        return None
+    return since.after, id(since.done), id(since.seen), id(upto)
+
+
+def _covers(given: Payload, wanted: Payload) -> bool:
+    """Return whether a reader with one payload may get a page with another one."""
+    return leq(wanted.vector, given.vector) and wanted.lamport < given.lamport
+
+
+def _size(page: Followed) -> int:
+    """Return about how many bytes the entries take; the same again as a port's text."""
+    return sum(map(_entry_size, page.entries))
+
+
+def _entry_size(entry: Entry) -> int:
+    size = ENTRY_BYTES + len(entry.value or b"")
+    for one in entry.hidden:
+        size += ENTRY_BYTES + len(one.value or b"")
+    return size

@@ -1,0 +1,156 @@
+"""Answers the requests that other nodes forward to this one, or refuses them (R13)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
+
+from msgspec.structs import replace
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import NotServing, Removed, ValueDamaged
+from twisted_kvs.core.messages.forwards import (
+    GETS_BYTES_MAX,
+    Forward,
+    Forwarded,
+    ForwardGets,
+)
+from twisted_kvs.core.messages.peer import DAMAGED_VALUE, NOT_SERVING, Refused, Standing
+from twisted_kvs.core.messages.requests import Operation, meets
+from twisted_kvs.core.messages.results import Read, Result
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.values import UNREAD, VALUE_BYTES_MAX
+from twisted_kvs.replication.primary import Deciders
+from twisted_kvs.replication.standing import OwnStanding
+
+from .reads import ReadRequests
+from .request import KeyRequest
+from .routing.to_primary import Deciding
+from .write.writes import WriteRequests
+
+
+@dataclass(eq=False, repr=False)
+class ForwardedRequests:
+    """The requests that this node gets from other nodes."""
+
+    runtime: Runtime
+    members: Members
+    replica: Replica
+    _: KW_ONLY
+    standing: OwnStanding
+    deciders: Deciders
+    deciding: Deciding
+    reads: ReadRequests
+    writes: WriteRequests
+
+    def __post_init__(self) -> None:
+        self._unanswered: Counter[str] = Counter()
+        """By id; a request may arrive again while its first copy waits."""
+
+    def answer_gets(self, message: ForwardGets) -> Forwarded:
+        """Answer those GETs for which this node need not wait."""
+        results: list[Result | None] = [None] * len(message.gets)
+        # Without a view, this node would answer as if it was the only member.
+        if self.standing.serves and self.members.view.entries:
+            room = GETS_BYTES_MAX if len(message.gets) > 1 else VALUE_BYTES_MAX
+            for place, get in enumerate(message.gets):
+                read = self.reads.at_once(get.key, Payload(get.vector, get.lamport))
+                if read is None:
+                    continue
+                read = _light(read, get.unless)
+                size = len(read.version.value or b"") if read.version else 0
+                if size <= room:
+                    room -= size
+                    results[place] = read
+        return Forwarded(self.replica.applied.lamport, results)
+
+    def works_on(self, ids: list[str]) -> list[str]:
+        """Return the ids of those forwarded requests that have no answer yet."""
+        return [one for one in ids if one in self._unanswered]
+
+    async def answer(
+        self, sender: Name, forward: Forward, asker_left: Callable[[], bool]
+    ) -> Forwarded | Refused:
+        """
+        Answer a request, or refuse it so that another replica is asked.
+
+        :param asker_left: returns whether the sender has closed its connection.
+        """
+        settings, now = self.runtime.settings, self.runtime.now()
+        options, budget_s = forward.options, forward.budget_ms / 1000
+        waits, since_s = budget_s > settings.request_s, options.repeats_after_s
+        request = KeyRequest(
+            operation=forward.operation,
+            writes=forward.writes,
+            options=options,
+            payload=Payload(forward.vector, forward.lamport),
+            deadline=now + min(budget_s, settings.request_s),
+            waits_until=now + min(budget_s, settings.redis_wait_s) if waits else 0.0,
+            unanswered_at=None if since_s is None else now - since_s,
+            upto=forward.upto,
+            asker_left=asker_left,
+        )
+        if waits and not request.once:
+            # Its client waits for a busy node, but not long for missing writes.
+            request = replace(request, deadline=now + settings.write_try_s[0])
+        self._unanswered[options.id] += 1
+        try:
+            result = await self._refusal(request) or await self._run(request, sender)
+        finally:
+            self._unanswered[options.id] -= 1
+            if not self._unanswered[options.id]:
+                del self._unanswered[options.id]
+        if isinstance(result, Refused):
+            return result
+        if isinstance(result, Read):
+            result = _light(result, request.options.unless)
+        return Forwarded(self.replica.applied.lamport, [result])
+
+    async def _run(self, request: KeyRequest, sender: Name) -> Result | Refused:
+        try:
+            if request.needs_primary:
+                if not self.deciders.leads:
+                    return await self.deciding.pass_on(request, sender)
+                if request.options.tried:
+                    # The takeover has fetched the last writes of these replicas.
+                    request = request.with_options(tried=())
+            if request.operation.reads:
+                return await self.reads.read(request)
+            return await self.writes.execute(request)
+        except ValueDamaged:
+            # Not its text, which may have a key: both nodes log refusals.
+            return Refused(ValueDamaged.status, f"{self.members.me} {DAMAGED_VALUE}")
+        except NotServing as error:
+            return Refused(NOT_SERVING, str(error))
+
+    async def _refusal(self, request: KeyRequest) -> Refused | None:
+        """Return why another replica should answer; None if this one does."""
+        # The sender knows no replica that serves, so wait until this one may.
+        await self.standing.search_ended()
+        me = self.members.me
+        if self.members.removed:
+            return Refused(Removed.status, f"{me} was removed from the view")
+        if not self.members.view.entries:
+            # Just added, but the view has not arrived: this node would answer as if it
+            # was the only member.
+            return Refused(NOT_SERVING, f"{me} has no view yet")
+        if not self.members.is_replica or self.standing.level is Standing.LAGGING:
+            return Refused(NOT_SERVING, f"{me} is not a serving replica")
+        needs_all = request.conditional or request.operation is Operation.WATCH
+        if needs_all and not self.standing.serves:
+            return Refused(NOT_SERVING, f"{me} may lack writes")
+        return None
+
+
+def _light(read: Read, unless: tuple[str, ...]) -> Read:
+    """Leave out the past, which the payload covers, and a value that the client has."""
+    version = read.version
+    if version is not None and unless and meets(read.etag, unless):
+        return replace(read, version=replace(version, past={}, value=UNREAD))
+    if version is not None and version.past:
+        return replace(read, version=replace(version, past={}))
+    return read

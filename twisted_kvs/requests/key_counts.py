@@ -1,0 +1,117 @@
+"""
+Counts the keys of each database for INFO and the page, at a bounded cost.
+
+The store knows only how many versions it has, with deletions and expired values.  So
+the keys are listed; a large store seldom, and in the background.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass
+
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.databases import BEFORE_MARKED, database_and_name
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.requests import (
+    LISTED_MAX,
+    Operation,
+    RequestOptions,
+    Selection,
+)
+from twisted_kvs.core.messages.results import Listed, Rejected
+from twisted_kvs.core.payload import Payload
+
+from .reads import ReadRequests
+
+WAIT_S = 0.25
+"""How long after its start a count is waited for."""
+FEW_KEYS = 100
+"""So few are counted each time."""
+
+
+@dataclass(slots=True)
+class KeyCount:
+    """The keys of one database."""
+
+    keys: int = 0
+    expiring: int = 0
+    left_ms: int = 0
+    """The sum of the times to live."""
+
+
+class Census:
+    """The last count of one node."""
+
+    _log = Logger()
+
+    def __init__(self, runtime: Runtime, reads: ReadRequests) -> None:
+        self._runtime, self._reads = runtime, reads
+        self._last: dict[int, KeyCount] = {}
+        self.counted_at: float | None = None
+        """When the last complete count began."""
+        self._ended_at = self._cost_s = 0.0
+        self._began: float | None = None
+        """When the count has begun that is under way."""
+        self._waiting: list[Deferred[None]] = []
+
+    async def databases(self, payload: Payload, *, rest: int) -> dict[int, KeyCount]:
+        """
+        Return the databases that have keys; none before a count has ended.
+
+        :param payload: a new count includes the writes that it names.
+        :param rest: a count of many keys is used for this many times its duration.
+        """
+        now = self._runtime.now()
+        if self._began is None and now >= self._ended_at + rest * self._cost_s:
+            self._began = now
+            ensureDeferred(self._renew(payload, now))
+        if self._began is not None and (left_s := self._began + WAIT_S - now) > 0:
+            self._waiting.append(Deferred())
+            clock = self._runtime.clock
+            await self._waiting[-1].addTimeout(left_s, clock, lambda *_: None)
+        return self._last
+
+    async def _renew(self, payload: Payload, began: float) -> None:
+        is_small = False
+        try:
+            if (counts := await self._count(payload)) is not None:
+                self._last, self.counted_at = counts, began
+            is_small = sum([one.keys for one in self._last.values()]) <= FEW_KEYS
+        except KVSError:
+            pass  # Clients check their connection with INFO, so it must not fail.
+        except Exception:
+            self._log.failure("internal error while counting keys")
+        self._ended_at = self._runtime.now()
+        self._cost_s = 0.0 if is_small else self._ended_at - began
+        self._began = None
+        waiting, self._waiting = self._waiting, []
+        for one in waiting:
+            if not one.called:
+                one.callback(None)
+
+    async def _count(self, payload: Payload) -> dict[int, KeyCount] | None:
+        counts: defaultdict[int, KeyCount] = defaultdict(KeyCount)
+        after: str | None = BEFORE_MARKED
+        while after is not None:
+            # Between two pages other requests have their turn, see ``Pace``.
+            selection = Selection(after=after, limit=LISTED_MAX, values=False)
+            options = RequestOptions(selection=selection)
+            page = await self._reads.look(Operation.KEYS, "", payload, options)
+            if isinstance(page, Rejected):
+                raise page.error
+            assert isinstance(page, Listed), page
+            if not page.fresh and self._last:
+                # A proxy that reaches no replica lists only its own writes.
+                return None
+            after, wall_us = page.next, self._runtime.wall_us()
+            for entry in page.entries:
+                count = counts[database_and_name(entry.key)[0]]
+                count.keys += 1
+                if entry.expires:
+                    count.expiring += 1
+                    count.left_ms += max(entry.expires - wall_us, 0) // 1000
+        return dict(sorted(counts.items()))

@@ -1,0 +1,60 @@
+"""
+Spaces out pages of keys, so that listing all keys does not slow down other clients.
+
+A page takes the event loop about as long as a hundred reads.  While the node is busy,
+pages get less than a tenth of the loop's time.  While it is idle, they follow each
+other at once.
+"""
+
+from __future__ import annotations
+
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.runtime import Runtime
+
+from .in_flight import Running
+
+SHARE = 0.08
+"""Of the time of a busy event loop."""
+LOOK_S = 0.001
+BUSY = 0.25
+"""The node is busy if the event loop uses more than this part of a core for ``LOOK_S``,
+or if other operations are running then."""
+WAIT_MAX_S = 0.15
+"""Less than ``read_hedge_s``, or another replica would be asked for the page, too."""
+
+
+class Pace:
+    """When the next page may be made."""
+
+    def __init__(self, runtime: Runtime, running: Running) -> None:
+        """Let the first page be made at once."""
+        self._runtime = runtime
+        self._running = running
+        self._waiting = 0
+        self._free_at = self._page_s = 0.0
+
+    async def turn(self) -> None:
+        """Wait until the event loop is idle or it is the turn of this page."""
+        runtime, now = self._runtime, self._runtime.now()
+        until = max(self._free_at, now)
+        self._free_at = until + self._page_s / SHARE
+        until = min(until, now + WAIT_MAX_S)
+        self._waiting += 1
+        try:
+            while now < until and await self._is_busy():
+                now = runtime.now()
+        finally:
+            self._waiting -= 1
+
+    async def _is_busy(self) -> bool:
+        """Look for ``LOOK_S`` whether anything else needs the event loop."""
+        runtime = self._runtime
+        began, cpu_s = runtime.now(), runtime.cpu_s()
+        await deferLater(runtime.clock, LOOK_S)
+        used = (runtime.cpu_s() - cpu_s) / (runtime.now() - began)
+        return used > BUSY or self._running.count > self._waiting
+
+    def took(self, seconds: float) -> None:
+        self._page_s = seconds
+        self._free_at = max(self._free_at, self._runtime.now() + seconds / SHARE)

@@ -1,0 +1,287 @@
+"""
+Carries the messages that clients publish to all live members (R36).
+
+Invariants: a node hears a message at most once, and the messages of one process in
+their order.  One batch is under way per member, and none is sent again.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Awaitable, Sequence
+from dataclasses import dataclass, field
+from itertools import count, zip_longest
+from typing import Protocol
+
+from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import (
+    BadPeerMessage,
+    Overloaded,
+    PeerError,
+    TooLarge,
+)
+from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.messages.peer import (
+    CountSubscribers,
+    Publish,
+    PublishAnswer,
+    SubscriberCounts,
+)
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.replication.messenger import Messenger
+
+QUEUE_BYTES_MAX = 16 * 2**20
+"""Limit for the messages that wait for one member; the queues share their bytes."""
+BATCH_BYTES_MAX = 256 * 1024
+"""A larger message travels alone."""
+MESSAGE_BYTES = 512
+"""About what a waiting message takes beside its channel and text."""
+SENDERS_MAX = 4096
+"""Processes whose last batch is remembered."""
+
+
+class Audience(Protocol):
+    """The subscribers at one node."""
+
+    async def hear(self, channel: bytes, text: bytes, past: Payload) -> int:
+        """Deliver a message; return to how many subscriptions."""
+
+    async def count(self, question: CountSubscribers) -> SubscriberCounts:
+        """Return the channels or patterns that a question names."""
+
+
+@dataclass(slots=True, eq=False)
+class _Message:
+    """A message, until its publisher is answered and all members have been sent it."""
+
+    channel: bytes
+    text: bytes
+    past: Payload
+    awaited: set[Name]
+    heard: int = 0
+    done: Deferred[None] = field(default_factory=Deferred)
+
+    @property
+    def size_bytes(self) -> int:
+        return MESSAGE_BYTES + len(self.channel) + len(self.text)
+
+    def answered(self, member: Name, heard: int) -> None:
+        self.heard += heard
+        self.awaited.discard(member)
+        if not self.awaited and not self.done.called:
+            self.done.callback(None)
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """What waits for one member."""
+
+    messages: deque[_Message] = field(default_factory=deque)
+    size_bytes: int = 0
+    flying: bool = False
+    late_until: float = 0.0
+    """Until then, or until the member answers in time, no publisher waits for it."""
+
+    def has_room(self, message: _Message) -> bool:
+        return not self.messages or (
+            self.size_bytes + message.size_bytes <= QUEUE_BYTES_MAX
+        )
+
+    def take_batch(self) -> list[_Message]:
+        batch = [self.messages.popleft()]
+        size = batch[0].size_bytes
+        while self.messages and size + self.messages[0].size_bytes <= BATCH_BYTES_MAX:
+            batch.append(self.messages.popleft())
+            size += batch[-1].size_bytes
+        self.size_bytes -= size
+        return batch
+
+
+class Publishing:
+    """Sends the messages of this node's clients, and receives those of other nodes."""
+
+    _log = Logger()
+
+    def __init__(
+        self, runtime: Runtime, members: Members, *, messenger: Messenger
+    ) -> None:
+        self._runtime, self._members, self._messenger = runtime, members, messenger
+        self._audience: Audience | None = None
+        self._queues: dict[Name, _Backlog] = {}
+        self._numbers = count(1)
+        self._last: Recent[int, int] = Recent(SENDERS_MAX, size=lambda *_: 1)
+        """The number of the last batch of each process, by its boot id."""
+        self._hearing: set[int] = set()
+        """The processes of which a batch is being delivered."""
+
+    def attach(self, audience: Audience) -> None:
+        """Deliver messages from now on; a node without a Redis port drops them."""
+        self._audience = audience
+
+    def check(self) -> None:
+        """Raise an error if messages of this node cannot reach the members."""
+        self._members.check_member()
+
+    def publish(self, channel: bytes, text: bytes, past: Payload) -> Awaitable[int]:
+        """
+        Send a message; it has its place in the order when this returns.
+
+        :param past: covers the writes that its subscribers must find.
+        :returns: how many subscriptions have got it within ``read_try_s``.
+        :raises KVSError: at once, if it was sent to no node.
+        """
+        self.check()
+        queues = self._live_queues()
+        message = _Message(channel, text, past, self._punctual(queues))
+        if not all(queues[member].has_room(message) for member in message.awaited):
+            raise Overloaded(
+                f"overloaded: the limit of {QUEUE_BYTES_MAX} bytes for messages that "
+                "wait for a node is reached"
+            )
+        for queue in queues.values():
+            if queue.has_room(message):
+                queue.messages.append(message)
+                queue.size_bytes += message.size_bytes
+        for member, queue in queues.items():
+            if not queue.flying:
+                ensureDeferred(self._send(member, queue))
+        return self._wait(message, queues)
+
+    async def _wait(self, message: _Message, queues: dict[Name, _Backlog]) -> int:
+        if not message.done.called:
+            limit_s = self._runtime.settings.read_try_s
+            await message.done.addTimeout(limit_s, self._runtime.clock, lambda *_: None)
+            for member in message.awaited:
+                self._give_up(queues[member])
+        return message.heard
+
+    def _live_queues(self) -> dict[Name, _Backlog]:
+        """Return the queue of each live member, this node's last."""
+        members = self._members
+        names = [*sorted(members.alive() & members.peers), members.me]
+        for name in self._queues.keys() - members.peers - {members.me}:
+            del self._queues[name]
+        return {name: self._queues.setdefault(name, _Backlog()) for name in names}
+
+    def _punctual(self, queues: dict[Name, _Backlog]) -> set[Name]:
+        """Return the members that a publisher waits for."""
+        runtime = self._runtime
+        if runtime.settings.redis_local:
+            return {runtime.me}
+        now = runtime.now()
+        return {runtime.me, *(n for n, one in queues.items() if one.late_until <= now)}
+
+    def _give_up(self, queue: _Backlog) -> None:
+        queue.late_until = self._runtime.now() + self._runtime.settings.dead_after_s
+
+    async def _send(self, member: Name, queue: _Backlog) -> None:
+        queue.flying, now = True, self._runtime.now
+        while queue.messages:
+            batch, began = queue.take_batch(), now()
+            counts: Sequence[int] = ()
+            try:
+                counts = await self._hand_over(member, batch)
+            except PeerError:
+                pass
+            except Exception:
+                self._log.failure(
+                    "internal error while publishing to {peer}", peer=member
+                )
+            if now() - began > self._runtime.settings.read_try_s:
+                self._give_up(queue)
+            elif counts:
+                queue.late_until = 0.0
+            for message, heard in zip_longest(batch, counts[: len(batch)]):
+                message.answered(member, heard or 0)
+        queue.flying = False
+
+    async def _hand_over(self, member: Name, batch: list[_Message]) -> Sequence[int]:
+        """Return the count for each message; none if the member refuses them."""
+        publish = Publish(
+            number=next(self._numbers),
+            messages=[(message.channel, message.text) for message in batch],
+            # The pasts of one node's messages only grow.
+            vector=dict(batch[-1].past.vector),
+            lamport=batch[-1].past.lamport,
+        )
+        if member == self._members.me:
+            return await self._deliver(publish)
+        settings = self._runtime.settings
+        answer = await self._messenger.ask(
+            member,
+            publish,
+            connect_s=settings.gossip_connect_s,
+            total_s=settings.gossip_total_s,
+        )
+        return answer.counts if isinstance(answer, PublishAnswer) else ()
+
+    async def _deliver(self, publish: Publish) -> list[int]:
+        audience, past = self._audience, Payload(publish.vector, publish.lamport)
+        return [
+            0 if audience is None else await audience.hear(channel, text, past)
+            for channel, text in publish.messages
+        ]
+
+    async def answer(
+        self, sender: Name, boot_id: int, publish: Publish
+    ) -> PublishAnswer:
+        """Deliver a batch, unless that would repeat or reorder messages."""
+        self._check_member(sender)
+        is_late = publish.number <= (self._last.get(boot_id) or 0)
+        # The sender may have stopped waiting for the batch before.
+        if is_late or boot_id in self._hearing:
+            return PublishAnswer([])
+        self._last.put(boot_id, publish.number)
+        self._hearing.add(boot_id)
+        try:
+            return PublishAnswer(await self._deliver(publish))
+        finally:
+            self._hearing.discard(boot_id)
+
+    def _check_member(self, sender: Name) -> None:
+        if sender not in self._members.peers:
+            raise BadPeerMessage(f"{sender} is not a member of this cluster")
+
+    async def count(self, question: CountSubscribers) -> Counter[bytes]:
+        """
+        Add up the subscribers at all members that answer within ``read_try_s``.
+
+        :raises TooLarge: if a member has too many names for one answer.
+        """
+        self.check()
+        asked = [self._ask(name, question) for name in self._live_queues()]
+        total: Counter[bytes] = Counter()
+        for answer in await gatherResults(list(map(ensureDeferred, asked))):
+            if not answer.complete:
+                raise TooLarge("too many channels for one reply; ask with a pattern")
+            total.update(answer.counts)
+        return total
+
+    async def _ask(self, member: Name, question: CountSubscribers) -> SubscriberCounts:
+        if member == self._members.me:
+            return await self._count_here(question)
+        limit_s = self._runtime.settings.read_try_s
+        try:
+            answer = await self._messenger.ask(
+                member, question, connect_s=limit_s, total_s=limit_s
+            )
+        except PeerError:
+            return SubscriberCounts({})
+        return answer if isinstance(answer, SubscriberCounts) else SubscriberCounts({})
+
+    async def answer_count(
+        self, sender: Name, question: CountSubscribers
+    ) -> SubscriberCounts:
+        """Tell a member about the subscribers at this node."""
+        self._check_member(sender)
+        return await self._count_here(question)
+
+    async def _count_here(self, question: CountSubscribers) -> SubscriberCounts:
+        if self._audience is None:
+            return SubscriberCounts({})
+        return await self._audience.count(question)

@@ -1,0 +1,1 @@
+"""Sends requests to other nodes: to any replica (R13), or to the primary (R23)."""

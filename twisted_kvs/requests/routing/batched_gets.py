@@ -1,0 +1,129 @@
+"""
+Forwards the GETs of several clients in one message (R13).
+
+GETs that arrive in the same turn of the reactor share everything: the choice of a
+replica, the message, its timers, and the retries.  The replica answers those for which
+it need not wait.  The others are forwarded alone, so that none of them delays another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from dataclasses import KW_ONLY, dataclass
+from functools import partial
+from typing import Any, TypeAlias
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.messages.forwards import (
+    GET_ACTORS_MAX,
+    GETS_MAX,
+    Forwarded,
+    ForwardGets,
+    Get,
+)
+from twisted_kvs.core.messages.peer import Refused
+from twisted_kvs.core.messages.results import Result
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.requests.request import KeyRequest
+
+from .forwarding import Forwarder
+from .hedging import HedgedRead
+
+_Waiting: TypeAlias = list[tuple[KeyRequest, Deferred[Result]]]
+_Found: TypeAlias = tuple[Name, list[Result | None]]
+"""The replica that has answered a message, and its answer to each GET."""
+
+
+@dataclass(eq=False, repr=False)
+class SharedGets:
+    """Forwards the GETs of each turn of the reactor together."""
+
+    runtime: Runtime
+    replica: Replica
+    _: KW_ONLY
+    forwarder: Forwarder
+    running: Running
+    alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, Result]]
+    """Answers one GET through the given replicas, or else at this node."""
+
+    def __post_init__(self) -> None:
+        self._waiting: _Waiting = []
+        """What is sent at the end of this turn."""
+
+    def takes(self, request: KeyRequest) -> bool:
+        """Return whether a GET may share a message."""
+        return (
+            request.options.max_staleness_s is None
+            and len(request.payload.vector) <= GET_ACTORS_MAX
+        )
+
+    def get(self, request: KeyRequest) -> Deferred[Result]:
+        """Answer a GET; it is forwarded at the end of this turn."""
+        if not 0 < len(self._waiting) < GETS_MAX:
+            self._waiting = []
+            self.running.run(self._answer_all(self._waiting))
+        answered: Deferred[Result] = Deferred()
+        self._waiting.append((request, answered))
+        return answered
+
+    async def _answer_all(self, gets: _Waiting) -> None:
+        turn_ended: Deferred[None] = Deferred()
+        self.runtime.clock.callLater(0, turn_ended.callback, None)
+        await turn_ended
+        if gets is self._waiting:
+            self._waiting = []
+        try:
+            answers, targets = await self._forward([request for request, _ in gets])
+        except Exception:
+            failure = Failure()
+            for _, answered in gets:
+                answered.errback(failure)
+            return
+        for (request, answered), got in zip(gets, answers, strict=True):
+            if got is None:
+                self.running.run(self.alone(request, targets)).chainDeferred(answered)
+            else:
+                answered.callback(got)
+
+    async def _forward(
+        self, requests: list[KeyRequest]
+    ) -> tuple[list[Result | None], list[Name]]:
+        """Return the answers, and the replicas to ask for those that are None."""
+        await self.forwarder.ready()
+        targets = self.forwarder.others(writing=False)
+        found = await HedgedRead[_Found](
+            self.runtime,
+            partial(self._ask, ForwardGets([_as_get(one) for one in requests])),
+            targets=targets,
+            within_s=self.forwarder.left(requests[0]),
+        ).answer()
+        if found is None:
+            return [None] * len(requests), []
+        name, answers = found
+        # Those before it have failed or are slow, so they come last.
+        at = targets.index(name)
+        return answers, targets[at:] + targets[:at]
+
+    async def _ask(
+        self, message: ForwardGets, name: Name, limit_s: float
+    ) -> _Found | Refused:
+        answer = await self.forwarder.send(name, message, limit_s)
+        if isinstance(answer, Forwarded) and len(answer.results) == len(message.gets):
+            self.replica.hear_lamport(answer.lamport)
+            return name, answer.results
+        if isinstance(answer, Refused) and answer.status == Overloaded.status:
+            return answer
+        # Any other refusal may be about one GET only.
+        return name, [None] * len(message.gets)
+
+
+def _as_get(request: KeyRequest) -> Get:
+    (vector, lamport), options = request.payload, request.options
+    key = request.writes[0].key
+    return Get(key, dict(vector), lamport, options.unless)

@@ -1,0 +1,116 @@
+"""
+Sends a read to one replica, and to the next one if that fails or is slow (R13).
+
+After Dean and Barroso, "The tail at scale", 2013.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Generic, TypeVar
+
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import Overloaded, PeerError, PeerUnreachable
+from twisted_kvs.core.messages.peer import Refused
+
+_T = TypeVar("_T")
+
+
+class HedgedRead(Generic[_T]):
+    """One read, sent to several replicas if needed; the first answer counts."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        ask: Callable[[Name, float], Awaitable[_T | Refused]],
+        *,
+        targets: Sequence[Name],
+        within_s: float,
+    ) -> None:
+        """
+        Prepare the read; nothing is sent before ``answer``.
+
+        :param ask: sends it to one replica, with a time limit in seconds; raises
+            ``PeerError`` if that does not answer.
+        :param within_s: for all tries together.
+        """
+        self._runtime = runtime
+        self._ask = ask
+        self._targets = iter(targets)
+        self._until = runtime.now() + within_s
+        self._result: Deferred[_T | None] = Deferred()
+        self._running = 0
+        self._refusals: list[Refused] = []
+        self._asked = 0
+        self._timer: IDelayedCall | None = None
+
+    async def answer(self) -> _T | None:
+        """
+        Ask replicas until one answers, all have been asked, or time is up.
+
+        :returns: None if no replica has answered.
+        :raises Overloaded: if all replicas refused because of overload.
+        """
+        self._next()
+        try:
+            answer = await self._result
+        finally:
+            # Other requests under way are left to end by themselves: HTTP/1.1 can
+            # cancel one only by closing its connection, which is expensive with high
+            # latency.
+            self._stop_timer()
+        if answer is None:
+            raise_if_overloaded(self._refusals, self._asked)
+        return answer
+
+    def _next(self) -> None:
+        if self._result.called:
+            return
+        self._stop_timer()
+        runtime, settings = self._runtime, self._runtime.settings
+        left_s = self._until - runtime.now()
+        name = next(self._targets, None) if left_s > 0 else None
+        if name is not None:
+            self._timer = runtime.clock.callLater(settings.read_hedge_s, self._next)
+            trying = self._try(name, min(settings.read_try_s, left_s))
+            ensureDeferred(trying).addErrback(self._crashed)
+        elif not self._running:
+            self._result.callback(None)
+
+    async def _try(self, name: Name, limit_s: float) -> None:
+        self._running += 1
+        try:
+            answer = await self._ask(name, limit_s)
+        except PeerUnreachable:
+            pass
+        except PeerError:
+            self._asked += 1
+        else:
+            self._asked += 1
+            if isinstance(answer, Refused):
+                self._refusals.append(answer)
+            elif not self._result.called:
+                self._result.callback(answer)
+        self._running -= 1
+        if not self._result.called:
+            self._runtime.clock.callLater(0, self._next)
+
+    def _crashed(self, failure: Failure) -> None:
+        if not self._result.called:
+            self._result.errback(failure)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+
+def raise_if_overloaded(refusals: Sequence[Refused], asked: int) -> None:
+    """Raise ``Overloaded`` if every replica that was asked refused with that."""
+    overloaded = [r for r in refusals if r.status == Overloaded.status]
+    if overloaded and len(overloaded) == asked:
+        raise Overloaded("all replicas are overloaded; try again later")

@@ -1,0 +1,119 @@
+"""
+Tells a busy replica from a silent one while a forwarded request waits for its answer.
+
+A Redis client waits for a slow server, so its request has no short time limit.  In
+place of one, this node asks the replica whether it still works on the request, and
+gives up when that is no longer confirmed (R30).
+
+Silence is counted in ticks of a timer.  The ticks of a node that is busy itself come
+late, so it does not blame the replica for answers that it has not read yet.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
+from twisted.internet.interfaces import IDelayedCall
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import PeerTimedOut
+from twisted_kvs.core.messages.peer import AWAITED_MAX, Hello
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.probes import Probes
+
+_T = TypeVar("_T")
+TICK_S = 0.05
+
+
+@dataclass(slots=True, eq=False)
+class _Awaited:
+    """A forwarded request that has no answer yet."""
+
+    peer: Name
+    request_id: str
+    asking: Deferred[Any]
+    ticks_max: int
+    silent_ticks: int = 0
+    """Since it was sent, or last confirmed."""
+
+
+class KeepAlive:
+    """The forwarded requests that wait for as long as their replica works on them."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        members: Members,
+        *,
+        messenger: Messenger,
+        probes: Probes,
+    ) -> None:
+        self._runtime = runtime
+        self._members = members
+        self._messenger = messenger
+        self._probes = probes
+        self._awaited: dict[_Awaited, None] = {}
+        self._asked: set[Name] = set()
+        """The replicas to which a question is under way."""
+        self._ticking: IDelayedCall | None = None
+        """One timer for all: a cancelled one would still wake the process."""
+
+    async def wait(
+        self, asking: Deferred[_T], peer: Name, request_id: str, *, silence_s: float
+    ) -> _T:
+        """
+        Return the answer to a request that was just sent to a replica.
+
+        :raises PeerTimedOut: if the replica is believed dead, or has not confirmed for
+            ``silence_s`` that it works on the request.
+        """
+        awaited = _Awaited(peer, request_id, asking, round(silence_s / TICK_S))
+        self._awaited[awaited] = None
+        if self._ticking is None:
+            self._ticking = self._runtime.clock.callLater(TICK_S, self._tick)
+        try:
+            return await asking
+        except CancelledError:
+            raise PeerTimedOut(f"{peer} has fallen silent") from None
+        finally:
+            del self._awaited[awaited]
+
+    def _tick(self) -> None:
+        members, late = self._members, set()
+        for awaited in list(self._awaited):
+            peer = awaited.peer
+            awaited.silent_ticks += 1
+            if awaited.silent_ticks > 1:
+                late.add(peer)
+            # After its removal a node still answers the requests that it has.
+            is_dead = peer in members.peers and peer not in members.alive()
+            limit = 2 if is_dead else awaited.ticks_max
+            if awaited.silent_ticks > limit and awaited in self._awaited:
+                awaited.asking.cancel()
+        for peer in sorted(late - self._asked):
+            self._asked.add(peer)
+            ensureDeferred(self._ask(peer))
+        self._ticking = None
+        if self._awaited:
+            self._ticking = self._runtime.clock.callLater(TICK_S, self._tick)
+
+    async def _ask(self, peer: Name) -> None:
+        ids = [one.request_id for one in self._awaited if one.peer == peer]
+        hello = Hello(self._messenger.header(), awaits=ids[:AWAITED_MAX])
+        try:
+            answer = await self._probes.ask(peer, hello)
+        finally:
+            self._asked.discard(peer)
+        confirmed = set(answer.works_on if answer else ())
+        for awaited in self._awaited:
+            if awaited.peer == peer and awaited.request_id in confirmed:
+                awaited.silent_ticks = 0
+
+    def stop(self) -> None:
+        if self._ticking is not None:
+            self._ticking.cancel()
+            self._ticking = None

@@ -1,0 +1,133 @@
+"""
+Asks other members before a request that must see what they have acknowledged (R25).
+
+This node knows, for every other member, a moment up to which it has everything that the
+member has acknowledged (``Group.has_all_until``).  Gossip advances these moments; a
+pull advances one of them at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Moment, Runtime
+from twisted_kvs.core.causality import Name, join
+from twisted_kvs.core.messages.results import Result
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.replication.deltas import Pulls
+from twisted_kvs.replication.exchange import Exchanges
+from twisted_kvs.replication.replica_set import Group
+
+from .request import KeyRequest
+
+
+class Recency:
+    """Bounds the staleness of this node's answers."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        members: Members,
+        group: Group,
+        *,
+        pulls: Pulls,
+        exchanges: Exchanges,
+    ) -> None:
+        self._runtime = runtime
+        self._members = members
+        self._group = group
+        self._pulls = pulls
+        self._exchanges = exchanges
+
+    async def catch_up(self, request: KeyRequest) -> Moment:
+        """
+        Pull from members until this node is as recent as a client wants.
+
+        Ends also if time is up, or if the rest are believed dead.
+
+        :returns: the moment whose writes the client wants to have included.
+        """
+        runtime, settings = self._runtime, self._runtime.settings
+        since = runtime.moment(request.options.max_staleness_s or 0)
+        until = min(
+            runtime.now() + settings.recency_wait_s,
+            request.deadline - settings.answer_reserve_s,
+        )
+        again = False
+        while (behind := self._behind(since)) and runtime.now() < until:
+            pulls = [self._ask(name, again=again) for name in behind]
+            again = True
+            pulled = DeferredList(pulls, consumeErrors=True)
+            await pulled.addTimeout(max(0, until - runtime.now()), runtime.clock)
+            if self._behind(since):
+                # One of the two is busy with a large delta.
+                await deferLater(runtime.clock, settings.busy_wait_s)
+        return since
+
+    def _ask(self, name: Name, *, again: bool) -> Deferred[bool]:
+        # Only an exchange names the writes that a proxy has dropped (R15).
+        if again and not self._group.of(name).holds_all:
+            return self._exchanges.start(name)
+        return self._pulls.pull(name, connect_s=self._runtime.settings.connect_s)
+
+    async def prepare(self, request: KeyRequest) -> tuple[KeyRequest, Moment | None]:
+        """
+        Pull what a request must see beside its payload.
+
+        :returns: the request, and what ``catch_up`` returns if the client wants that.
+        """
+        # They may have executed it; or have granted what its condition excludes.
+        names, skipped = request.options.tried, request.options.skipped
+        if request.options.steps and (names or skipped):
+            # The last write of a replica that fails may be at any other one (R30).
+            failed = {*names, *skipped}
+            names = *names, *[n for n in self._group.serving_peers() if n not in failed]
+        await self.pull_from(names, request)
+        if request.options.max_staleness_s is None:
+            return request, None
+        since = await self.catch_up(request)
+        if request.options.steps:
+            # So the later steps of the client see all that, too, wherever they run.
+            vector, lamport = request.payload
+            vector = join(vector, self._group.replica.durable.closed)
+            request = replace(request, payload=Payload(vector, lamport))
+        return request, since
+
+    async def pull_from(self, names: Sequence[Name], request: KeyRequest) -> None:
+        """Wait briefly for writes whose pushes may still be on the way, or lost."""
+        runtime, settings = self._runtime, self._runtime.settings
+        pulls = [
+            self._pulls.pull(name, connect_s=settings.connect_s)
+            for name in names
+            if name in self._members.peers
+        ]
+        if not pulls:
+            return
+        limit_s = settings.ask_tried_s
+        if not request.conditional:
+            left_s = request.deadline - settings.answer_reserve_s - runtime.now()
+            limit_s = min(limit_s, max(left_s, 0))
+        # Fires without an error, also when time is up.
+        await DeferredList(pulls, consumeErrors=True).addTimeout(limit_s, runtime.clock)
+
+    def _behind(self, since: Moment) -> list[Name]:
+        if not self._group.replica.holds_all:
+            return []
+        return [
+            name
+            for name in sorted(self._members.alive() & self._members.peers)
+            if not self._members.skipped(name)
+            and self._group.has_all_until(name).before(since)
+        ]
+
+    def date(self, found: Result, since: Moment) -> Result:
+        """Return what this node has found in this turn, and how stale it may be."""
+        until = [self._group.has_all_until(name) for name in self._members.peers]
+        late_s = max(map(self._runtime.passed_s, until), default=0.0)
+        fresh = found.fresh and not any(one.before(since) for one in until)
+        return replace(found, fresh=fresh, staleness_s=late_s)

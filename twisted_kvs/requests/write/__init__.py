@@ -1,0 +1,1 @@
+"""The write path: coalesce requests, execute them, mint a batch, acknowledge it."""

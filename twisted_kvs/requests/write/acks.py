@@ -1,0 +1,155 @@
+"""
+Waits until this node's writes are safe, so that they can be answered (R3).
+
+Writes of one commit wait for the same disk and for the same replicas.  So they wait
+together: a batch costs a Deferred, and no timer or coroutine of its own.
+"""
+
+from __future__ import annotations
+
+from dataclasses import KW_ONLY, dataclass
+
+from msgspec import Struct
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.errors import DiskFull, KVSError, SlowDisk, StorageFull
+from twisted_kvs.core.replica.outcomes import Minted
+from twisted_kvs.replication.pushes import Pushes
+from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.requests.request import KeyRequest
+
+SLOW_DISK = (
+    "the disk is slow, or the node is busy: the write may or may not be stored; read "
+    "the key to find out"
+)
+
+
+LOOK_S = 0.002
+LOOK_MAX_S = 0.05
+"""How often to look whether enough replicas have a write, if a client wants more than
+the usual two: less and less often."""
+
+
+class _Waiting(Struct):
+    """A batch that is not answered yet."""
+
+    until: float
+    """When its clients are told that the disk is slow."""
+    last: Minted
+    copies: Deferred[int]
+
+
+@dataclass(eq=False, repr=False)
+class Confirmations:
+    """Writes that were minted and are not answered yet, by their commit."""
+
+    runtime: Runtime
+    members: Members
+    group: Group
+    _: KW_ONLY
+    pushes: Pushes
+    running: Running
+
+    def __post_init__(self) -> None:
+        self._waiting: dict[int, list[_Waiting]] = {}
+        self._expiring: IDelayedCall | None = None
+        """One timer for all of them: a cancelled one would still wake the process."""
+
+    def confirmed(self, last: Minted, *, waits: bool) -> Deferred[int]:
+        """
+        Wait until the writes of a batch are durable and another replica has them.
+
+        If no other replica confirms them within ``push_ack_s``, it is answered as well.
+
+        :param last: the last one.
+        :param waits: whether their clients wait for a slow disk, as Redis clients do.
+        :returns: how many replicas are known to have them on disk.  Fails with
+            ``StorageFull`` if the writes were rolled back, and with ``SlowDisk`` if
+            they may or may not be stored.
+        """
+        copies: Deferred[int] = Deferred()
+        settings, now = self.runtime.settings, self.runtime.now()
+        until = now + (settings.redis_wait_s if waits else settings.request_s)
+        waiting = _Waiting(until, last, copies)
+        if self._expiring is None:
+            self._expire_at(until)
+        together = self._waiting.get(last.commit)
+        if together is not None:
+            together.append(waiting)
+        else:
+            self._waiting[last.commit] = [waiting]
+            self.running.run(self._wait(last.commit))
+        return copies
+
+    def _expire_at(self, until: float) -> None:
+        # No later than the limit of a write that comes next.
+        wait_s = min(
+            max(until - self.runtime.now(), 0), self.runtime.settings.request_s
+        )
+        self._expiring = self.runtime.clock.callLater(wait_s, self._expire)
+
+    def _expire(self) -> None:
+        """Tell the clients whose time is up that the disk is slow."""
+        self._expiring, now, late = None, self.runtime.now(), []
+        for writes in self._waiting.values():
+            late += [write for write in writes if write.until <= now]
+            writes[:] = [write for write in writes if write.until > now]
+        if left := [
+            write.until for writes in self._waiting.values() for write in writes
+        ]:
+            self._expire_at(min(left))
+        _fail(late, SlowDisk(SLOW_DISK))
+
+    def stop(self) -> None:
+        if self._expiring is not None:
+            self._expiring.cancel()
+            self._expiring = None
+
+    async def _wait(self, commit: int) -> None:
+        try:
+            await self.group.committer.durable(commit, with_others=True)
+        except DiskFull as full:
+            _fail(self._waiting.pop(commit), StorageFull(str(full)))
+            return
+        clock, writes = self.runtime.clock, self._waiting.pop(commit)
+        if not writes:
+            return
+        durable_at = clock.seconds()
+        if not self.members.alone:
+            await self.pushes.acknowledged(writes[-1].last.version.dot)
+        self.group.committer.answered(after_s=clock.seconds() - durable_at)
+        # A replica that has the last write of an actor has the others, too.
+        last = {write.last.version.actor: write.last.version.dot for write in writes}
+        copies = {actor: self.group.copies(dot) for actor, dot in last.items()}
+        for write in writes:
+            write.copies.callback(copies[write.last.version.actor])
+
+    async def copies(self, request: KeyRequest, dot: Dot) -> int:
+        """
+        Wait until as many replicas have a write as its client wants, or time is over.
+
+        If its push was lost, gossip brings it to them.
+
+        :returns: how many have it.
+        """
+        runtime, wait_s, wanted = self.runtime, LOOK_S, request.options.copies
+        if wanted == 1:
+            # It has one.  A node that has only forwarded it may not know of it yet.
+            return self.group.copies(dot)
+        wanted = min(wanted, self.members.replicas_wanted)
+        until = request.deadline - runtime.settings.answer_reserve_s
+        while (copies := self.group.copies(dot)) < wanted and runtime.now() < until:
+            await deferLater(runtime.clock, wait_s)
+            wait_s = min(2 * wait_s, LOOK_MAX_S)
+        return copies
+
+
+def _fail(writes: list[_Waiting], error: KVSError) -> None:
+    for write in writes:
+        write.copies.errback(error)

@@ -1,0 +1,216 @@
+"""
+Mints the writes of requests as one batch, and answers them when it is safe (R3, R21).
+
+Requests of different clients share a batch only if this node has all that they come
+after.  So each gets the past that it would get alone, and the others' writes of other
+keys besides.  They also share the wait for the disk, and the payload of their answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import KW_ONLY, dataclass
+from typing import TypeAlias
+
+from msgspec import Struct
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
+from twisted_kvs.core.messages.requests import (
+    CREATED,
+    DONE,
+    NOTHING_TO_DELETE,
+    WRITES_MAX,
+    Executed,
+)
+from twisted_kvs.core.messages.results import Changed, Result
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica.hidden_siblings import put_hidden
+from twisted_kvs.core.replica.outcomes import Minted
+from twisted_kvs.core.versions import Antichain
+from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.requests.request import KeyRequest
+
+from .acks import Confirmations
+
+SHARED_BYTES_MAX = 256 * 1024
+"""No request joins a batch that has so much: a push never ends within a batch."""
+KEPT_BYTES_MAX = 256
+"""Limit for the outcome of a step that is kept, and pushed, for a repetition (R22)."""
+
+NewValue: TypeAlias = tuple[str, bytes | None, int]
+"""A key, its value or None, and when that expires."""
+
+
+class Accepted(Struct):
+    """A request that has something to write."""
+
+    request: KeyRequest
+    result: Deferred[Result]
+    digest: bytes
+    values: list[NewValue]
+    replies: list[bytes] | None = None
+    """Of steps."""
+
+
+class OpenBatch:
+    """Writes that are not minted yet."""
+
+    renewed: Mapping[str, int] | None = None
+    edited: Collection[str] = ()
+    """Both as for ``Replica.put_together``."""
+
+    def __init__(
+        self, payload: Payload, unread: VersionVector = EMPTY, *, wall_us: int
+    ) -> None:
+        """
+        :param payload: the writes come after it.
+        :param unread: what the client gets back with its new payload (R20).
+        """
+        self.vector, self.lamport = payload
+        self.unread, self.wall_us = unread, wall_us
+        self.accepted: list[Accepted] = []
+        self.values: list[NewValue] = []
+        self.size = 0
+        self._keys: set[str] = set()
+        self._ids: set[str] = set()
+
+    def admits(self, request: KeyRequest) -> bool:
+        """Return whether a request may be judged before these writes are minted."""
+        keys = self._keys
+        for write in request.writes:
+            if write.key in keys:
+                return False
+        return (
+            request.options.id not in self._ids
+            # They wait for the disk together, and so for the same time.
+            and request.waits == self.accepted[0].request.waits
+            and len(self.values) + len(request.writes) <= WRITES_MAX
+            and self.size < SHARED_BYTES_MAX
+        )
+
+    def add(self, accepted: Accepted, size: int) -> None:
+        """:param size: the bytes that were reserved for its values."""
+        request = accepted.request
+        self.accepted.append(accepted)
+        self.values += accepted.values
+        self.size += size
+        for write in request.writes:
+            self._keys.add(write.key)
+        if request.options.id:
+            self._ids.add(request.options.id)
+        if request.payload.lamport > self.lamport:
+            self.lamport = request.payload.lamport
+
+
+OnMinted: TypeAlias = Callable[[OpenBatch, Mapping[str, Antichain]], None]
+"""Sees a batch that was just minted, and the versions that its keys had before."""
+
+
+@dataclass(eq=False, repr=False)
+class Minting:
+    """Turns accepted requests into versions, and these into results."""
+
+    group: Group
+    _: KW_ONLY
+    standing: OwnStanding
+    confirmations: Confirmations
+    running: Running
+    on_minted: OnMinted | None = None
+
+    def mint(self, batch: OpenBatch) -> None:
+        """Mint the writes of at least one request."""
+        replica, committer = self.group.replica, self.group.committer
+        first = batch.accepted[0].request
+        watched = batch.values if self.on_minted else ()
+        before = {key: replica.chains.applied(key) for key, _, _ in watched}
+        written = replica.put_together(
+            batch.values,
+            Payload(join(batch.vector, first.upto), batch.lamport),
+            wall_us=batch.wall_us,
+            renewed=batch.renewed,
+            edited=batch.edited,
+        )
+        committer.correct(batch.size, [one.version for one in written])
+        done, at = [], 0
+        for accepted in batch.accepted:
+            own = written[at : at + len(accepted.values)]
+            at += len(own)
+            done.append(executed := _executed(accepted, own, batch.wall_us))
+            if executed.id:
+                replica.executed.add(executed)
+        if first.options.hidden:
+            more = put_hidden(replica, written, first.options.hidden)
+            committer.expect([one.version for one in more])
+            written += more
+        if self.on_minted:
+            self.on_minted(batch, before)
+        last = written[-1]
+        if first.options.steps and not leq(batch.vector, last.payload.vector):
+            # It names missing writes, which these must not replace.
+            batch.unread = join(batch.unread, batch.vector)
+        self.confirmations.confirmed(last, waits=first.waits).addCallbacks(
+            self._answer, fail_all, (batch, done, last), errbackArgs=(batch,)
+        )
+
+    def _answer(
+        self, copies: int, batch: OpenBatch, done: list[Executed], last: Minted
+    ) -> None:
+        payload = with_rest(last.payload, batch.unread)
+        fresh = self.standing.serves and not batch.unread
+        for accepted, executed in zip(batch.accepted, done, strict=True):
+            changed = Changed(
+                executed=executed,
+                payload=payload,
+                fresh=fresh,
+                copies=copies,
+                replies=accepted.replies or [],
+            )
+            if accepted.request.options.copies > copies:
+                self.running.run(self._answer_later(accepted, changed, last))
+            else:
+                accepted.result.callback(changed)
+
+    async def _answer_later(
+        self, accepted: Accepted, changed: Changed, last: Minted
+    ) -> None:
+        copies = await self.confirmations.copies(accepted.request, last.version.dot)
+        fresh = changed.fresh and self.standing.serves
+        accepted.result.callback(replace(changed, copies=copies, fresh=fresh))
+
+
+def with_rest(payload: Payload, unread: VersionVector) -> Payload:
+    """Return a payload that also has what this node could not read (R20)."""
+    if not unread:
+        return payload
+    return Payload(join(payload.vector, unread), payload.lamport)
+
+
+def fail_all(failure: Failure, batch: OpenBatch) -> None:
+    """Let all requests of a batch fail."""
+    for accepted in batch.accepted:
+        accepted.result.errback(failure)
+
+
+def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Executed:
+    """Return what a request has done, given its versions."""
+    request, first = accepted.request, written[0].version
+    name, dot = request.options.id, (first.actor, first.counter)
+    if accepted.replies is not None:
+        kept = [one if len(one) <= KEPT_BYTES_MAX else b"" for one in accepted.replies]
+        statuses = [DONE] * len(written)
+        return Executed(name, accepted.digest, dot, wall_us, statuses, kept)
+    # The versions are in the order of the writes.
+    statuses, at = [], 0
+    for write in request.writes:
+        if at < len(written) and written[at].version.key == write.key:
+            is_new = written[at].created and write.value is not None
+            statuses.append(CREATED if is_new else DONE)
+            at += 1
+        else:
+            statuses.append(DONE if write.checks_only else NOTHING_TO_DELETE)
+    return Executed(name, accepted.digest, dot, first.ts, statuses)

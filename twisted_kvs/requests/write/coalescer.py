@@ -1,0 +1,137 @@
+"""
+The queue of the requests to write that this node executes (R3, R30).
+
+Those that arrive in one turn of the reactor are executed at its end, in their order.  A
+request does not wait if the node has no other writes in progress.  What does not fit
+into the budget of the turn waits for a later one.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.messages.requests import WRITES_MAX
+from twisted_kvs.core.messages.results import Result
+from twisted_kvs.requests.request import TOO_BUSY, ClientLeft, KeyRequest
+from twisted_kvs.storage.committer import Committer
+
+from .executor import Arrived, Execution
+
+LONG_WAIT_S = 0.1
+"""After a longer wait the process may have been suspended, and clients have left."""
+EXPIRY_CHECK_S = 0.05
+"""How often a node that is behind looks for requests that cannot start in time."""
+
+
+class Gathering:
+    """The requests that wait for the end of this turn, or for a later turn."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        committer: Committer,
+        execution: Execution,
+        *,
+        on_executed: Callable[[], None],
+    ) -> None:
+        """:param on_executed: called after some requests were executed."""
+        self._on_executed = on_executed
+        self._now, self._clock, self._turn = runtime.now, runtime.clock, runtime.turn
+        self._committer = committer
+        self._execution = execution
+        self._arrived: deque[Arrived] = deque()
+        self._since = 0.0
+        """When the queue was last empty."""
+        self._writes = 0
+        """Of the requests that have arrived since the last flush."""
+        self._executing = self._finishing = False
+        self._expiring: IDelayedCall | None = None
+        self.is_behind = False
+        """Whether requests wait for a later turn."""
+
+    def execute(self, request: KeyRequest) -> Deferred[Result]:
+        """Execute a request as soon as there is time, unless that was done before."""
+        result: Deferred[Result] = Deferred()
+        self._arrived.append((request, result))
+        self._writes += len(request.writes)
+        if len(self._arrived) == 1:
+            self._since = self._now()
+            if not self._committer.gather(self.flush):
+                self.flush()
+        # The budget must see how long many writes take.  And steps were gathered by
+        # their session.
+        if self._writes >= WRITES_MAX or request.options.steps:
+            self.flush()
+        return result
+
+    def flush(self) -> None:
+        """Execute the requests that wait, as far as this turn has time."""
+        # While it executes, a client that was refused may send its next request.
+        if self._executing or self.is_behind:
+            return
+        self._executing, self._writes = True, 0
+        try:
+            while self._arrived and (self._finishing or self._turn.has_time()):
+                rest = self._execution.execute(self._take_piece())
+                self._arrived.extendleft(reversed(rest))
+                self._on_executed()
+        finally:
+            self._executing = False
+        if self._arrived:
+            self.is_behind = True
+            self._turn.enqueue(self._go_on)
+            if self._expiring is None:
+                self._expiring = self._clock.callLater(EXPIRY_CHECK_S, self._expire)
+
+    def _go_on(self) -> None:
+        self.is_behind = False
+        self.flush()
+
+    def _take_piece(self) -> list[Arrived]:
+        """Take the next requests: up to one batch of writes, or up to some steps."""
+        piece, writes, now = list[Arrived](), 0, self._now()
+        has_waited = now - self._since > LONG_WAIT_S
+        while self._arrived and writes < WRITES_MAX:
+            request, result = arrived = self._arrived.popleft()
+            if has_waited and request.client_left is not None and request.client_left():
+                # It may have written at another node since.
+                result.errback(ClientLeft())
+            elif self._expiring is not None and now > request.limit:
+                result.errback(Overloaded(TOO_BUSY))
+            elif not result.called:  # Else its time limit has ended it.
+                piece.append(arrived)
+                writes += WRITES_MAX if request.options.steps else len(request.writes)
+        return piece
+
+    def _expire(self) -> None:
+        """Refuse the requests that could not be answered in time any more."""
+        self._expiring, now = None, self._now()
+        if not self.is_behind:
+            return
+        late = [result for request, result in self._arrived if request.starts_by < now]
+        self._arrived = deque(one for one in self._arrived if one[0].starts_by >= now)
+        self._expiring = self._clock.callLater(EXPIRY_CHECK_S, self._expire)
+        for result in late:
+            result.errback(Overloaded(TOO_BUSY))
+
+    def finish(self) -> None:
+        """Execute all requests without a budget from now on: the node stops."""
+        self._finishing = True
+        self._cancel_expiry()
+        self._go_on()
+
+    def halt(self) -> None:
+        """Drop the requests that wait, without an answer."""
+        self._arrived.clear()
+        self._cancel_expiry()
+
+    def _cancel_expiry(self) -> None:
+        if self._expiring is not None:
+            self._expiring.cancel()
+            self._expiring = None

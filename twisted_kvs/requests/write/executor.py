@@ -1,0 +1,442 @@
+"""
+Executes requests to write at this node (R3, R9, R21 to R23, R30).
+
+That takes one turn of the reactor: this node looks whether a request was executed
+before, checks its conditions or runs its steps, and mints the versions.  Nothing that
+concerns its keys can come between these.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Sequence
+from typing import TypeAlias
+
+import msgspec
+from twisted.internet.defer import Deferred, ensureDeferred, succeed
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.keyspace import Lua, Stock
+from twisted_kvs.commands.steps import run_steps
+from twisted_kvs.core.causality import (
+    EMPTY,
+    VersionVector,
+    actor_name,
+    join,
+    leq,
+)
+from twisted_kvs.core.databases import in_words
+from twisted_kvs.core.errors import (
+    MAYBE_EXECUTED,
+    BadRequest,
+    ConditionFailed,
+    DiskFull,
+    IdempotencyMismatch,
+    KVSError,
+    NotPrimary,
+    NotServing,
+    Overloaded,
+    SlowDisk,
+    StorageFull,
+    Unanswered,
+)
+from twisted_kvs.core.gc.retired_actors import has_marker
+from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.messages.requests import (
+    WRITES_MAX,
+    Executed,
+    Operation,
+    Write,
+    meets,
+)
+from twisted_kvs.core.messages.results import Changed, Rejected, Result
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
+from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.replication.primary import Deciders
+from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.reads import ReadRequests
+from twisted_kvs.requests.request import KeyRequest
+
+from .acks import SLOW_DISK, Confirmations
+from .batch import Accepted, Minting, OpenBatch, fail_all, with_rest
+
+Arrived: TypeAlias = tuple[KeyRequest, Deferred[Result]]
+_Verdict: TypeAlias = tuple[Executed | KVSError | None, list[bytes]]
+"""Why a request writes nothing, and the replies of its steps."""
+UNWRITTEN_BYTES_MAX = 2**20
+ON_THE_WAY_S = 0.5
+"""Allowed for the transfer of a forwarded request."""
+_VERDICT_BYTES, _REPLY_BYTES = 500, 50
+"""About what these take in memory, beside the text of replies."""
+
+
+class Execution:
+    """Writes to the replica of this node."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        members: Members,
+        group: Group,
+        *,
+        standing: OwnStanding,
+        deciders: Deciders,
+        reads: ReadRequests,
+        confirmations: Confirmations,
+        minting: Minting,
+        lua: Lua,
+    ) -> None:
+        self._lua = lua
+        self._deciders = deciders
+        self._began_at = runtime.now()
+        self._runtime = runtime
+        self._members = members
+        self._group = group
+        self._standing = standing
+        self._reads = reads
+        self._confirmations = confirmations
+        self._minting = minting
+        self._open: OpenBatch | None = None
+        """What the next request may join; None outside of ``execute``."""
+        self._unwritten: Recent[str, _Verdict] = Recent(UNWRITTEN_BYTES_MAX, size=_size)
+        """Forwarded requests that wrote nothing, by id.  A copy must not write: the
+        client may have got the first answer (R22)."""
+
+    def lacks(self, request: KeyRequest) -> bool:
+        """Whether writes are missing that the result of a request depends on."""
+        replica, vector = self._group.replica, request.payload.vector
+        if leq(vector, replica.durable.vv):
+            return False
+        if request.judges:
+            return bool(replica.lacks(request.key, vector))
+        return replica.applied_lacks(request.key, vector)
+
+    def find(self, request: KeyRequest) -> Executed | None:
+        """Return an earlier execution of the same request, if this node knows of it."""
+        name = request.options.id
+        return self._group.replica.executed.find(name) if name else None
+
+    def execute(self, arrived: Sequence[Arrived]) -> Sequence[Arrived]:
+        """
+        Execute requests in their order, unless that was done before.
+
+        :returns: those for which this turn has no time; never the first one.
+        """
+        keys = [w.key for request, _ in arrived for w in request.writes[:WRITES_MAX]]
+        if len(keys) > 1:
+            self._group.replica.chains.prepare(keys)
+        done = 0
+        for request, result in arrived:
+            if done and not self._runtime.turn.has_time():
+                break
+            done += 1
+            try:
+                self._execute(request, result)
+            except Exception:
+                result.errback()
+        self._close()
+        return arrived[done:]
+
+    def _execute(self, request: KeyRequest, result: Deferred[Result]) -> None:
+        left, options = request.asker_left, request.options
+        if left is not None and (self._runtime.now() >= request.limit or left()):
+            # The sender has asked another replica by now, or has written itself.  If
+            # this node executed the write, too, it could overwrite a newer one.
+            raise Overloaded("the sender no longer waits for this write")
+        shares = not (options.steps or options.hidden) and (
+            self._group.replica.has_all(request.payload.vector, request.upto)
+        )
+        if request.read_first is not None:
+            self._close()
+            request.read_first()
+        elif self._open is not None and not (shares and self._open.admits(request)):
+            self._close()
+        digest = _digest(request) if options.id else b""
+        found: Executed | KVSError | None = self.find(request) if options.id else None
+        unique = left is not None and is_forwarding_id(options.id)
+        if unique and found is None and (verdict := self._unwritten.get(options.id)):
+            self._close()
+            self._settle(request, *verdict).chainDeferred(result)
+            return
+        if isinstance(found, Executed) and found.digest != digest:
+            found = IdempotencyMismatch(
+                "this Idempotency-Key belongs to another request; use a new one"
+            )
+        elif found is None and request.needs_primary:
+            # With a full disk it writes nothing, and the client hears of the disk.
+            if not (self._deciders.leads or self._group.committer.full):
+                raise NotPrimary(f"{self._members.me} is not the primary any more")
+            if request.conditional:
+                found = self._check_repeat(request) or self._check_conditions(request)
+        if found is None:
+            accepted = Accepted(request, result, digest, [])
+            if (self._run_steps if options.steps else self._write)(accepted):
+                if not shares:
+                    self._close()
+                return
+            replies = accepted.replies
+        else:
+            replies = found.replies if isinstance(found, Executed) else None
+        if unique and (isinstance(found, KVSError) or (options.steps and not found)):
+            self._unwritten.put(options.id, (found, replies or []))
+        # This may start a commit, and that may find the disk full.
+        self._close()
+        self._settle(request, found, replies or []).chainDeferred(result)
+
+    def _check_repeat(self, request: KeyRequest) -> Unanswered | None:
+        """
+        Return an error if this store may have the result of an earlier try (R33).
+
+        Its id would show that, but a restart of any node, or time, loses ids.
+        """
+        if request.unanswered_at is None:
+            return None
+        forgotten_at = max(
+            self._began_at,
+            self._members.last_restart,
+            self._runtime.now() - FORWARDED_S + ON_THE_WAY_S,
+        )
+        is_known = forgotten_at <= request.unanswered_at - ON_THE_WAY_S
+        return None if is_known else Unanswered(MAYBE_EXECUTED)
+
+    def _begin(self, request: KeyRequest) -> OpenBatch:
+        if prevented := self._group.committer.prevented:
+            raise StorageFull(f"{prevented.means} and no other replica can be reached")
+        return OpenBatch(*self._split(request.payload), wall_us=self._runtime.wall_us())
+
+    def _accept(self, batch: OpenBatch, accepted: Accepted) -> bool:
+        """Let a request join a batch; return False if it has nothing to write."""
+        if not accepted.values:
+            return False
+        size, holds = 0, self._runtime.holds
+        for key, value, _ in accepted.values:
+            # The ports send keys elsewhere.  If one did not, no read would find them.
+            if holds is not None and not holds(key):
+                raise BadRequest(f"{in_words(key)} does not belong to this node")
+            size += len(value or b"")
+        self._group.committer.reserve(size, writes=len(accepted.values))
+        batch.add(accepted, size)
+        self._open = batch
+        return True
+
+    def _close(self) -> None:
+        batch, self._open = self._open, None
+        if batch is None:
+            return
+        try:
+            self._minting.mint(batch)
+        except Exception:
+            fail_all(Failure(), batch)
+
+    def _split(self, payload: Payload) -> tuple[Payload, VersionVector]:
+        """
+        Return a payload that a write may come after, and the unread rest (R20).
+
+        The client gets the rest back along with its new payload.
+        """
+        if has_marker(payload.vector):
+            payload = self._group.replica.durable.expand(payload)
+            if has_marker(payload.vector):
+                # This node does not know the marker, so it lost its disk or was just
+                # added, and reaches no member.  With the marker the past would not be
+                # closed (H7).
+                return Payload(EMPTY, payload.lamport), payload.vector
+        return payload, EMPTY
+
+    def _check_conditions(self, request: KeyRequest) -> ConditionFailed | None:
+        """
+        Check all conditions against everything that was applied here (R23).
+
+        :returns: the error if one of them does not hold.
+        :raises NotServing: if this node may lack writes.
+        """
+        if not self._standing.serves:
+            raise NotServing(
+                "this node reaches no replica that serves, so it cannot check a "
+                "condition; ask another node"
+            )
+        for at, etag in self._unmet(request):
+            present = "another value" if request.writes[at].expects else "a value"
+            found = present if etag else "no value"
+            message = f"the condition does not hold: the key has {found}"
+            if request.operation is Operation.BATCH:
+                message = f"writes[{at}]: {message}"
+            return ConditionFailed(message, at=at)
+        return None
+
+    def _unmet(self, request: KeyRequest) -> Iterator[tuple[int, str]]:
+        """List the writes whose condition does not hold, each with the ETag found."""
+        wall_us = self._runtime.wall_us()
+        for at, write in enumerate(request.writes):
+            if write.expects is not None:
+                etag = self._group.replica.etag(write.key, wall_us=wall_us)
+                if not meets(etag, write.expects):
+                    yield at, etag
+
+    def names_unknown(self, request: KeyRequest) -> bool:
+        """
+        Whether a client expects an ETag that this node does not find.
+
+        The client may have it from another node, whose write is on its way.
+        """
+        return any(request.writes[at].expects for at, _ in self._unmet(request))
+
+    def _write(self, accepted: Accepted) -> bool:
+        """Add the writes of a request to a batch; return whether it has any."""
+        request, values = accepted.request, accepted.values
+        batch = self._open or self._begin(request)
+        for write in request.writes:
+            if write.value is not None or self._must_delete(write, request):
+                values.append((write.key, write.value, write.expires_at(batch.wall_us)))
+        return self._accept(batch, accepted)
+
+    def _run_steps(self, accepted: Accepted) -> bool:
+        """Run steps on the applied state; return whether they write anything."""
+        request = accepted.request
+        batch = self._begin(request)
+        replica, rng = self._group.replica, self._runtime.rng
+        chain, editor = replica.chains.applied, replica.editor
+        stock = Stock(
+            chain,
+            batch.wall_us,
+            rng,
+            self._lua,
+            self._may_renew,
+            editor,
+            self._listed,
+            self._runtime.holds,
+            is_repeat=request.unanswered_at is not None,
+        )
+        goes_on = self._runtime.turn.piece()
+        accepted.replies, edits = run_steps(request.options.steps, stock, goes_on)
+        accepted.values = [
+            (key, *edit.held) if edit.held else (key, None, 0)
+            for key, edit in edits.items()
+            # As in ``_must_delete``; the answer waits for a delete that is under way.
+            if edit.changes or visible(stock.chain(key)) or self.lacks(request)
+        ]
+        batch.renewed = {
+            k: e.renewed_ts for k, e in edits.items() if e.renewed_ts is not None
+        }
+        batch.edited = {key for key, edit in edits.items() if edit.merged}
+        return self._accept(batch, accepted)
+
+    def _listed(self, first: str) -> Iterator[tuple[str, Antichain]]:
+        return self._group.replica.chains.lister(values=False, applied=True)(first)
+
+    def _may_renew(self, version: Version) -> bool:
+        """
+        Whether no delete of a value can have been compacted without this node (R31).
+
+        One of the first K members always pulls, so compaction waits until it has the
+        delete.  Any other node may have kept a value without hearing more of it.
+        """
+        return (
+            self._standing.serves
+            or self._members.me in self._members.first
+            or self._group.replica.writers.is_unsent(version)
+        )
+
+    def _must_delete(self, write: Write, request: KeyRequest) -> bool:
+        """Whether a write has to make a tombstone (R9)."""
+        # Also if the value has expired here: other nodes may still show it (R27).
+        return not write.checks_only and (
+            self._group.replica.has_value(write.key)
+            or self.lacks(request)
+            or write.key in (request.options.hidden or ())
+        )
+
+    def _settle(
+        self,
+        request: KeyRequest,
+        found: Executed | KVSError | None,
+        replies: list[bytes],
+    ) -> Deferred[Result]:
+        """
+        Answer a request that writes nothing now.
+
+        The answer waits until everything that it depends on is durable.  There is
+        nothing to wait for if a DELETE has found no value: it is a read of the durable
+        state, which may show a new value later.
+
+        :param found: an earlier execution, or why there is none.
+        :param replies: of its steps.
+        """
+        if request.operation is Operation.DELETE and found is None:
+            return succeed(self._reads.show(request.key, request.payload))
+        replica, keys = self._group.replica, request.keys
+        payload, unread = self._split(request.payload)
+
+        async def settle() -> Result:
+            if isinstance(found, KVSError):
+                seen = with_rest(replica.seen(keys, payload), unread)
+                if not isinstance(found, ConditionFailed):
+                    # Its client may not even have the right to read.
+                    return Rejected.of(found, seen)
+                wall_us = self._runtime.wall_us()
+                read = replica.read(keys[found.at or 0], payload, wall_us=wall_us)
+                return Rejected.of(found, seen, read.etag)
+            repeated = found is not None
+            copies = (
+                await self._confirmations.copies(request, found.first) if found else 0
+            )
+            seen = replica.seen(keys, payload, repeated=repeated)
+            if request.options.steps:
+                # A script has read keys that the request does not name.
+                seen = Payload(join(seen.vector, replica.durable.closed), seen.lamport)
+            serves = self._standing.serves or (
+                found is not None and self._was_served(found)
+            )
+            return Changed(
+                executed=found,
+                payload=with_rest(seen, unread),
+                fresh=serves and not unread,
+                copies=copies,
+                repeated=repeated,
+                replies=replies,
+            )
+
+        durable = self._group.committer.durable(replica.last_commit)
+        settled: Deferred[Result] = durable.addCallbacks(
+            lambda _: ensureDeferred(settle()), self._rolled_back
+        )
+        limit_s = max(
+            self._runtime.settings.request_s, request.waits_until - self._runtime.now()
+        )
+        return settled.addTimeout(limit_s, self._runtime.clock, too_slow)
+
+    def _was_served(self, found: Executed) -> bool:
+        """Whether a serving replica has executed a request, or has its writes."""
+        if actor_name(found.first[0]) != self._members.me:
+            return True
+        holders = self._group.holders(found.first)
+        return any(name in holders for name in self._group.serving_peers())
+
+    def _rolled_back(self, failure: Failure) -> Failure:
+        failure.trap(DiskFull)
+        # They may have been judged by writes that no longer exist.
+        self._unwritten.clear()
+        return Failure(StorageFull(str(failure.value)))
+
+
+def _size(_: str, verdict: _Verdict) -> int:
+    return _VERDICT_BYTES + sum([_REPLY_BYTES + len(reply) for reply in verdict[1]])
+
+
+def _digest(request: KeyRequest) -> bytes:
+    """Hash what a request writes; only needed if its client has chosen the id."""
+    if is_forwarding_id(request.options.id):
+        return b""
+    # Not whole steps: their token, and the limits of their node, may differ next time.
+    commands = [step.commands for step in request.options.steps]
+    packed = msgspec.msgpack.encode((request.operation, request.writes, *commands))
+    return hashlib.blake2b(packed, digest_size=16).digest()
+
+
+def too_slow(_: object, limit_s: float) -> Failure:
+    """Return the failure for a write whose time is up."""
+    return Failure(SlowDisk(SLOW_DISK))

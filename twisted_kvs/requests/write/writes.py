@@ -1,0 +1,213 @@
+"""
+Finds the node that executes a request to write, and waits for what that needs.
+
+Requests are single writes, deletes, batches and steps (R13, R22, R23, R30).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.errors import (
+    KVSError,
+    NotPrimary,
+    StorageFull,
+    Unanswered,
+)
+from twisted_kvs.core.messages.requests import (
+    NO_OPTIONS,
+    Operation,
+    RequestOptions,
+    Write,
+)
+from twisted_kvs.core.messages.results import Result
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.replication.primary import Deciders
+from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.requests.catching_up import CatchingUp, Postponed
+from twisted_kvs.requests.causal_fetch import CausalFetch
+from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.routing.forwarding import Forwarder
+from twisted_kvs.requests.routing.to_primary import Deciding
+from twisted_kvs.requests.staleness import Recency
+
+from .coalescer import Gathering
+from .executor import Execution, too_slow
+
+
+class WriteRequests:
+    """Answers requests to write."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        group: Group,
+        *,
+        forwarder: Forwarder,
+        deciders: Deciders,
+        deciding: Deciding,
+        fetch: CausalFetch,
+        recency: Recency,
+        execution: Execution,
+        running: Running,
+        catching_up: CatchingUp,
+        on_executed: Callable[[], None],
+    ) -> None:
+        self._runtime = runtime
+        self._group = group
+        self._forwarder = forwarder
+        self._deciders = deciders
+        self._deciding = deciding
+        self._fetch = fetch
+        self._recency = recency
+        self._execution = execution
+        self.gathering = Gathering(
+            runtime, group.committer, execution, on_executed=on_executed
+        )
+        self._running = running
+        self._catching_up = catching_up
+        self._under_way: dict[str, list[Deferred[None]]] = {}
+        """Requests that have an id of their client and are not answered yet, each with
+        the repeated ones that wait for it."""
+
+    def change(
+        self,
+        operation: Operation,
+        writes: tuple[Write, ...],
+        payload: Payload,
+        options: RequestOptions = NO_OPTIONS,
+        *,
+        deadline: float | None = None,
+        waits: bool = False,
+        client_left: Callable[[], bool] | None = None,
+    ) -> Deferred[Result]:
+        """
+        Write for a client (R3); most requests have to wait for the disk only.
+
+        Nothing is written if a condition fails (R23), or if there is nothing to delete:
+        the key has no value here, and this node has all that the payload names.
+
+        :param writes: one, or those of a batch, each of a different key.  All are
+            written or none (R21).
+        :param deadline: if the client has waited before.
+        :param waits: whether the client waits for a busy primary and a slow disk, as
+            Redis clients do.
+        :param client_left: returns whether the client may have given up.
+        """
+        self._running.check()
+        now, settings = self._runtime.now(), self._runtime.settings
+        request = KeyRequest(
+            operation=operation,
+            writes=writes,
+            options=options,
+            payload=self._group.replica.durable.expand(payload),
+            deadline=deadline or now + settings.request_s,
+            waits_until=now + settings.redis_wait_s if waits else 0.0,
+            client_left=client_left,
+        )
+        if (
+            self._forwarder.answers_alone
+            and self._group.committer.prevented is None
+            and (deadline is None or waits or self._has_just_begun(deadline))
+            and options.id not in self._under_way
+            and options.max_staleness_s is None
+            and not self._execution.lacks(request)
+            and not (request.needs_primary and self._must_ask(request))
+        ):
+            return self.gathering.execute(request).addErrback(self._reroute, request)
+        return self._running.run(self._answer_once(request))
+
+    def _has_just_begun(self, deadline: float) -> bool:
+        """Whether a write may wait for the disk as long as a new request does."""
+        settings = self._runtime.settings
+        return deadline - self._runtime.now() > settings.request_s - settings.push_ack_s
+
+    def _must_ask(self, request: KeyRequest) -> bool:
+        """Whether other nodes are asked before this one acts as the primary (R23)."""
+        return not self._deciders.leads or self._execution.names_unknown(request)
+
+    def _reroute(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
+        """Forward a write that has found the disk full, or this node stepped down."""
+        failure.trap(StorageFull, NotPrimary)
+        return self._running.run(self._answer_once(request))
+
+    async def _answer_once(self, request: KeyRequest) -> Result:
+        """Answer a request when an earlier one with the same id was answered."""
+        name = request.options.id
+        if not name:
+            return await self._answer(request)
+        while name in self._under_way:
+            earlier: Deferred[None] = Deferred()
+            self._under_way[name].append(earlier)
+            await earlier
+            late = self._runtime.now() >= request.deadline
+            if late and self._execution.find(request) is None:
+                raise Unanswered("an earlier request with this id was not answered")
+        self._under_way[name] = []
+        try:
+            return await self._answer(request)
+        finally:
+            for waiting in self._under_way.pop(name):
+                waiting.callback(None)
+
+    async def _answer(self, request: KeyRequest) -> Result:
+        return await self._catching_up.retrying(self._try, request)
+
+    async def _try(self, request: KeyRequest) -> Result:
+        """Let a serving replica execute a request, or execute it here."""
+        try:
+            await self._forwarder.ready()
+        except KVSError as error:
+            raise request.worded(error) from None
+        # A replica that answers too late may still push the write that it executed.
+        request = self._forwarder.with_id(request)
+        if self._execution.find(request) is None:
+            answer = await self._ask_others(request)
+            if not isinstance(answer, KeyRequest):
+                return answer
+            request = answer
+        was_full = self._group.committer.full
+        try:
+            return await self.execute(request)
+        except Postponed:
+            raise
+        except KVSError as error:
+            found_full = isinstance(error, StorageFull) and not was_full
+            if not (found_full or isinstance(error, NotPrimary)):
+                raise request.worded(error) from None
+        # Nothing of it is stored, so another replica can take it.
+        return await self._try(request)
+
+    async def _ask_others(self, request: KeyRequest) -> Result | KeyRequest:
+        """Return the result of another replica; the request if this node must act."""
+        if request.needs_primary:
+            answer = await self._deciding.ask(request)
+            if not isinstance(answer, KeyRequest) or answer.needs_primary:
+                return answer
+            request = answer
+        others = self._forwarder.others(writing=True, stays=bool(request.options.steps))
+        return await self._forwarder.write(request, others) if others else request
+
+    async def execute(self, request: KeyRequest) -> Result:
+        """Execute a request here, after waiting for what its payload names."""
+        if self._execution.find(request) is None:
+            self._catching_up.check(request)
+            request, _ = await self._recency.prepare(request)
+            if self._execution.lacks(request):
+                wait = self._fetch.for_read if request.judges else self._fetch.for_write
+                await wait(request.key, request.payload.vector, request.deadline)
+                payload = self._group.replica.durable.expand(request.payload)
+                request = replace(request, payload=payload)
+            if request.conditional and self._execution.names_unknown(request):
+                await self._recency.pull_from(self._group.serving_peers(), request)
+        executing = self.gathering.execute(request)
+        # The request has waited before, or its sender does not wait as long.
+        left_s = max(request.limit - self._runtime.now(), 0)
+        limit_s = left_s + self._runtime.settings.push_ack_s
+        return await executing.addTimeout(limit_s, self._runtime.clock, too_slow)

@@ -1,0 +1,71 @@
+"""The commands by which a client publishes, and asks who listens (R36)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.channel_names import check_listener, check_name, check_speaker
+from twisted_kvs.commands.globs import literal
+from twisted_kvs.commands.replies import RedisError, Reply, Status
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.messages.peer import CountSubscribers
+from twisted_kvs.resp.client import RedisClient
+
+_HELP = (
+    "PUBSUB <subcommand> [<arg> ...]. It asks all nodes. Subcommands are:",
+    "CHANNELS [<pattern>]",
+    "    List the channels that have subscribers.",
+    "NUMPAT",
+    "    Count the different patterns that have subscribers.",
+    "NUMSUB [<channel> ...]",
+    "    Count the subscribers of each channel, without those of patterns.",
+)
+
+
+def check_message(client: RedisClient, words: Sequence[bytes]) -> None:
+    """Raise an error unless the client may publish with these arguments."""
+    (channel, text), node = words, client.shared.node
+    check_speaker(client.token(), channel)
+    if len(text) > node.settings.value_bytes_max:
+        raise TooLarge(
+            f"the message has {len(text)} bytes; the limit is "
+            f"{node.settings.value_bytes_max}, as for values"
+        )
+    node.publishing.check()
+
+
+async def publish(client: RedisClient, args: Args) -> Reply:
+    """Send a message to the subscribers at all nodes; return how many have got it."""
+    channel, text = args.rest()
+    check_message(client, (channel, text))
+    return await client.shared.shards.publish(channel, text)
+
+
+async def pubsub(client: RedisClient, args: Args) -> Reply:
+    """Describe the subscriptions at all nodes, as far as the token allows."""
+    token, count = client.token(), client.shared.shards.count
+    allowed = literal(token.prefix if token else "") + b"*"
+    match args.take().upper(), args.rest():
+        case b"CHANNELS", ([] | [_]) as patterns:
+            pattern = patterns[0] if patterns else allowed
+            check_name(pattern)
+            check_listener(token, pattern, pattern=True)
+            return [*sorted(await count(CountSubscribers(matching=pattern)))]
+        case b"NUMSUB", names:
+            for name in names:
+                check_name(name)
+                check_listener(token, name, pattern=False)
+            counts = await count(CountSubscribers(names=names)) if names else {}
+            return [part for name in names for part in (name, counts.get(name, 0))]
+        case b"NUMPAT", []:
+            check_name(allowed)
+            check_listener(token, allowed, pattern=True)
+            question = CountSubscribers(matching=allowed, of_patterns=True)
+            return len(await count(question))
+        case b"HELP", []:
+            return [Status(line) for line in _HELP]
+    raise RedisError(
+        "ERR unknown subcommand or wrong number of arguments for 'pubsub'; see "
+        "PUBSUB HELP"
+    )

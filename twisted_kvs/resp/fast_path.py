@@ -1,0 +1,237 @@
+"""
+The short path of the commands that clients send most: GET, and SET with or without a
+time to live.
+
+Those that have arrived together cost one look at the state of the node and one commit.
+Whatever is unusual is left to the long path, which also words the errors.
+
+Invariant: the commands keep their order.  A GET before the first SET shows the durable
+state at once.  A GET behind it shows the applied state when the writes are minted.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container
+from typing import NamedTuple, Protocol
+
+from twisted_kvs.core.crdt.contents import plain_of
+from twisted_kvs.core.databases import DATABASES, marked_key
+from twisted_kvs.core.errors import KVSError, TooLarge
+from twisted_kvs.core.messages.requests import WRITES_MAX, Write
+from twisted_kvs.core.values import DAMAGED, MERGING, from_stored, to_stored
+from twisted_kvs.core.versions import Version
+from twisted_kvs.metrics import Kind
+
+from .wire import NIL, encode_error
+
+_KEY = rb"\$([0-9]{1,3})\r\n([!-~]{1,200})\r\n"
+_LIFE = rb"\$([1-9])\r\n([1-9][0-9]{0,8})\r\n"
+_SIZE = rb"\$([0-9]{1,8})\r\n"
+_COMMAND = re.compile(
+    rb"\*2\r\n\$3\r\n(?:GET|get)\r\n%b" % _KEY
+    + rb"|\*([35])\r\n\$3\r\n(?:SET|set)\r\n%b%b" % (_KEY, _SIZE)
+    + rb"|\*4\r\n\$5\r\n(?:SETEX|setex)\r\n%b%b%b" % (_KEY, _LIFE, _SIZE)
+).match
+"""A whole GET, or a SET up to its value, with a key that is valid in any case."""
+_OF_GET, _OF_SET = 2, 6
+"""The last group of these commands."""
+_OPTION = re.compile(rb"\$2\r\n(?:(EX|ex)|PX|px)\r\n" + _LIFE).match
+_BEGINNINGS = tuple(
+    b"*%d\r\n$%d\r\n%b" % (count, len(name), spelled)
+    for count, name in ((2, b"GET"), (3, b"SET"), (5, b"SET"), (4, b"SETEX"))
+    for spelled in (name, name.lower())
+)
+_MARKS = ["", *[marked_key(number, b"") for number in range(1, DATABASES)]]
+"""What makes a stored key of such a one, in each database (R35)."""
+_OK = b"+OK\r\n"
+_FOUND, _MISSING, _WRITTEN = (Kind.GET, 200), (Kind.GET, 404), (Kind.PUT, 200)
+COMMANDS_MAX, BYTES_MAX = 1000, 64 * 1024
+"""Commands of one connection before others have their turn, and bytes of replies before
+its client must read them."""
+LATE_BYTES_MAX = 2**20
+"""Limit for the replies of a run with GETs behind a SET, which cannot end halfway."""
+FEW_WRITES = 32
+"""So many take the long path less time than a commit of their own takes."""
+
+
+class Show(Protocol):
+    """Shows what a key has, as ``RedisSession.show`` does."""
+
+    def __call__(self, key: str, *, wall_us: int) -> Version | None:
+        """Return a version with a value, or None."""
+
+
+class NotPlain(Exception):
+    """The commands of a run must take the long path; nothing was written."""
+
+
+class Answered(NamedTuple):
+    """Replies that can be sent."""
+
+    replies: bytes
+    results: list[tuple[Kind, int]]
+    """What each command was, and the status that HTTP would have."""
+
+
+class PlainRun:
+    """Plain commands in a row, while the node answers alone."""
+
+    def __init__(
+        self,
+        show: Show,
+        unusual: Container[str],
+        *,
+        protocol: int,
+        database: int,
+        wall_us: int,
+        value_bytes_max: int,
+        may_write: bool,
+    ) -> None:
+        """Begin a row; it must end in this turn of the reactor."""
+        self._show, self._unusual = show, unusual
+        self._writes_max = WRITES_MAX if may_write else 0
+        self._mark = _MARKS[database]
+        self._nil = NIL[protocol]
+        self._wall_us = wall_us
+        self._value_bytes_max = value_bytes_max
+        self._replies: list[bytes] = []
+        self._bytes = 0
+        self._results: list[tuple[Kind, int]] = []
+        self._writes: dict[str, Write] = {}
+        self.late_gets: list[tuple[int, str, Write | None]] = []
+        """The GETs behind a SET: the place of each reply, the key, and what an earlier
+        command of this run writes there."""
+
+    def writes(self) -> tuple[Write, ...]:
+        """Return what there is to write."""
+        return tuple(self._writes.values())
+
+    def take(self, data: bytes, at: int) -> int:
+        """Take the commands from a place on; returns where another one begins."""
+        while len(self._replies) < COMMANDS_MAX and self._bytes <= BYTES_MAX:
+            found = _COMMAND(data, at)
+            if found is None:
+                break
+            if found.lastindex == _OF_GET:
+                length, key = found.group(1, 2)
+                if len(key) != int(length) or not self._get(self._mark + key.decode()):
+                    break
+                at = found.end()
+            elif end := self._take_set(data, found):
+                at = end
+            else:
+                break
+        return at
+
+    def _take_set(self, data: bytes, found: re.Match[bytes]) -> int:
+        """Return where a SET ends; 0 if it is not taken."""
+        if found.lastindex == _OF_SET:
+            count, length, key, size = found.group(3, 4, 5, 6)
+            seconds, digits, life = b"", b"", b""
+        else:
+            length, key, digits, life, size = found.group(7, 8, 9, 10, 11)
+            count, seconds = b"4", b"EX"
+        start = found.end()
+        end = start + int(size) + 2
+        if len(key) != int(length) or data[end - 2 : end] != b"\r\n":
+            return 0
+        content = data[start : end - 2]
+        if count == b"5":
+            if (option := _OPTION(data, end)) is None:
+                return 0
+            (seconds, digits, life), end = option.groups(), option.end()
+        if life and len(life) != int(digits):
+            return 0
+        life_us = int(life) * (1_000_000 if seconds else 1000) if life else 0
+        return end if self._set(self._mark + key.decode(), content, life_us) else 0
+
+    def _get(self, key: str) -> bool:
+        if self._writes:
+            self.late_gets.append((len(self._replies), key, self._writes.get(key)))
+            self._replies.append(b"")
+            self._results.append(_FOUND)
+            return True
+        reply = find(self._show, key, self._wall_us, self._unusual)
+        if reply is None:
+            return False
+        self._replies.append(reply or self._nil)
+        self._results.append(_FOUND if reply else _MISSING)
+        self._bytes += len(reply)
+        return True
+
+    def _set(self, key: str, content: bytes, life_us: int) -> bool:
+        if len(self._writes) == self._writes_max or key in self._unusual:
+            return False
+        try:
+            value = to_stored(content, self._value_bytes_max)
+        except TooLarge:
+            return False
+        self._writes[key] = Write(
+            key, value, expires=life_us and self._wall_us + life_us
+        )
+        self._replies.append(_OK)
+        self._results.append(_WRITTEN)
+        return True
+
+    def answer_late_gets(self, show: Show, wall_us: int) -> None:
+        """
+        Find the replies to ``late_gets``; call it just before the writes are minted.
+
+        :raises NotPlain: if a value is unusual, or the replies are too long.
+        """
+        for place, key, written in self.late_gets:
+            if written is None:
+                reply = find(show, key, wall_us, self._unusual)
+            else:
+                content = from_stored(written.value or b"")
+                reply = b"$%d\r\n%b\r\n" % (len(content), content)
+            if reply is None or self._bytes > LATE_BYTES_MAX:
+                raise NotPlain
+            self._replies[place] = reply or self._nil
+            self._results[place] = _FOUND if reply else _MISSING
+            self._bytes += len(reply)
+
+    def read(self, _: None = None) -> Answered:
+        """Return the replies, when all is written."""
+        return Answered(b"".join(self._replies), self._results)
+
+    def fail(self, error: KVSError) -> Answered:
+        """Return the replies if the writes have failed, and with them the late GETs."""
+        first = self._results.index(_WRITTEN)
+        failed = [(kind, error.status) for kind, _ in self._results[first:]]
+        replies = b"".join(self._replies[:first]) + encode_error(error) * len(failed)
+        return Answered(replies, self._results[:first] + failed)
+
+
+def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes | None:
+    """
+    Return the reply to a GET; empty if there is no value.
+
+    :param unusual: the keys that this node never stores.
+    :returns: None if the command must be answered in another way.
+    """
+    version = show(key, wall_us=wall_us)
+    if version is None:
+        return None if key in unusual else b""
+    value = version.value
+    if value is not None and value[:1] == MERGING:
+        value = plain_of(value)
+    if value is None or value == DAMAGED:
+        return None
+    content = from_stored(value)
+    return b"$%d\r\n%b\r\n" % (len(content), content)
+
+
+def begins_plain(data: bytes, at: int) -> bool:
+    """Return whether a plain command begins at a place."""
+    return data.startswith(_BEGINNINGS, at)
+
+
+def lone_key(data: bytes, database: int) -> str | None:
+    """Return the key if some input is one plain GET and nothing else."""
+    found = _COMMAND(data)
+    if found is None or found.lastindex != _OF_GET or found.end() != len(data):
+        return None
+    length, key = found.group(1, 2)
+    return _MARKS[database] + key.decode() if len(key) == int(length) else None

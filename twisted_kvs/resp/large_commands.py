@@ -1,0 +1,107 @@
+"""
+Runs commands with any number of keys in parts, so that other clients have their turn.
+
+A command with up to ``WRITES_MAX`` keys is one step, and atomic, unless the replica
+finds their values too large.  A command in parts is not atomic: it ends at the first
+error, and keeps what it has done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from twisted_kvs.commands.args import Quota, wrong_count
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.replies import Encoded, Reply
+from twisted_kvs.commands.steps import DIVIDE, StepPlan, plan
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.requests import WRITES_MAX
+
+from .client import RedisClient
+from .reader import DIVISIBLE
+from .session import Bundle
+from .wire import encode
+
+STEP_KEYS = 10
+"""Few, so that a replica can end a request when it has met large values."""
+
+
+def is_long(call: RedisCall) -> bool:
+    """Return whether a command runs in parts."""
+    keys = call.command.keys
+    return (
+        keys is not None
+        and len(call.words) > WRITES_MAX * keys.step
+        and call.command.name.upper().encode() in DIVISIBLE
+    )
+
+
+async def run_whole_or_in_parts(client: RedisClient, call: RedisCall) -> Reply:
+    """Run a divisible command as one step, if its values allow that."""
+    replies = await _run_some(
+        client, [plan([call], {}, client.token(), divisible=True)]
+    )
+    return replies[0] if replies else await run_in_parts(client, call)
+
+
+async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
+    """Run a divisible command; nothing is written if an argument is refused."""
+    assert call.command.keys is not None
+    width = call.command.keys.step
+    if len(call.words) % width:
+        raise wrong_count(call.command.name)
+    # A read that is refused halfway has done no harm.
+    for part in _divide(call, WRITES_MAX * width) if call.command.writes else ():
+        await client.shared.turn.keep()
+        part.allowed(client.token())
+        args = part.args()
+        while width > 1 and args:
+            args.take()
+            args.value()
+    count, texts, quota = 0, list[bytes](), Quota()
+    reply: Reply = 0
+    for part in _divide(call, WRITES_MAX * width):
+        plans = _plan_steps(client, part, STEP_KEYS * width)
+        while plans:
+            await client.shared.turn.keep()
+            replies = await _run_some(client, plans)
+            del plans[: len(replies)]
+            if not replies:
+                [(_, words, _)] = plans[0].step.commands
+                plans[:1] = _plan_steps(client, replace(call, words=words), width)
+            for reply in replies:
+                if isinstance(reply, list):
+                    texts.append(b"".join([encode(v, client.protocol) for v in reply]))
+                    quota.spend(len(texts[-1]))
+                count += reply if isinstance(reply, int) else 0
+    if texts:
+        return Encoded(b"*%d\r\n%b" % (len(call.words), b"".join(texts)))
+    return count if isinstance(reply, int) else reply
+
+
+def _divide(call: RedisCall, words: int) -> Iterator[RedisCall]:
+    for at in range(0, len(call.words), words):
+        yield replace(call, words=call.words[at : at + words])
+
+
+def _plan_steps(client: RedisClient, call: RedisCall, words: int) -> list[StepPlan]:
+    token = client.token()
+    return [plan([step], {}, token, divisible=True) for step in _divide(call, words)]
+
+
+async def _run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:
+    """Return the replies of the first steps; none if the first must be divided."""
+    bundle, replies = Bundle(), list[Reply]()
+    for one in plans:
+        if not bundle.add(Bundle.of(one)):
+            break
+    for outcome in await client.run(bundle):
+        if outcome == DIVIDE:
+            break
+        reply = outcome[0] if isinstance(outcome, list) else outcome
+        if isinstance(reply, KVSError):
+            raise reply
+        replies.append(reply)
+    return replies

@@ -1,0 +1,85 @@
+"""Commands of a pipeline that run together: one commit, and one hop if any (R30)."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.steps import StepPlan, plan
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.requests import Needs
+from twisted_kvs.metrics import Kind
+
+from .client import RedisClient
+from .large_commands import is_long
+from .reader import DIVISIBLE
+from .session import Bundle
+
+
+class CommandRow:
+    """
+    Commands that follow each other, use keys; each is a step.
+
+    After a write they may need different things.  Then all go the way of the one that
+    needs most.
+
+    Or only calls of PUBLISH, which wait for the other nodes together (R36).
+    """
+
+    first: RedisCall
+    """The first command that uses keys."""
+
+    def __init__(self, client: RedisClient) -> None:
+        self._client = client
+        self.commands: list[list[bytes]] = []
+        self.kinds: list[Kind] = []
+        self.bundle = Bundle()
+        self.publishes = False
+        self._is_mixed = False
+
+    def add(self, args: list[bytes]) -> bool:
+        """Add a command if it fits and is valid so far; return whether it was added."""
+        client, plans = self._client, self.bundle.plans
+        shared = client.shared
+        name = args[0].upper()
+        if name == b"PUBLISH" and not plans and client.is_plain:
+            self.publishes = True
+            self.commands.append(args)
+            return True
+        known = shared.commands.get(name)
+        if known is None or known.keys is None or self.publishes or not client.is_plain:
+            return False
+        try:
+            known.check(len(args))
+            limit = shared.node.settings.value_bytes_max
+            call = RedisCall(known, args[1:], limit, client.database)
+            if is_long(call):
+                return False
+            if shared.router is not None:
+                shared.router.check([call], client.own_address)
+            step = plan(
+                [shared.scripts.resolve(call)],
+                {},
+                client.token(),
+                divisible=name in DIVISIBLE,
+            )
+        except KVSError:
+            return False
+        if not plans:
+            self.bundle, self.first = Bundle.of(step), call
+        elif not (self._mixes(step) and self.bundle.add(Bundle.of(step))):
+            return False
+        self.commands.append(args)
+        self.kinds.append(known.kind)
+        return True
+
+    def _mixes(self, step: StepPlan) -> bool:
+        """Return whether a step may join the others, which may need something else."""
+        if step.needs is self.bundle.needs:
+            return True
+        # Reads of many keys may have long replies, which a write has no time for.
+        reads_much = len(step.keys) > 1 or step.uses_others
+        if self.bundle.needs is Needs.READS or (
+            step.needs is Needs.READS and reads_much
+        ):
+            return False
+        self._is_mixed = self._is_mixed or self._client.shared.node.steps.may_mix()
+        return self._is_mixed
