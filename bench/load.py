@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from resource import RUSAGE_CHILDREN, getrusage
 
-from twisted_kvs.slots import WHOLE, Share
+from twisted_kvs.slots import WHOLE, SlotRange
 
 from .observing import cpu_s
 from .processes import Node, RunFailed
@@ -144,7 +144,7 @@ def fill(node: Node, keys: int = 10_000) -> None:
             client.succeed(request)
 
 
-def prepare(order: Order, share: Share = WHOLE) -> list[bytes]:
+def prepare(order: Order, share: SlotRange = WHOLE) -> list[bytes]:
     """Return HTTP requests for keys in random order, with values of 100 bytes."""
     assert not isinstance(order.request, str)
     rng = random.Random()
@@ -169,7 +169,7 @@ def start(order: Order, requests: Sequence[bytes] = ()) -> Callable[[], Outcome]
     :param requests: from ``prepare``, if the load must start without delay.
     :returns: a function that stops it, to be called after the time of the order.
     """
-    server, shares = order.servers[0], Share.all_of(order.groups)
+    server, shares = order.servers[0], SlotRange.all_of(order.groups)
     stem = f"requests-{server.address.port}"
     files = [server.sandbox.directory / f"{stem}-{one.number}" for one in shares]
     for share, file in zip(shares, files, strict=True):

@@ -90,8 +90,8 @@ def _hop(nodes: list[Node], plan: Plan) -> Iterator[Row]:
     with closing(RedisLine(nodes[0].redis)) as line:
         question = pipeline(["SENTINEL GET-MASTER-ADDR-BY-NAME kvs"])
         _, _, host, _, port = line.succeed(question, 5)
-    deciding = Address(host.decode(), int(port))
-    nodes.sort(key=lambda node: node.redis != deciding)
+    primary = Address(host.decode(), int(port))
+    nodes.sort(key=lambda node: node.redis != primary)
     fill(nodes[0], 500)
     for name, command in COMMANDS.items():
         for connections in 32, 1:

@@ -50,9 +50,9 @@ def version(
     return Version(actor, counter, key, f'"{name}{counter}"'.encode(), ts, past or {})
 
 
-def shown(chain: Antichain) -> bytes | None:
+def shown(siblings: Antichain) -> bytes | None:
     """Return what a read shows."""
-    best = winner(chain)
+    best = winner(siblings)
     return None if best is None else best.value
 
 
@@ -167,8 +167,8 @@ class PartTests(ReplicaCase):
 
         for history in (crossed, straight):
             for key, left in (("k1", b2), ("k2", a2)):
-                chain = maximal(v for v in history if v.key == key)
-                self.assertEqual(chain, (left,))
+                siblings = maximal(v for v in history if v.key == key)
+                self.assertEqual(siblings, (left,))
             self.assertEqual(honest(history, [a2, b2]), {A: 2, B: 2})
         for sent in (a2, b2):
             claims = honest(crossed, [sent]), honest(straight, [sent])
@@ -208,7 +208,7 @@ class PayloadTests(ReplicaCase):
         a.put("other", b"lost", at=5)
         a.replica.apply_push(list(commit.minted), 0)
         self.assertEqual(
-            [a.replica.chains.applied(k)[0].value for k in ("k", "other")],
+            [a.replica.antichains.applied(k)[0].value for k in ("k", "other")],
             [b"mine", b"poisoned"],
         )
 
@@ -343,7 +343,7 @@ class DeltaTests(ReplicaCase):
         )
         b.replica.apply_delta(naive)
         self.assertEqual(a.delta(b.vv).versions, [])
-        self.assertEqual(b.replica.chains.applied("k0"), ())
+        self.assertEqual(b.replica.antichains.applied("k0"), ())
 
     def test_h05_a_late_delta_reaches_a_node_that_lost_its_disk(self) -> None:
         """On the network: a delta that was under way arrives after the restart."""
@@ -510,5 +510,5 @@ class UnseenTests(ReplicaCase):
         blue = c.put(value=b"blue", at=9)
         self.assertFalse(leq(red.version.upto, blue.version.past))
         self.assertEqual(self.converge(a, b, c), {b"blue"})
-        kept = {version.value for version in a.replica.chains.durable("k")}
+        kept = {version.value for version in a.replica.antichains.durable("k")}
         self.assertEqual(kept, {b"red", b"blue"})

@@ -44,8 +44,8 @@ class TombstoneTests(DeleteCase):
         deleted = a.put(value=None, at=2)
         a.pull(b)
         b.pull(a)
-        chain = b.storage.versions("k")
-        naive = maximal(v for v in chain if v.dot != deleted.version.dot)
+        siblings = b.storage.versions("k")
+        naive = maximal(v for v in siblings if v.dot != deleted.version.dot)
         self.assertEqual([v.value for v in naive], [b'"old"'])
         self.settle(a, b)
         for one in (a, b):
@@ -217,13 +217,13 @@ class ReportTests(DeleteCase):
         cluster.network.cut(*names)
         cluster.client().put(names[1], "k", "v")
         told = two.messenger.vectors(names[0])
-        record = one.group.of(names[1])
+        record = one.replica_set.of(names[1])
         before = record.report
-        one.group.learn_report(names[1], told)
+        one.replica_set.learn_report(names[1], told)
         self.assertIs(record.report, before)
         cluster.network.heal()
         cluster.advance(3)
-        one.group.learn_report(names[1], told)
+        one.replica_set.learn_report(names[1], told)
         self.assertEqual(record.report, told.vv)
 
     def test_h17_nor_from_who_has_dropped_what_is_not_here(self) -> None:
@@ -239,12 +239,14 @@ class ReportTests(DeleteCase):
         first, proxy = cluster.nodes[names[0]], cluster.nodes[names[3]]
         told = proxy.messenger.vectors(names[0])
         self.assertEqual(told.vv, {})
-        first.group.learn_report(names[3], told)
-        self.assertFalse(first.group.of(names[3]).report)
+        first.replica_set.learn_report(names[3], told)
+        self.assertFalse(first.replica_set.of(names[3]).report)
         self.assertFalse(proxy.messenger.header().whole)
         storm.weather.heal()
         cluster.advance(5)
-        self.assertEqual(first.group.of(names[3]).report, proxy.replica.durable.clock)
+        self.assertEqual(
+            first.replica_set.of(names[3]).report, proxy.replica.durable.clock
+        )
 
 
 class SealTests(DeleteCase):

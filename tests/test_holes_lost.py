@@ -185,7 +185,7 @@ class ReturnTests(LostWriteCase):
         self.assertFalse(self.flags(client))
         self.put_back(disk)
         self.assertEqual(self.shown("key"), {"new"})
-        self.assertFalse(any(node.group.hash_mismatches for node in self.nodes()))
+        self.assertFalse(any(node.replica_set.hash_mismatches for node in self.nodes()))
 
     def test_h23_a_removed_node_returns_with_its_writes(self) -> None:
         """Also with writes that no replica has missed."""
@@ -219,8 +219,8 @@ class ReturnTests(LostWriteCase):
         self.remove(self.names[2])
         self.client().put(self.names[0], "key", "newer")
         self.come_back(self.names[2])
-        chain = self.cluster.disks[self.names[0]].versions("key")
-        self.assertEqual({v.value for v in chain}, {b'"new"', b'"newer"'})
+        siblings = self.cluster.disks[self.names[0]].versions("key")
+        self.assertEqual({v.value for v in siblings}, {b'"new"', b'"newer"'})
         self.assertEqual(self.shown("key"), {"newer"})
 
     def test_h25_a_delta_arrives_before_the_cuts(self) -> None:
@@ -234,8 +234,8 @@ class ReturnTests(LostWriteCase):
         self.storm.weather.heal()
         self.node(2).exchanges.pull(self.names[0])
         self.cluster.advance(10)
-        chain = self.cluster.disks[self.names[0]].versions("key")
-        self.assertEqual({v.value for v in chain}, {b'"new"', b'"newer"'})
+        siblings = self.cluster.disks[self.names[0]].versions("key")
+        self.assertEqual({v.value for v in siblings}, {b'"new"', b'"newer"'})
 
     def test_the_last_seal_deletes_no_value(self) -> None:
         """Found by `kvs simulate --groups`: with nothing to copy, it had the key -."""
@@ -257,7 +257,7 @@ class ReturnTests(LostWriteCase):
         replica = self.node(0).replica
         since = Checkpoint("", replica.durable.horizon, replica.durable.vv)
         self.assertNotIn(
-            NO_KEY, dict(Feed("", since).read(replica.chains, replica.durable).keys)
+            NO_KEY, dict(Feed("", since).read(replica.antichains, replica.durable).keys)
         )
 
     def test_a_copy_replaces_no_write_that_another_key_names(self) -> None:
@@ -277,7 +277,7 @@ class ReturnTests(LostWriteCase):
         self.assertEqual(self.shown("key"), {"new"})
         replicas = [node for node in self.nodes() if node.members.is_replica]
         for node in replicas:
-            self.assertEqual(len(node.replica.chains.durable("key")), 1)
+            self.assertEqual(len(node.replica.antichains.durable("key")), 1)
 
     def test_h26_a_reader_of_the_feed_begins_anew(self) -> None:
         """It has received a value that no node has any more."""
@@ -413,4 +413,4 @@ class ClonedMachineTests(ClusterCase):
             wanted = "paid" if key == "order" else "kept"
             shown = {self.client().get(at, key) for at in self.names}
             self.assertEqual(shown, {wanted}, key)
-        self.assertFalse(any(node.group.hash_mismatches for node in self.nodes()))
+        self.assertFalse(any(node.replica_set.hash_mismatches for node in self.nodes()))

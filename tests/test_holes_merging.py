@@ -444,9 +444,9 @@ class FoundTests(RedisCase):
         def stay(seed: int) -> bool:
             storm = Storm(ORDINARY, seed=seed, nodes=2, k=2, keys=1)
             storm.run([("divorce", 0, 0), ("halve", 0), ("divorce", 0, 0)])
-            chain = storm.cluster.disks[storm.names[0]].versions("m.set")
-            self.assertIsNone(visible(chain))
-            return len(chain) == 2
+            siblings = storm.cluster.disks[storm.names[0]].versions("m.set")
+            self.assertIsNone(visible(siblings))
+            return len(siblings) == 2
 
         self.assertTrue(some_seed_shows(stay, 12))
 
@@ -457,7 +457,7 @@ class GrowthTests(MergingCase):
     def size_after(self, restarts: int) -> int:
         self.restart_and_count(restarts)
         self.let_fold()
-        [version] = self.node(0).replica.chains.applied("k")
+        [version] = self.node(0).replica.antichains.applied("k")
         return len(version.value or b"")
 
     def test_a_counter_does_not_grow_with_restarts(self) -> None:

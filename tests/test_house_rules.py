@@ -147,7 +147,7 @@ class HouseRuleTests(SynchronousTestCase):
             for name in set(re.findall(r"^class (\w+)", path.read_text(), re.MULTILINE))
         )
         shared = [name for name, count in names.items() if count > 1]
-        # Both are released: the results of ``Client.read`` and of ``KVSClient.get``.
+        # ``KVSClient.get`` returns a subclass with the name of its base.
         self.assertEqual(shared, [("client", "Found")])
 
     def test_rules_can_fail(self) -> None:

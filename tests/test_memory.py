@@ -106,9 +106,9 @@ class MemoryTests(SynchronousTestCase):
         tracemalloc.start()
         self.addCleanup(tracemalloc.stop)
         for name in "k", "k" * 4000, "\U0001f600" * 1000:
-            chains = pending.PendingChains(Disk())
+            antichains = pending.PendingSiblings(Disk())
             tracemalloc.clear_traces()
             for number in range(10_000):
-                chains.durable(f"{name}{number}")
+                antichains.durable(f"{name}{number}")
             _, peak = tracemalloc.get_traced_memory()
             self.assertLess(peak, 1.1 * 2**20, len(name))

@@ -13,10 +13,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.requests import (
-    Following,
     Operation,
     RequestOptions,
     Selection,
+    WatchOptions,
     Write,
 )
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
@@ -91,7 +91,7 @@ class ProxyTests(SynchronousTestCase):
         found.append(
             wait(answers.look(Operation.VERSIONS, "k", EMPTY_PAYLOAD, options))
         )
-        feed = wait(answers.watch(Following(), EMPTY_PAYLOAD, ends=True)).pieces
+        feed = wait(answers.watch(WatchOptions(), EMPTY_PAYLOAD, ends=True)).pieces
         found.append(Answer(200, wait(ensureDeferred(feed.next())) or b""))
         feed.close()
         return [comparable(answer) for answer in found]
@@ -120,7 +120,7 @@ class ProxyTests(SynchronousTestCase):
             self.assertEqual(line.ask("GET", "k"), from_stored(value))
             self.assertEqual(line.ask("EXPIRE", "k", 1000), 1)
             self.cluster.advance(0.1)
-            [stored] = self.replica.replica.chains.durable("k")
+            [stored] = self.replica.replica.antichains.durable("k")
             self.assertEqual(stored.value, value)
             self.assert_same(self.over_http)
             self.assert_same(self.over_redis)

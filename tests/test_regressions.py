@@ -103,7 +103,7 @@ class ServingTests(SynchronousTestCase):
         cluster.advance(0.31)
         node.standing.completed(C, Standing.LAGGING)
         node.members.skip(B)
-        node.group.of(C).standing = Standing.LAGGING
+        node.replica_set.of(C).standing = Standing.LAGGING
         node.standing.settle()
         self.assertIsNot(node.standing.level, Standing.SERVING)
 
@@ -172,7 +172,7 @@ class DiskTests(SynchronousTestCase):
             cluster.wait(last, limit_s=1.0)
 
 
-class NewcomerTests(SynchronousTestCase):
+class SeedJoinTests(SynchronousTestCase):
     """A node that was added and does not know it yet."""
 
     def test_node_without_a_view_takes_no_requests_of_members(self) -> None:
@@ -381,13 +381,16 @@ class ReportTests(SynchronousTestCase):
         cluster.advance(3)
         cluster.wait(Answers(cluster.nodes[A]).put("k", b"1", EMPTY_PAYLOAD))
         cluster.advance(1)
-        group, vectors = cluster.nodes[B].group, cluster.nodes[A].messenger.vectors(B)
-        self.assertIsNotNone(group.of(A).report)
+        replica_set, vectors = (
+            cluster.nodes[B].replica_set,
+            cluster.nodes[A].messenger.vectors(B),
+        )
+        self.assertIsNotNone(replica_set.of(A).report)
         # The old data is on disk until the next commit.
-        group.replica.forget_all(Random(1))
-        group.forget_reports()
-        group.learn_report(A, vectors)
-        self.assertIsNone(group.of(A).report)
+        replica_set.replica.forget_all(Random(1))
+        replica_set.forget_reports()
+        replica_set.learn_report(A, vectors)
+        self.assertIsNone(replica_set.of(A).report)
 
 
 class RepeatedRequestTests(SynchronousTestCase):
@@ -443,7 +446,7 @@ class OvertakenHeaderTests(SynchronousTestCase):
         """Found by seed 152: a late answer said that the first one had no place."""
         storm = Storm(SETTINGS["small limits"], seed=152, nodes=5, k=3, keys=1)
         nodes = storm.cluster.nodes.values()
-        self.assertEqual(sum(node.deciders.decides() for node in nodes), 1)
+        self.assertEqual(sum(node.primary_order.is_first() for node in nodes), 1)
 
     def test_only_proxies_know_of_a_cut(self) -> None:
         """Found by seed 610879: the check began before the replica had heard of it."""

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.keys import stored_key
-from twisted_kvs.slots import COUNTS, Share, slot_of, slot_of_key
+from twisted_kvs.slots import COUNTS, SlotRange, slot_of, slot_of_key
 
 
 class SlotTests(SynchronousTestCase):
@@ -36,7 +36,7 @@ class SlotTests(SynchronousTestCase):
         """One group has a key, and it was cut from the one that had the key before."""
         labels: list[int] = []
         for groups in COUNTS:
-            [share] = [one for one in Share.all_of(groups) if one.has(key)]
-            labels.insert(0, share.label)
-            self.assertEqual(share.lineage, labels)
-            self.assertIn(slot_of_key(key), share.slots)
+            [slot_range] = [one for one in SlotRange.all_of(groups) if one.has(key)]
+            labels.insert(0, slot_range.label)
+            self.assertEqual(slot_range.lineage, labels)
+            self.assertIn(slot_of_key(key), slot_range.slots)

@@ -34,14 +34,14 @@ def slot_of_key(key: str) -> int:
     return slot_of(key.encode() if key >= FIRST_PLAIN else database_and_name(key)[1])
 
 
-class Share(NamedTuple):
+class SlotRange(NamedTuple):
     """The slots of one group: one of ``groups`` equal ranges."""
 
     number: int = 0
     groups: int = 1
 
     @classmethod
-    def all_of(cls, groups: int) -> list[Share]:
+    def all_of(cls, groups: int) -> list[SlotRange]:
         """Return the shares of a cluster with so many groups, in order."""
         return [cls(number, groups) for number in range(groups)]
 
@@ -74,5 +74,5 @@ class Share(NamedTuple):
         return self.groups == 1 or self.owner(slot_of_key(key)) == self.number
 
 
-WHOLE = Share()
+WHOLE = SlotRange()
 """The share of a node in a cluster without groups."""

@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.client import backup
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.web import client_api
-from twisted_kvs.web.listings import parse_following
+from twisted_kvs.web.listings import parse_watch_options
 
 from .memory import MemoryClient, World
 
@@ -16,7 +16,7 @@ def parse_without_all(query: bytes) -> object:
     """Parse the query of a watch as release 0.2.0 does."""
     if b"all=" in query:
         raise BadRequest("unknown parameter all")
-    return parse_following(query)
+    return parse_watch_options(query)
 
 
 class OlderNodeTests(SynchronousTestCase):
@@ -24,7 +24,7 @@ class OlderNodeTests(SynchronousTestCase):
 
     def test_export(self) -> None:
         """The backup has what reads show, and the client warns of the rest."""
-        self.patch(client_api, "parse_following", parse_without_all)
+        self.patch(client_api, "parse_watch_options", parse_without_all)
         world, said = World(), list[str]()
         world.start(1)
         with MemoryClient(world, world.names) as kvs:

@@ -41,16 +41,16 @@ class SettledTests(SynchronousTestCase):
 
     @given(kvs.antichains(), kvs.closed_vectors())
     def test_what_is_shown_stays(
-        self, chain: tuple[Version, ...], upto: VersionVector
+        self, siblings: tuple[Version, ...], upto: VersionVector
     ) -> None:
         """Only pasts and seals go, and the floor covers what went."""
-        left, floor = forget_stable(chain, upto)
+        left, floor = forget_stable(siblings, upto)
         self.assertTrue(leq(floor, upto))
-        before, after = winner(chain), winner(left)
+        before, after = winner(siblings), winner(left)
         shown = None if before is None else before.value
         self.assertEqual(None if after is None else after.value, shown)
         kept = {version.dot: version for version in left}
-        for version in chain:
+        for version in siblings:
             now = kept.pop(version.dot, None)
             if now is None:
                 self.assertTrue(version.is_seal and leq(version.upto, floor))
@@ -64,11 +64,11 @@ class SettledTests(SynchronousTestCase):
 
     @given(kvs.antichains())
     def test_a_cluster_at_rest_keeps_dots_and_no_seals(
-        self, chain: tuple[Version, ...]
+        self, siblings: tuple[Version, ...]
     ) -> None:
         """When all have all, a version is a dot, a time and a name."""
-        upto = join({}, *(version.upto for version in chain))
-        left, _ = forget_stable(chain, upto)
+        upto = join({}, *(version.upto for version in siblings))
+        left, _ = forget_stable(siblings, upto)
         self.assertFalse(any(version.past or version.is_seal for version in left))
 
     def test_only_a_deletion_that_won_and_is_stable_with_all_it_beat_is_sealed(
@@ -89,7 +89,7 @@ class SettledTests(SynchronousTestCase):
 
     def test_an_expired_value_is_sealed_only_when_it_is_stable(self) -> None:
         """Time alone is not enough: every member must have reported it (R27)."""
-        chain = (Version(A, 1, "k", b"1", 5, {}, 10),)
-        self.assertTrue(awaits_seal(chain, {A: 1}, passed_us=11))
-        self.assertFalse(awaits_seal(chain, {A: 1}, passed_us=9))
-        self.assertFalse(awaits_seal(chain, {}, passed_us=11))
+        siblings = (Version(A, 1, "k", b"1", 5, {}, 10),)
+        self.assertTrue(awaits_seal(siblings, {A: 1}, passed_us=11))
+        self.assertFalse(awaits_seal(siblings, {A: 1}, passed_us=9))
+        self.assertFalse(awaits_seal(siblings, {}, passed_us=11))

@@ -77,7 +77,7 @@ class Reader:
         """
         assert self._station is not None
         replica = self._station.replica
-        page = self._feed.read(replica.chains, replica.durable)
+        page = self._feed.read(replica.antichains, replica.durable)
         if lost:
             self._station = None
             return page
@@ -92,9 +92,9 @@ class Reader:
             self._told.clear()
             self.resets += 1
         self.case.assertEqual(len(dict(page.keys)), len(page.keys))
-        for key, chain in page.keys:
+        for key, siblings in page.keys:
             assert key.startswith(self.prefix)
-            won, version = winner(chain), visible(chain)
+            won, version = winner(siblings), visible(siblings)
             if won is not None:
                 self._demand_no_older(key, won)
             if version is None:
@@ -121,7 +121,7 @@ class Reader:
 
 def shown(station: Station, prefix: str = "") -> dict[str, bytes | None]:
     """Return the keys that a replica shows."""
-    found = {key: visible(station.replica.chains.durable(key)) for key in KEYS}
+    found = {key: visible(station.replica.antichains.durable(key)) for key in KEYS}
     return {
         key: version.value
         for key, version in found.items()
@@ -366,7 +366,7 @@ class TrapTests(ReplicaCase):
         vv = a.replica.durable.vv
         feed = Feed("", Checkpoint("", vv, vv))
         a.put("c")
-        page = feed.read(a.replica.chains, a.replica.durable)
+        page = feed.read(a.replica.antichains, a.replica.durable)
         self.assertEqual([key for key, _ in page.keys], ["c"])
         self.assertEqual((page.reset, page.live), (False, True))
 
@@ -391,7 +391,7 @@ class TrapTests(ReplicaCase):
         (a,) = self.stations(1)
         a.put("b")
         a.put("b", None)
-        page = Feed("").read(a.replica.chains, a.replica.durable)
+        page = Feed("").read(a.replica.antichains, a.replica.durable)
         self.assertEqual((page.keys, page.upto), ([], a.vv))
 
 

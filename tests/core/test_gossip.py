@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import Name, VersionVector
-from twisted_kvs.core.cluster.gossip import DIGEST_BYTES, Deck, digest
+from twisted_kvs.core.cluster.gossip import DIGEST_BYTES, PeerShuffle, digest
 from twisted_kvs.core.cluster.view import ReplicaCount, View
 
 COUNTS = st.none() | kvs.replica_counts()
@@ -50,17 +50,17 @@ class DigestTests(SynchronousTestCase):
         self.assertEqual(len(digest(vv, view, count, retired="")), DIGEST_BYTES)
 
 
-class DeckTests(SynchronousTestCase):
-    """``Deck``."""
+class PeerShuffleTests(SynchronousTestCase):
+    """``PeerShuffle``."""
 
     @given(st.sets(kvs.KNOWN_NAMES, min_size=1), st.integers(0, 9))
     def test_every_member_has_a_turn_in_every_round(
         self, members: set[Name], seed: int
     ) -> None:
         """No member waits longer than twice the number of members, none is left out."""
-        deck, rng = Deck(), random.Random(seed)
+        shuffle, rng = PeerShuffle(), random.Random(seed)
         for _ in range(3):
-            drawn = [deck.draw(members, rng) for _ in members]
+            drawn = [shuffle.draw(members, rng) for _ in members]
             self.assertEqual(set(drawn), members)
 
     @given(st.data())
@@ -68,31 +68,31 @@ class DeckTests(SynchronousTestCase):
         self, data: st.DataObject
     ) -> None:
         """The deck follows the view: at the latest after the cards that are left."""
-        deck, rng = Deck(), random.Random(0)
+        shuffle, rng = PeerShuffle(), random.Random(0)
         members = set(kvs.NAMES[:5])
         for _ in range(data.draw(st.integers(0, 7))):
-            deck.draw(members, rng)
+            shuffle.draw(members, rng)
         members = {kvs.NAMES[0], kvs.NAMES[1], kvs.NAMES[7]}
-        drawn = [deck.draw(members, rng) for _ in range(5 + len(members))]
+        drawn = [shuffle.draw(members, rng) for _ in range(5 + len(members))]
         self.assertEqual(set(drawn), members)
 
     def test_a_lone_node_draws_no_peer(self) -> None:
         """A lone node asks no peer."""
-        self.assertIsNone(Deck().draw([], random.Random(0)))
+        self.assertIsNone(PeerShuffle().draw([], random.Random(0)))
 
     def test_the_same_chance_draws_the_same_order(self) -> None:
         """A run is replayed by its seed, in whatever order members are listed."""
         names = list(kvs.NAMES)
         orders = []
         for members in (names, names[::-1], set(names)):
-            deck, rng = Deck(), random.Random(3)
-            orders.append([deck.draw(members, rng) for _ in range(20)])
+            shuffle, rng = PeerShuffle(), random.Random(3)
+            orders.append([shuffle.draw(members, rng) for _ in range(20)])
         self.assertEqual(orders[0], orders[1])
         self.assertEqual(orders[0], orders[2])
 
     def test_orders_differ_from_round_to_round(self) -> None:
         """Two nodes do not meet the same way each time."""
-        deck, rng = Deck(), random.Random(1)
+        shuffle, rng = PeerShuffle(), random.Random(1)
         names = kvs.NAMES
-        rounds = {tuple(deck.draw(names, rng) for _ in names) for _ in range(5)}
+        rounds = {tuple(shuffle.draw(names, rng) for _ in names) for _ in range(5)}
         self.assertGreater(len(rounds), 1)

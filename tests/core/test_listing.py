@@ -18,7 +18,7 @@ from twisted_kvs.core.queries.listing import (
     find_page,
     read_keys,
 )
-from twisted_kvs.core.replica.pending import PendingChains
+from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.versions import Version, rank
 
 from .test_pending import Disk
@@ -35,12 +35,12 @@ SELECTIONS = st.builds(
 )
 
 
-def chains_of(store: dict[str, bytes | None]) -> PendingChains:
+def siblings_of(store: dict[str, bytes | None]) -> PendingSiblings:
     """Return the durable state of a replica that has some keys."""
     disk = Disk()
     for counter, (key, value) in enumerate(store.items(), 1):
         disk.state[key] = (Version(ACTORS[0], counter, key, value, counter, {}),)
-    return PendingChains(disk)
+    return PendingSiblings(disk)
 
 
 def expected(store: dict[str, bytes | None], selection: Selection) -> list[str]:
@@ -71,13 +71,13 @@ class ListingTests(SynchronousTestCase):
         bytes_max: int,
     ) -> None:
         """A client that follows ``next`` gets every key and folder once, in order."""
-        chains = chains_of(store)
+        antichains = siblings_of(store)
         listed: list[str] = []
         after: str | None = ""
         for _ in range(2 * len(store) + 2):
             assert after is not None
             page = find_page(
-                chains,
+                antichains,
                 msgspec.structs.replace(selection, after=after),
                 bytes_max=bytes_max,
                 examined_max=examined_max,
@@ -98,7 +98,7 @@ class ListingTests(SynchronousTestCase):
         places = []
         while after is not None:
             page = find_page(
-                chains_of(store),
+                siblings_of(store),
                 Selection(delimiter="/", after=after),
                 examined_max=2,
             )
@@ -109,31 +109,31 @@ class ListingTests(SynchronousTestCase):
 
     def test_payload_covers_deleted_keys(self) -> None:
         """What a page depends on includes the deletions that it has passed."""
-        page = find_page(chains_of({"a": b"1", "b": DELETED}), Selection())
+        page = find_page(siblings_of({"a": b"1", "b": DELETED}), Selection())
         self.assertTrue(covers(page.upto, (ACTORS[0], 2)))
 
     def test_large_value_comes_alone(self) -> None:
         """A page has at most 1 MiB, but at least one key."""
         big = b"1" * PAGE_BYTES_MAX
-        chains = chains_of({"a": b"1", "b": big, "c": b"1"})
+        antichains = siblings_of({"a": b"1", "b": big, "c": b"1"})
         sizes = []
         after: str | None = ""
         while after is not None:
-            page = find_page(chains, Selection(after=after))
+            page = find_page(antichains, Selection(after=after))
             sizes.append(len(page.keys))
             after = page.next
         self.assertEqual(sizes, [1, 1, 1])
-        without = find_page(chains, Selection(values=False))
+        without = find_page(antichains, Selection(values=False))
         self.assertEqual(len(without.keys), 3)
 
     def test_named_keys_have_a_limit(self) -> None:
         """Named keys that are too large together are refused; one alone never is."""
         big = b"1" * PAGE_BYTES_MAX
-        chains = chains_of({"a": b"1", "b": big})
-        self.assertRaises(TooLarge, read_keys, chains, Selection(keys=("a", "b")))
-        page = read_keys(chains, Selection(keys=("b",)))
+        antichains = siblings_of({"a": b"1", "b": big})
+        self.assertRaises(TooLarge, read_keys, antichains, Selection(keys=("a", "b")))
+        page = read_keys(antichains, Selection(keys=("b",)))
         self.assertEqual(
-            page, KeyPage([("b", chains.durable("b"))], [], None, page.upto)
+            page, KeyPage([("b", antichains.durable("b"))], [], None, page.upto)
         )
 
     def test_equal_timestamps(self) -> None:
@@ -146,5 +146,5 @@ class ListingTests(SynchronousTestCase):
         short = replace(max(disk.state["k"], key=rank), expires=8)
         disk.state["k"] = short, min(disk.state["k"], key=rank)
         for values in True, False:
-            page = find_page(PendingChains(disk), Selection(values=values), wall_us=9)
+            page = find_page(PendingSiblings(disk), Selection(values=values), wall_us=9)
             self.assertEqual(page.keys, [])

@@ -19,7 +19,7 @@ from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.crdt.join import Dated, join_values
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.replica.crdt_editor import Editor, Forgettable, writer_of
+from twisted_kvs.core.replica.crdt_editor import CrdtEditor, Forgettable, writer_of
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain, Version, doubted, maximal, winner
 
@@ -60,13 +60,13 @@ class Site:
     """A replica of one key, and the operations that it knows."""
 
     actor: Actor
-    chain: Antichain = ()
+    siblings: Antichain = ()
     vv: VersionVector = field(default_factory=dict)
     added: set[Done] = field(default_factory=set)
     removed: set[Done] = field(default_factory=set)
 
     def __post_init__(self) -> None:
-        self.editor = Editor(lambda: self.actor)
+        self.editor = CrdtEditor(lambda: self.actor)
 
     def specified(self) -> dict[bytes, Decimal]:
         """The last write that is left of each name, plus the increments left."""
@@ -105,14 +105,14 @@ class World:
         for verb, at, *rest in history:
             getattr(self, str(verb))(self.sites[int(str(at))], *rest)
             for site in self.sites:
-                won = winner(site.chain)
+                won = winner(site.siblings)
                 assert shown(won.value if won else None) == site.specified()
-                assert not doubted(site.chain)
+                assert not doubted(site.siblings)
         return self
 
     def values(self) -> list[bytes]:
         """Return what each replica shows."""
-        won = [winner(site.chain) for site in self.sites]
+        won = [winner(site.siblings) for site in self.sites]
         return [one.value for one in won if one and one.value]
 
     def _write(
@@ -120,7 +120,7 @@ class World:
     ) -> None:
         self.now += 10
         name = ONLY if name and self.kind.is_string else name
-        draft = site.editor.begin(site.chain, self.now)
+        draft = site.editor.begin(site.siblings, self.now)
         if not draft.state.items:
             draft.state.kind = self.kind
         if not counts:
@@ -137,7 +137,7 @@ class World:
             site.added.add(Done(self.now, name, number, counts))
         dot = site.actor, site.vv.get(site.actor, 0) + 1
         value, expires = draft.close(), draft.state.expires
-        site.chain = (Version(*dot, "k", value, self.now, dict(site.vv), expires),)
+        site.siblings = (Version(*dot, "k", value, self.now, dict(site.vv), expires),)
         site.vv = join(site.vv, dict([dot]))
 
     def count(self, site: Site, name: bytes, number: Decimal) -> None:
@@ -159,7 +159,7 @@ class World:
 
     def pull(self, site: Site, at: int) -> None:
         other = self.sites[at]
-        site.chain = maximal((*site.chain, *other.chain))
+        site.siblings = maximal((*site.siblings, *other.siblings))
         site.vv = join(site.vv, other.vv)
         site.added |= other.added
         site.removed |= other.removed
@@ -232,13 +232,13 @@ class LawTests(SynchronousTestCase):
     ) -> None:
         """Siblings of any types, plain ones too, give the same bytes anywhere."""
         values = [v for kind, ops in drawn for v in World(kind).run(ops).values()]
-        chain = [
+        siblings = [
             sibling(at, value, rng.randrange(3))
             for at, value in enumerate([*values, b'"7"', None][: rng.randint(2, 9)])
         ]
-        first = winner(tuple(chain))
-        rng.shuffle(chain)
-        second = winner(tuple(chain))
+        first = winner(tuple(siblings))
+        rng.shuffle(siblings)
+        second = winner(tuple(siblings))
         self.assertEqual(*[msgspec.msgpack.encode(won) for won in (first, second)])
 
 
@@ -280,7 +280,7 @@ class DamageTests(SynchronousTestCase):
         world = World(ValueKind.HASH).run([("count", 0, b"a", Decimal(1))])
         [self.value], self.editor = world.values(), world.sites[0].editor
 
-    def chains(self) -> list[Antichain]:
+    def antichains(self) -> list[Antichain]:
         cut = [self.value[:end] for end in range(1, len(self.value))]
         return [
             (sibling(0, self.value, 2), sibling(2, damaged, ts))
@@ -290,12 +290,12 @@ class DamageTests(SynchronousTestCase):
 
     def test_no_part_is_shown(self) -> None:
         """The other one is not taken for the value, and no command builds on it."""
-        for chain in self.chains():
-            won = winner(chain)
+        for siblings in self.antichains():
+            won = winner(siblings)
             self.assertEqual(won and won.value, DAMAGED)
-            self.assertRaises(ValueDamaged, self.editor.begin, chain, 5)
+            self.assertRaises(ValueDamaged, self.editor.begin, siblings, 5)
 
     def test_it_can_be_replaced(self) -> None:
         """A write or a delete of the whole value repairs the key."""
-        for chain, value in itertools.product(self.chains(), (b'"new"', None)):
-            self.assertEqual(self.editor.replacing(chain, value, 0, 5), (value, 0))
+        for siblings, value in itertools.product(self.antichains(), (b'"new"', None)):
+            self.assertEqual(self.editor.replacing(siblings, value, 0, 5), (value, 0))

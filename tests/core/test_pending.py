@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from twisted_kvs.core.causality import Dot, VersionVector, covers, join
-from twisted_kvs.core.replica.pending import PendingChains
+from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, insert, maximal
@@ -43,10 +43,10 @@ class Disk:
     ) -> Iterator[tuple[str, Antichain]]:
         """Read keys from one on; shows commits early, as a store may."""
         state = self.state if self.written is None else self.written
-        for key, chain in sorted(state.items()):
+        for key, siblings in sorted(state.items()):
             if key >= first:
-                unread = [replace(v, value=v.value and UNREAD) for v in chain]
-                yield key, chain if values else tuple(unread)
+                unread = [replace(v, value=v.value and UNREAD) for v in siblings]
+                yield key, siblings if values else tuple(unread)
 
     def changed(
         self, done: VersionVector, upto: VersionVector, *, examined_max: int
@@ -55,8 +55,8 @@ class Disk:
         state = self.state if self.written is None else self.written
         found = sorted(
             (version.dot, key)
-            for key, chain in state.items()
-            for version in chain
+            for key, siblings in state.items()
+            for version in siblings
             if covers(upto, version.dot) and not covers(done, version.dot)
         )
         if len(found) <= examined_max:
@@ -81,7 +81,7 @@ class Naive:
 
     def __init__(self, disk: Disk) -> None:
         self.disk = disk
-        self.pending = PendingChains(disk)
+        self.pending = PendingSiblings(disk)
         self.commits: list[tuple[int, State]] = []
         self.last = 0
         self.open = False
@@ -112,14 +112,14 @@ class Naive:
         self.only_writes.add(self.last)
         key = version.key
         read = self.pending.applied(key)
-        chain = insert(read, version)
+        siblings = insert(read, version)
         before = self._before(key)
-        self.applied[key] = chain
+        self.applied[key] = siblings
         known = read if version.counter % 2 else None
-        self.pending.change(key, chain, self.last, before=known)
+        self.pending.change(key, siblings, self.last, before=known)
         difference = self.pending.difference(key, self.last)
-        assert {v.dot for v in difference.inserted} == dots(chain) - dots(before)
-        assert dots(tuple(difference.removed)) == dots(before) - dots(chain)
+        assert {v.dot for v in difference.inserted} == dots(siblings) - dots(before)
+        assert dots(tuple(difference.removed)) == dots(before) - dots(siblings)
         assert not difference.without_past
 
     def _before(self, key: str) -> Antichain:
@@ -132,8 +132,8 @@ class Naive:
         if self.forgetting:
             self.publish()
         self._begin()
-        for key, chain in self.disk.stages.get(stage, {}).items():
-            new = (v for v in chain if not covers(covered, v.dot))
+        for key, siblings in self.disk.stages.get(stage, {}).items():
+            new = (v for v in siblings if not covers(covered, v.dot))
             self.applied[key] = maximal((*self.applied.get(key, ()), *new))
         self.pending.validate(stage, covered, commit=self.last)
         self.seal()
@@ -174,13 +174,15 @@ class Naive:
 
     def _check_list(self) -> None:
         """A list shows the durable state, even if the disk is one commit ahead."""
-        durable = {key: dots(chain) for key, chain in self.disk.state.items() if chain}
+        durable = {
+            key: dots(siblings) for key, siblings in self.disk.state.items() if siblings
+        }
         if self.commits and self.commits[0][0] in self.only_writes:
             self.disk.written = self.commits[0][1]
         for first in ("", KEYS[-1]):
             found = list(self.pending.lister()(first))
             assert found == sorted(found, key=itemgetter(0))
-            shown = {key: dots(chain) for key, chain in found if chain}
+            shown = {key: dots(siblings) for key, siblings in found if siblings}
             assert shown == {k: v for k, v in durable.items() if k >= first}
         self._check_changes()
         self.disk.written = None
@@ -198,9 +200,9 @@ class Naive:
             assert self.pending.changed(done, self.vv, examined_max=100)[0] == left
 
 
-def dots(chain: Antichain) -> set[Dot]:
+def dots(siblings: Antichain) -> set[Dot]:
     """Return what is in an antichain."""
-    return {version.dot for version in chain}
+    return {version.dot for version in siblings}
 
 
 STEPS = st.lists(
@@ -211,7 +213,7 @@ STEPS = st.lists(
 
 
 class PendingTests(SynchronousTestCase):
-    """``PendingChains`` against a copy of everything."""
+    """``PendingSiblings`` against a copy of everything."""
 
     @given(kvs.histories(writes_max=12, keys=KEYS), STEPS, st.data())
     def test_both_states_are_what_copies_of_everything_show(

@@ -6,17 +6,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.lru_cache import LruCache
 
 BYTES_MAX = 20
 
 
-class RecentTests(SynchronousTestCase):
-    """``Recent``."""
+class LruCacheTests(SynchronousTestCase):
+    """``LruCache``."""
 
     def setUp(self) -> None:
         """Cache texts by their length."""
-        self.cache: Recent[int, str] = Recent(BYTES_MAX, size=lambda _, text: len(text))
+        self.cache: LruCache[int, str] = LruCache(
+            BYTES_MAX, size=lambda _, text: len(text)
+        )
 
     @given(st.lists(st.tuples(st.integers(0, 5), st.text("ab", max_size=12))))
     def test_a_value_is_the_last_one_or_none(

@@ -111,7 +111,7 @@ class StageTests(ReplicaCase):
         b.do(b.replica.staging.add, stage, [bare], {a.actor: [new.counter]})
         b.commit()
         b.do(b.replica.finish_stage, stage)
-        self.assertEqual([v.dot for v in b.replica.chains.applied("k")], [new.dot])
+        self.assertEqual([v.dot for v in b.replica.antichains.applied("k")], [new.dot])
 
     def test_an_older_store_cannot_send_the_rest(self) -> None:
         """Found by `kvs simulate`: a twin answered, which had forgotten no pasts."""

@@ -41,9 +41,9 @@ def version(
     return Version(actor, counter, "k", value, ts, past or {})
 
 
-def dots(chain: Antichain) -> frozenset[Dot]:
+def dots(siblings: Antichain) -> frozenset[Dot]:
     """Return the versions of an antichain; their order means nothing."""
-    return frozenset(x.dot for x in chain)
+    return frozenset(x.dot for x in siblings)
 
 
 NODE_A, NODE_B, NODE_C = (make_actor(name, 1) for name in kvs.NAMES[:3])
@@ -83,9 +83,9 @@ class AntichainTests(SynchronousTestCase):
         # Some arrive twice.
         arrived = [*written, *chance.choices(written, k=3)]
         chance.shuffle(arrived)
-        chain = maximal(arrived)
-        self.assertEqual(dots(chain), dots(wanted))
-        self.assertIs(winner(chain), winner(wanted))
+        siblings = maximal(arrived)
+        self.assertEqual(dots(siblings), dots(wanted))
+        self.assertIs(winner(siblings), winner(wanted))
 
     @given(kvs.histories())
     def test_what_is_kept_is_what_nothing_dominates(
@@ -102,31 +102,31 @@ class AntichainTests(SynchronousTestCase):
         self, written: list[Version]
     ) -> None:
         """Of two writes of which one knew the other, only the later one is kept."""
-        chain = maximal(written)
-        for x, y in itertools.permutations(chain, 2):
+        siblings = maximal(written)
+        for x, y in itertools.permutations(siblings, 2):
             self.assertFalse(dominates(x, y))
-        self.assertEqual(len({x.actor for x in chain}), len(chain))
+        self.assertEqual(len({x.actor for x in siblings}), len(siblings))
 
     @given(kvs.histories())
     def test_joins_only_grow(self, written: list[Version]) -> None:
         """What was once known is live or beaten for ever."""
-        chain: Antichain = ()
+        siblings: Antichain = ()
         for arrived in written:
-            grown = insert(chain, arrived)
-            for x in (*chain, arrived):
+            grown = insert(siblings, arrived)
+            for x in (*siblings, arrived):
                 self.assertTrue(
                     x.dot in dots(grown) or any(dominates(y, x) for y in grown)
                 )
-            chain = grown
+            siblings = grown
 
     @given(kvs.histories())
     def test_a_version_that_changes_nothing_costs_nothing(
         self, written: list[Version]
     ) -> None:
         """Hearing of a known or beaten write again leaves the very same antichain."""
-        chain = maximal(written)
+        siblings = maximal(written)
         for known in written:
-            self.assertIs(insert(chain, known), chain)
+            self.assertIs(insert(siblings, known), siblings)
 
     def test_domination_is_knowledge_not_time(self) -> None:
         """A write that knew another replaces it, although its clock was behind."""
@@ -194,26 +194,26 @@ class WinnerTests(SynchronousTestCase):
             for name, incarnation in [("10.0.0.9:80", 9), ("10.0.0.10:80", 1)]
         )
         self.assertLess(greater.origin, smaller.origin)
-        for chain in itertools.permutations((smaller, greater)):
-            self.assertIs(winner(chain), greater)
+        for siblings in itertools.permutations((smaller, greater)):
+            self.assertIs(winner(siblings), greater)
 
     def test_ties_within_a_node_are_decided_too(self) -> None:
         """Two processes under one name, with equal clocks, still give one winner."""
         name = kvs.NAMES[0]
-        chain = [version(make_actor(name, n), 7) for n in (1, 2)]
-        for order in itertools.permutations(chain):
-            self.assertIs(winner(order), chain[1])
+        siblings = [version(make_actor(name, n), 7) for n in (1, 2)]
+        for order in itertools.permutations(siblings):
+            self.assertIs(winner(order), siblings[1])
 
     @given(kvs.histories())
     def test_the_winner_is_greatest_by_timestamp_then_name(
         self, written: list[Version]
     ) -> None:
         """No live version has a later timestamp, or the same and a greater name."""
-        chain = maximal(written)
-        shown = winner(chain)
+        siblings = maximal(written)
+        shown = winner(siblings)
         assert shown is not None
-        self.assertIn(shown, chain)
-        for x in chain:
+        self.assertIn(shown, siblings)
+        for x in siblings:
             self.assertLessEqual(
                 (x.ts, name_order(x.origin)), (shown.ts, name_order(shown.origin))
             )

@@ -14,7 +14,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import Version
 from twisted_kvs.groups.splitting import directory_of, prepare
-from twisted_kvs.slots import WHOLE, Share
+from twisted_kvs.slots import WHOLE, SlotRange
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 
@@ -40,19 +40,19 @@ class StoppedMachine(NamedTuple):
         """Do what a start with so many groups does to it."""
         prepare(self.root, groups, name=self.name, secrets=self.secrets).close()
 
-    def store(self, share: Share = WHOLE) -> SqliteStorage:
+    def store(self, slot_range: SlotRange = WHOLE) -> SqliteStorage:
         """Return the store of a group, not open yet."""
         return SqliteStorage(
-            directory_of(self.root, share),
+            directory_of(self.root, slot_range),
             name=self.name,
-            fingerprints=self.secrets.labelled(share.label).fingerprints,
+            fingerprints=self.secrets.labelled(slot_range.label).fingerprints,
             thread=CallersThread(),
         )
 
     @contextmanager
-    def opened(self, share: Share = WHOLE) -> Iterator[SqliteStorage]:
+    def opened(self, slot_range: SlotRange = WHOLE) -> Iterator[SqliteStorage]:
         """Open the store of a group, as its process does."""
-        store = self.store(share)
+        store = self.store(slot_range)
         store.open()
         with closing(store):
             yield store
@@ -66,14 +66,14 @@ class StoppedMachine(NamedTuple):
     def held(self, groups: int) -> Held:
         """Read all groups; each must have its own keys only."""
         states, versions = [], []
-        for share in Share.all_of(groups):
-            with closing(self.store(share)) as store:
+        for slot_range in SlotRange.all_of(groups):
+            with closing(self.store(slot_range)) as store:
                 states.append(store.open())
                 if states[-1] is None:
                     continue
                 with closing(store.snapshot()) as snapshot:
                     own = listed(snapshot)
-                assert all(share.has(one.key) for one in own)
+                assert all(slot_range.has(one.key) for one in own)
                 assert store.result.live_hash == hash_of(own)
                 versions += own
         distinct = [state for state, _ in groupby(states)]

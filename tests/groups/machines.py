@@ -16,7 +16,7 @@ from tests.test_tap import configured
 from twisted_kvs.groups.child import GroupProcess
 from twisted_kvs.groups.layout import lay_out
 from twisted_kvs.groups.links import Links
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 from twisted_kvs.tap import INodeReactor, node_service
 
 PORT, REDIS_PORT = 7000, 6379
@@ -24,7 +24,9 @@ PORT, REDIS_PORT = 7000, 6379
 
 def key_in(group: int, groups: int, stem: str = "k") -> str:
     """Return a key of a group."""
-    return next(key for n in count() if Share(group, groups).has(key := f"{stem}{n}"))
+    return next(
+        key for n in count() if SlotRange(group, groups).has(key := f"{stem}{n}")
+    )
 
 
 class ListeningNetwork(MemoryNetwork):
@@ -107,18 +109,18 @@ class Machine:
         if machine.groups == 1:
             self.services.append(node_service(machine, reactor))
         else:
-            for configuration, share, http, _ in lay_out(machine, reactor):
-                self.links.append(Links(network, share))
-                at = f"tcp:{PORT + 100 * share.number}:interface={http.interface}"
+            for configuration, slot_range, http, _ in lay_out(machine, reactor):
+                self.links.append(Links(network, slot_range))
+                at = f"tcp:{PORT + 100 * slot_range.number}:interface={http.interface}"
                 listen = partial(strports.service, at, reactor=reactor)
                 group = GroupProcess(self.links[-1], listen)
                 self.services.append(node_service(configuration, reactor, group=group))
         for service in self.services:
             service.startService()
         for a, b in combinations(range(len(self.links)), 2):
-            far = Factory.forProtocol(partial(self.links[b].siblings.__getitem__, a))
+            far = Factory.forProtocol(partial(self.links[b].by_group.__getitem__, a))
             network.listen("link", 0, far)
-            self.ends[a, b] = network.connect("link", 0, self.links[a].siblings[b])
+            self.ends[a, b] = network.connect("link", 0, self.links[a].by_group[b])
             self.ends[b, a] = self.ends[a, b].other
         network.flush()
 

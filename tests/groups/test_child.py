@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 
 from .machines import PORT, MachinesCase
 
@@ -15,7 +15,7 @@ class StopTests(MachinesCase):
     def test_a_last_request(self) -> None:
         """A group without clients waits for the requests that a sibling has begun."""
         machine = self.machine(2)
-        key = next(key for n in count() if Share(1, 2).has(key := f"key{n}"))
+        key = next(key for n in count() if SlotRange(1, 2).has(key := f"key{n}"))
         client = machine.connect(PORT)
         head = f"PUT /kv-store/{key} HTTP/1.0\r\nContent-Length: 5\r\n"
         kind = "Content-Type: application/x-www-form-urlencoded\r\n"

@@ -15,7 +15,7 @@ from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.groups.layout import GroupLayout, first_view, lay_out
 from twisted_kvs.service.announcing import show_endpoint
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 
 NAMES = [Name(f"10.0.0.{n}:8080") for n in range(1, 5)]
 
@@ -157,19 +157,21 @@ class FirstViewTests(SynchronousTestCase):
     def test_replicas_are_spread(self) -> None:
         """All machines are replicas of equally many groups."""
         for k in (1, 2, 3):
-            views = [first_view(NAMES, share, k) for share in Share.all_of(4)]
+            views = [
+                first_view(NAMES, slot_range, k) for slot_range in SlotRange.all_of(4)
+            ]
             replicas = Counter(name for view in views for name in view.order[:k])
             self.assertEqual(replicas, dict.fromkeys(NAMES, k))
 
     def test_numbers_stay(self) -> None:
         """A machine has the same number in all groups."""
         usual = View.start(NAMES)
-        for share in Share.all_of(4):
-            self.assertEqual(first_view(NAMES, share, 1).numbers, usual.numbers)
+        for slot_range in SlotRange.all_of(4):
+            self.assertEqual(first_view(NAMES, slot_range, 1).numbers, usual.numbers)
 
     def test_nothing_to_spread(self) -> None:
         """With one group, or without proxies, the view is VIEW."""
-        self.assertEqual(first_view(NAMES, Share(), 2), View.start(NAMES))
+        self.assertEqual(first_view(NAMES, SlotRange(), 2), View.start(NAMES))
         for k in (4, 5):
-            self.assertEqual(first_view(NAMES, Share(1, 2), k), View.start(NAMES))
-        self.assertEqual(first_view([], Share(1, 2), None), View.start([]))
+            self.assertEqual(first_view(NAMES, SlotRange(1, 2), k), View.start(NAMES))
+        self.assertEqual(first_view([], SlotRange(1, 2), None), View.start([]))

@@ -23,7 +23,7 @@ from twisted_kvs.groups.links import (
     Links,
     Procedure,
 )
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 
 ECHO: Procedure[bytes, bytes] = Procedure("echo", bytes, bytes)
 NOTE: Procedure[bytes, None] = Procedure("note", bytes, None)
@@ -34,13 +34,13 @@ class LinkTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
-        self.near, self.far = (Links(self.network, one) for one in Share.all_of(2))
+        self.near, self.far = (Links(self.network, one) for one in SlotRange.all_of(2))
         self.got: list[bytes] = []
         self.far.serve(ECHO, self.echo)
         self.far.serve(NOTE, self.got.append)
         self.early = self.near.call(1, ECHO, b"early")
-        self.network.listen("", 0, Factory.forProtocol(lambda: self.far.siblings[0]))
-        self.end = self.network.connect("", 0, self.near.siblings[1])
+        self.network.listen("", 0, Factory.forProtocol(lambda: self.far.by_group[0]))
+        self.end = self.network.connect("", 0, self.near.by_group[1])
         self.network.flush()
         self.assertIn("starting", str(self.failureResultOf(self.early, NotServing)))
 

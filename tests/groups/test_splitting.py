@@ -25,7 +25,7 @@ from twisted_kvs.core.errors import BadConfiguration, DiskFull, KVSError, StoreR
 from twisted_kvs.groups.splitting import directory_of, prepare
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.service.options import directory_name
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 from twisted_kvs.storage import narrowing
 from twisted_kvs.storage.schema import FORMAT_KEPT
 
@@ -155,8 +155,8 @@ class SplitTests(SplitCase):
                 formats.add(format_)
                 split.prepare(2)
                 self.assert_holds(split, 2, kept.held(1))
-                for share in Share.all_of(2):
-                    place = directory_of(split.root, share)
+                for slot_range in SlotRange.all_of(2):
+                    place = directory_of(split.root, slot_range)
                     now = run_sql(place, "PRAGMA user_version")
                     self.assertEqual(now, [(max(format_, FORMAT_KEPT),)])
                     self.assertEqual((place / OPEN_FILE).exists(), format_ == 2)
@@ -191,7 +191,7 @@ class RefusedSplitTests(SplitCase):
         with prepare(self.root, 2, name=NAME, secrets=SECRETS):
             for groups in (2, 4):
                 self.assertIn("in use", self.refusal(StoreRefused, groups))
-        with self.machine.opened(Share(1, 2)):
+        with self.machine.opened(SlotRange(1, 2)):
             self.assertIn("in use", self.refusal(StoreRefused, 4))
 
     def test_new_directory_in_use(self) -> None:
@@ -210,7 +210,7 @@ class RefusedSplitTests(SplitCase):
     def test_missing_group(self) -> None:
         """Only an empty directory in its place says that its data is to be fetched."""
         self.machine.prepare(2)
-        place = directory_of(self.root, Share(1, 2))
+        place = directory_of(self.root, SlotRange(1, 2))
         (place / "kvs.sqlite").unlink()
         self.assertIn("1/kvs.sqlite: missing", self.refusal(StoreRefused, 2))
         shutil.rmtree(place)
@@ -223,7 +223,9 @@ class RefusedSplitTests(SplitCase):
     def test_swapped_groups(self) -> None:
         """A restore has mixed up the directories."""
         self.machine.prepare(2)
-        one, two = (directory_of(self.root, share) for share in Share.all_of(2))
+        one, two = (
+            directory_of(self.root, slot_range) for slot_range in SlotRange.all_of(2)
+        )
         aside = one.rename(self.root / "aside")
         two.rename(one)
         aside.rename(two)

@@ -187,8 +187,8 @@ class PeerCase(SynchronousTestCase):
         for near, _ in self.net.connections:
             near.abortConnection()
         self.net.flush()
-        for lane in (self.peer.site.state.peers, self.peer.site.state.clients):
-            self.assertEqual((lane.requests.used, lane.body_bytes.used), (0, 0))
+        for budget in (self.peer.site.state.peers, self.peer.site.state.clients):
+            self.assertEqual((budget.requests.used, budget.body_bytes.used), (0, 0))
         self.assertEqual(self.net.getDelayedCalls(), [])
         self.assertEqual(self.flushLoggedErrors(), [])
 

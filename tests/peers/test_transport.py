@@ -515,11 +515,11 @@ class BadPeerTests(PeerCase):
 
     def test_refusal_before_the_body_is_heard(self) -> None:
         """A peer that is overloaded says so while a large request is being sent."""
-        lane = self.peer.site.state.peers
-        lane.enter(256 * 2**20)
+        budget = self.peer.site.state.peers
+        budget.enter(256 * 2**20)
         asked = self.ask(Push(lamport=0, versions=[version(1, size=4 * 2**20)]))
         answer: Any = self.successResultOf(asked).answer
         self.assertEqual(answer.status, 503)
         sent = sum(map(len, self.net.connections[0][0].deliveries))
         self.assertLess(sent, 2**20)
-        lane.leave(256 * 2**20)
+        budget.leave(256 * 2**20)

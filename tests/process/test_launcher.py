@@ -20,7 +20,7 @@ from tests.certificates import write_certificate
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.groups.links import LATE_S
 from twisted_kvs.service.open_cluster import OPEN_FILE
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 
 from .asking import HTTPS, ask, get, put, status
 from .balancing import is_ready
@@ -40,7 +40,7 @@ from .harness import (
 from .machines import RealMachinesCase, children, own_port, redis_port, wait_ready
 from .test_start import end, is_gone
 
-KEYS = [next(k for n in count() if x.has(k := f"key{n}")) for x in Share.all_of(2)]
+KEYS = [next(k for n in count() if x.has(k := f"key{n}")) for x in SlotRange.all_of(2)]
 """One of each group."""
 AS_A_JOB = (
     "import os, signal; os.setpgid(0, 0);"

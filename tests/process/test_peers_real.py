@@ -118,8 +118,8 @@ class RealCase(TestCase):
         await self.transport.close()
         await self.port.stopListening()
         await self.site.close(grace_s=0.1)
-        for lane in (self.site.state.peers, self.site.state.clients):
-            self.assertEqual((lane.requests.used, lane.body_bytes.used), (0, 0))
+        for budget in (self.site.state.peers, self.site.state.clients):
+            self.assertEqual((budget.requests.used, budget.body_bytes.used), (0, 0))
 
     async def raw(self) -> Raw:
         """Connect a client of raw bytes."""
@@ -344,17 +344,17 @@ class ClientTests(RealCase):
                 if number % 2
                 else b"PUT /k HTTP/1.1\r\nContent-Length: 9999\r\n\r\nabc"
             )
-        lane = self.site.state.clients
-        while lane.requests.used < 100:
+        budget = self.site.state.clients
+        while budget.requests.used < 100:
             await _pause()
-        self.assertEqual(lane.body_bytes.used, 50 * 9999)
+        self.assertEqual(budget.body_bytes.used, 50 * 9999)
         for client in clients:
             aborted: Any = client.transport
             aborted.abortConnection()
             await client.ended
-        while lane.requests.used:
+        while budget.requests.used:
             await _pause()
-        self.assertEqual(lane.body_bytes.used, 0)
+        self.assertEqual(budget.body_bytes.used, 0)
 
 
 class SecuredPeerTests(SecuredCase, PeerTests):

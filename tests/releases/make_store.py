@@ -251,8 +251,8 @@ class Recording:
 
     def _is_compacted(self) -> bool:
         paths = (_path(key, "/v1/versions/") for key in self.keys)
-        chains = [ask(NAMES[0], "GET", x).fields.get("versions") for x in paths]
-        return not any(x and all(one.get("deleted") for one in x) for x in chains)
+        antichains = [ask(NAMES[0], "GET", x).fields.get("versions") for x in paths]
+        return not any(x and all(one.get("deleted") for one in x) for x in antichains)
 
     def run(self, *names: str) -> None:
         """Kill all nodes, and start these."""

@@ -80,10 +80,10 @@ class TurnTests(ChangeCase):
                 payload=node.payloads.decode(given),
                 deadline=node.runtime.now() + 1,
             )
-            node.writes.gathering.execute(request)
+            node.writes.coalescer.execute(request)
         self.cluster.advance(0.2)
-        [far] = self.node(1).replica.chains.durable("far")
-        pasts = [self.node(0).replica.chains.durable(key)[0].past for key in "abc"]
+        [far] = self.node(1).replica.antichains.durable("far")
+        pasts = [self.node(0).replica.antichains.durable(key)[0].past for key in "abc"]
         self.assertEqual([far.actor in past for past in pasts], [False, True, False])
 
     def test_a_client_leaves_during_a_pause(self) -> None:

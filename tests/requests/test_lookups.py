@@ -23,9 +23,9 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import Binary, pack
-from twisted_kvs.requests.feed.waiters import PAUSE_MAX_S, Live
-from twisted_kvs.requests.in_flight import Running
-from twisted_kvs.requests.page_throttle import SHARE, Pace
+from twisted_kvs.requests.feed.waiters import PAUSE_MAX_S, FeedWaiters
+from twisted_kvs.requests.in_flight import InFlight
+from twisted_kvs.requests.page_throttle import SHARE, PageThrottle
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
@@ -247,7 +247,7 @@ class StalenessTests(LookupCase):
         self.assertGreater(self.staleness(60)[0], 19)
 
 
-def make_pace(clock: Clock, busy: float) -> Pace:
+def make_pace(clock: Clock, busy: float) -> PageThrottle:
     """Return the pace of a node whose event loop uses a part of a core."""
     runtime = Runtime(
         me=Name("10.0.0.1:80"),
@@ -258,7 +258,7 @@ def make_pace(clock: Clock, busy: float) -> Pace:
         cpu_s=lambda: clock.seconds() * busy,
         rng=random.Random(1),
     )
-    return Pace(runtime, Running(runtime))
+    return PageThrottle(runtime, InFlight(runtime))
 
 
 class PaceTests(SynchronousTestCase):
@@ -267,13 +267,13 @@ class PaceTests(SynchronousTestCase):
     def wait(self, busy: float) -> float:
         """Return how long the second page waits if the loop uses a part of a core."""
         clock = Clock()
-        pace = make_pace(clock, busy)
+        throttle = make_pace(clock, busy)
         for _ in range(2):
             began = clock.seconds()
-            turn = Deferred.fromCoroutine(pace.turn())
+            turn = Deferred.fromCoroutine(throttle.turn())
             while not turn.called:
                 clock.advance(0.001)
-            pace.took(0.01)
+            throttle.took(0.01)
         return clock.seconds() - began
 
     def test_pages_get_a_tenth_of_a_busy_loop(self) -> None:
@@ -289,8 +289,8 @@ class LiveTests(ClusterCase):
         """A change is sent at once, even while another reader gets a long list."""
         self.start(1, k=1)
         clock = Clock()
-        replica = self.node(0).group.replica
-        live = Live(clock, replica, make_pace(clock, busy=0.1))
+        replica = self.node(0).replica_set.replica
+        live = FeedWaiters(clock, replica, make_pace(clock, busy=0.1))
 
         def read_page(_: object) -> None:
             clock.advance(0.01)

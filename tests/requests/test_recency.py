@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.requests.staleness import Recency
+from twisted_kvs.requests.staleness import StalenessBound
 
 Fake: Any = SimpleNamespace
 
@@ -26,15 +26,15 @@ class SlowPullTests(SynchronousTestCase):
             return Deferred()
 
         settings = Fake(
-            recency_wait_s=1, answer_reserve_s=0, connect_s=1, busy_wait_s=0
+            staleness_wait_s=1, answer_reserve_s=0, connect_s=1, busy_wait_s=0
         )
         runtime = Fake(clock=clock, now=clock.seconds, settings=settings, moment=float)
-        recency = Recency(
+        staleness_bound = StalenessBound(
             runtime, Fake(), Fake(), pulls=Fake(pull=pull), exchanges=Fake()
         )
-        self.patch(recency, "_behind", lambda _: ["peer"])
+        self.patch(staleness_bound, "_behind", lambda _: ["peer"])
         request = Fake(options=Fake(max_staleness_s=0), deadline=10)
-        caught_up = Deferred.fromCoroutine(recency.catch_up(request))
+        caught_up = Deferred.fromCoroutine(staleness_bound.catch_up(request))
         self.assertEqual([call.getTime() for call in clock.getDelayedCalls()], [2])
         clock.advance(0)
         self.successResultOf(caught_up)

@@ -197,7 +197,7 @@ class SeveralReplicasTests(ProxyCase):
     def test_a_slow_replica_is_asked_again_if_the_next_cannot_answer(self) -> None:
         """Its answer is late, but better than that of the proxy itself."""
         self.storm.weather.pause(0, 250)
-        self.node(1).running.refuse()
+        self.node(1).in_flight.refuse()
         self.read(2)
 
     def test_all_replicas_are_overloaded(self) -> None:
@@ -222,5 +222,5 @@ class SeveralReplicasTests(ProxyCase):
 
 def etag_of(case: SharedGetTests, key: str) -> str:
     """Return the ETag of a key."""
-    [version] = case.node(0).replica.chains.durable(key)
+    [version] = case.node(0).replica.antichains.durable(key)
     return etag([version.dot])

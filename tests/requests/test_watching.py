@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadCheckpoint, NotServing
-from twisted_kvs.core.messages.requests import NOW, Following
+from twisted_kvs.core.messages.requests import NOW, WatchOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.requests.feed.watching import PAGES_BYTES_MAX, SharedPage
 from twisted_kvs.web.answers import Answers
@@ -26,16 +26,16 @@ answers_of = lru_cache(maxsize=4)(Answers)
 class Reader:
     """A reader of the feed that keeps a copy of the keys."""
 
-    def __init__(self, case: ClusterCase, node: int, **following: Any) -> None:
+    def __init__(self, case: ClusterCase, node: int, **watch_options: Any) -> None:
         """Open a stream at a node."""
         self.case = case
         self.copy: dict[str, Any] = {}
         self.lines: list[dict[str, Any]] = []
         self.texts: list[bytes] = []
-        ends = following.pop("ends", False)
-        payload = following.pop("payload", EMPTY_PAYLOAD)
+        ends = watch_options.pop("ends", False)
+        payload = watch_options.pop("payload", EMPTY_PAYLOAD)
         opening = answers_of(case.node(node)).watch(
-            Following(**following), payload, ends=ends
+            WatchOptions(**watch_options), payload, ends=ends
         )
         stream = case.cluster.wait(opening)
         assert isinstance(stream, Stream)

@@ -170,10 +170,10 @@ class ScriptTests(BusyCase):
         self.slow_down(self.node(0).lua, "run", SCRIPT_S)
         lines = self.crowd(self.lines(30))
         self.cluster.advance(5 * SCRIPT_S)
-        [before] = self.node(0).replica.chains.applied("n")
+        [before] = self.node(0).replica.antichains.applied("n")
         self.storm.weather.pause(0, 10_000)
         self.cluster.advance(12)
-        [after] = self.node(0).replica.chains.applied("n")
+        [after] = self.node(0).replica.antichains.applied("n")
         self.assertEqual(after.dot, before.dot)
         self.assert_refused(lines[-1].received()[0], "may have given up")
 

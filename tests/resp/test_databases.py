@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.resp.redis_case import OneNodeCase, RedisCase
 from twisted_kvs.core.databases import beginnings, database_and_name
 from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.messages.requests import NO_OPTIONS, Following, Operation
+from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation, WatchOptions
 from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.simulation.redis_client import RedisLine
@@ -108,17 +108,17 @@ class DatabaseTests(RedisCase):
         page = wait(node.reads.look(Operation.KEYS, "", EMPTY_PAYLOAD, NO_OPTIONS))
         assert isinstance(page, Listed)
         self.assertEqual([entry.key for entry in page.entries], ["plain"])
-        for following, count in (
-            (Following(), 1),
-            (Following(all=True), 14),
-            (Following(all=True, prefix="pl"), 2),
+        for watch_options, count in (
+            (WatchOptions(), 1),
+            (WatchOptions(all=True), 14),
+            (WatchOptions(all=True, prefix="pl"), 2),
         ):
-            feed = node.watches.begin(following)
-            read = feed.read(node.replica.chains, node.replica.durable)
+            feed = node.watches.begin(watch_options)
+            read = feed.read(node.replica.antichains, node.replica.durable)
             self.assertEqual(len(read.keys), count)
             self.one.ask("SET", "plain", 2)
-            read = feed.read(node.replica.chains, node.replica.durable)
-            self.assertEqual(len(read.keys), following.all)
+            read = feed.read(node.replica.antichains, node.replica.durable)
+            self.assertEqual(len(read.keys), watch_options.all)
 
 
 class ManyKeysTests(OneNodeCase):

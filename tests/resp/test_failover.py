@@ -27,7 +27,7 @@ class FailoverCase(OrderCase):
     def primaries(self) -> list[int]:
         """List the running nodes that act as the primary."""
         running = [at for at in NODES if self.names[at] in self.cluster.nodes]
-        return [at for at in running if self.node(at).deciders.leads]
+        return [at for at in running if self.node(at).primary_order.is_primary]
 
     def hold_pushes(self, at: int) -> None:
         """Let a node keep its writes to itself, until others ask for them."""
@@ -123,7 +123,7 @@ class HandoverTests(FailoverCase):
 
     def test_one_link_is_cut(self) -> None:
         """A node that cannot reach the primary goes through a replica that does."""
-        successor = self.names.index(self.node(3).deciders.queue()[1])
+        successor = self.names.index(self.node(3).primary_order.queue()[1])
         for at in successor, 3:
             self.cluster.network.cut(self.names[self.first], self.names[at])
         self.cluster.advance(8)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.resp.commands import listings
 
 from .redis_case import OneNodeCase
@@ -50,7 +50,7 @@ class ListingTests(OneNodeCase):
 
     def test_old_cursors(self) -> None:
         """A node remembers a limited number of them."""
-        self.port_of().shared.cursors = Recent(2, size=lambda cursor, after: 1)
+        self.port_of().shared.cursors = LruCache(2, size=lambda cursor, after: 1)
         replies = [self.ask("SCAN", "0", "COUNT", count) for count in (1, 2, 3)]
         cursors = [reply[0] for reply in replies if isinstance(reply, list)]
         self.assert_refused(self.ask("SCAN", cursors[0]), "begin again with 0")

@@ -41,7 +41,7 @@ class MasterCase(RedisCase):
                 state = PortState(node.settings, node.runtime.clock)
                 self.ports[node] = RedisPort(node, state=state, address=address)
         self.cluster.advance(3)
-        self.assertEqual(self.node(3).deciders.queue()[0], self.names[0])
+        self.assertEqual(self.node(3).primary_order.queue()[0], self.names[0])
 
     def connect(self, at: int = 0, host: str = "") -> RedisLine:
         """Connect to a node at its default address, or at another one."""
@@ -88,7 +88,7 @@ class QuestionTests(MasterCase):
 
     def test_doubt(self) -> None:
         """A node names itself if its client may be unable to use the decider."""
-        for decider, own in (
+        for primary, own in (
             (None, default(1)),
             (RedisAddress(), default(1)),
             (RedisAddress(name=Name("no name")), default(1)),
@@ -96,8 +96,8 @@ class QuestionTests(MasterCase):
             (default(0), default(1, tls=True)),
             (default(0, tls=True, plain=False), default(1, tls=True)),
         ):
-            self.open(decider, own)
-            self.assertEqual(self.master(1), "10.1.0.1:6379", (decider, own))
+            self.open(primary, own)
+            self.assertEqual(self.master(1), "10.1.0.1:6379", (primary, own))
 
     def test_announced(self) -> None:
         """An address that the operator has set is for all clients."""

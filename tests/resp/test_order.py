@@ -27,7 +27,7 @@ class OrderCase(RedisCase):
         self.cluster.advance(2)
         self.lines = [self.connect(at) for at in NODES]
         self.everywhere("GET", "k")
-        self.first = self.names.index(self.node(3).deciders.queue()[0])
+        self.first = self.names.index(self.node(3).primary_order.queue()[0])
         self.other = (self.first + 1) % 3
 
     def everywhere(self, *command: str) -> list[object]:
@@ -101,7 +101,7 @@ class HealthyTests(OrderCase):
         self.assertIsNone(self.pipeline(line, *transaction)[-1])
         line.ask("WATCH", "k")
         self.cluster.advance(15)
-        self.assertEqual(self.node(0).replica.chains.durable("k"), ())
+        self.assertEqual(self.node(0).replica.antichains.durable("k"), ())
         self.assertEqual(self.pipeline(line, *transaction)[-1], ["OK"])
 
     def test_shared_requests(self) -> None:
@@ -242,6 +242,6 @@ class NewClusterTests(RedisCase):
         state = PortState(node.settings, node.runtime.clock)
         line = RedisLine(cluster, RedisPort(node, state=state))
         self.assertEqual(line.ask("SET", "k", "v"), "OK")
-        [written] = node.replica.chains.durable("k")
+        [written] = node.replica.antichains.durable("k")
         self.assertEqual(line.ask("EXPIRE", "k", 100), 1)
-        self.assertEqual(node.replica.chains.durable("k")[0].ts, written.ts)
+        self.assertEqual(node.replica.antichains.durable("k")[0].ts, written.ts)

@@ -102,7 +102,7 @@ class DeliveryTests(PublishCase):
         writer.ask("SET", "k", "new")
         writer.send("PUBLISH", "changed", "k")
         self.cluster.advance(1, until=lambda: bool(texts(line)))
-        self.assertEqual(self.node(2).replica.chains.durable("k"), ())
+        self.assertEqual(self.node(2).replica.antichains.durable("k"), ())
         self.assertEqual(reader.ask("GET", "k"), b"new")
 
     def test_subscribers_that_never_read(self) -> None:
@@ -139,7 +139,7 @@ class TransactionTests(PublishCase):
         self.assertEqual(texts(line), [])
         client.send("EXEC")
         self.cluster.advance(1, until=lambda: b"one" in line.transport.value())
-        self.assertTrue(self.node(0).replica.chains.durable("k"))
+        self.assertTrue(self.node(0).replica.antichains.durable("k"))
         self.assertEqual(client.answer(), [1, "OK", 1])
         self.assertEqual(texts(line), [b"one", b"two"])
 

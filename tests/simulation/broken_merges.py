@@ -70,7 +70,7 @@ MERGES = (
     _broken(
         "R33",
         "an increment without an answer is sent to a second replica",
-        "once=way.needs is Needs.MERGES,",
+        "once=routing.needs is Needs.MERGES,",
         "once=False,",
     ),
     _broken(
@@ -82,8 +82,8 @@ MERGES = (
     _broken(
         "R33",
         "a plain write over a merging value does not say what it removes",
-        "(merges(value) or (chain and has_merging(chain))) and",
-        "merges(value) and",
+        "merges(value) or (siblings and has_crdt(siblings))",
+        "merges(value)",
     ),
     _broken(
         "R34",
@@ -112,7 +112,7 @@ MERGES = (
     _broken(
         "R11",
         "siblings that have emptied each other forget their pasts",
-        "awaited = len(chain) > 1 and _is_emptied(winner(chain))",
+        "awaited = len(siblings) > 1 and _is_emptied(winner(siblings))",
         "awaited = False",
     ),
     _broken(
@@ -156,14 +156,19 @@ MERGES = (
     Mutation(
         "R12",
         "reports outlive the restart of another member",
-        (("self._group.restarted(peer)", "self._group.of(peer).restarted()"),),
+        (
+            (
+                "self._replica_set.restarted(peer)",
+                "self._replica_set.of(peer).restarted()",
+            ),
+        ),
         test="tests.test_holes_merging.FoundTests"
         ".test_a_write_outlives_the_disk_of_its_node",
     ),
     _broken(
         "R24",
         "a list without values does not join siblings",
-        "if not values and len(chain) > 1:",
-        "if not values and len({v.ts for v in chain}) < len(chain):",
+        "if not values and len(siblings) > 1:",
+        "if not values and len({v.ts for v in siblings}) < len(siblings):",
     ),
 )

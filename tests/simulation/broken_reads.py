@@ -16,8 +16,8 @@ READS = (
         "the payload of a page leaves out deleted keys",
         (
             (
-                "            examined.append(chain)\n",
-                "            examined.append(chain if visible(chain) else ())\n",
+                "            examined.append(siblings)\n",
+                "            examined.append(siblings if visible(siblings) else ())\n",
             ),
         ),
     ),
@@ -90,8 +90,8 @@ READS = (
         "a seal leaves no grave if its key has other versions",
         (
             (
-                "bury(compaction.dropped_seals(before, chain))",
-                "bury([] if chain else compaction.dropped_seals(before, chain))",
+                "bury(compaction.dropped_seals(before, siblings))",
+                "bury([] if siblings else compaction.dropped_seals(before, siblings))",
             ),
         ),
     ),
@@ -178,8 +178,8 @@ READS = (
         "an expired value is sealed before it is stable",
         (
             (
-                "all(leq(version.upto, stable) for version in chain)",
-                "(won.value is not None or all(leq(v.upto, stable) for v in chain))",
+                "all(leq(version.upto, stable) for version in siblings)",
+                "(won.value is not None or all(leq(v.upto, stable) for v in siblings))",
             ),
         ),
         test=(

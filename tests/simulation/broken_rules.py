@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_WAITS_FOR_DISK = "await self.group.committer.durable(commit, with_others=True)"
+_WAITS_FOR_DISK = "await self.replica_set.committer.durable(commit, with_others=True)"
 _RANK = "return version.ts, name_order(version.origin), version.actor, version.counter"
-_KEEPS_ALL = "return (*[x for x in chain if not dominates(version, x)], version)"
+_KEEPS_ALL = "return (*[x for x in siblings if not dominates(version, x)], version)"
 _PAST = "past = join(self.replaced(write[0] for write in writes), payload.vector)"
 _HERE = "return join(self._floor, *upto)"
 _NONE = "upto={} if covered else {},"
@@ -68,7 +68,7 @@ RULES = (
         (
             (
                 "ts = min(max(wall_us, 0), COUNTER_MAX)",
-                "old = [v for w in writes for v in self.chains.applied(w[0])]\n"
+                "old = [v for w in writes for v in self.antichains.applied(w[0])]\n"
                 "        ts = max([wall_us, *(v.ts + 1 for v in old)])",
             ),
         ),
@@ -94,7 +94,7 @@ RULES = (
         (
             (
                 _WAITS_FOR_DISK,
-                "self.group.committer.durable(commit).addErrback(lambda _: None)",
+                "self.replica_set.committer.durable(commit).addErrback(lambda _: None)",
             ),
         ),
     ),
@@ -129,15 +129,15 @@ RULES = (
         "reads show writes that are not on disk yet",
         (
             (
-                "chain = self.chains.durable(key)\n        upto = [",
-                "chain = self.chains.applied(key)\n        upto = [",
+                "siblings = self.antichains.durable(key)\n        upto = [",
+                "siblings = self.antichains.applied(key)\n        upto = [",
             ),
         ),
     ),
     Mutation(
         "R6",
         "a commit does not renew the cached versions of its keys",
-        (("self._recent.put(key, chain)\n                continue", "continue"),),
+        (("self._recent.put(key, siblings)\n                continue", "continue"),),
     ),
     Mutation(
         "R6",
@@ -293,7 +293,7 @@ RULES = (
         "a report counts although writes that its node dropped are missing",
         (
             (_IS_REPORT, "if self.keeps(vectors.vv):"),
-            ("if theirs.whole and group.keeps(vv):", "if group.keeps(vv):"),
+            ("if theirs.whole and replica_set.keeps(vv):", "if replica_set.keeps(vv):"),
         ),
     ),
     Mutation(
@@ -347,7 +347,8 @@ RULES = (
                 _READ_PAYLOAD,
                 _READ_PAYLOAD.replace(
                     "*upto",
-                    "*(v.upto for v in chain if v is visible(chain, wall_us=wall_us))",
+                    "*(v.upto for v in siblings"
+                    " if v is visible(siblings, wall_us=wall_us))",
                 ),
             ),
         ),
@@ -387,8 +388,8 @@ RULES = (
         "a demoted node drops writes that other replicas lack",
         (
             (
-                "if self._covered() and group.replica.idle:",
-                "if members.replicas() and group.replica.idle:",
+                "if self._covered() and replica_set.replica.idle:",
+                "if members.replicas() and replica_set.replica.idle:",
             ),
         ),
     ),
@@ -435,7 +436,7 @@ RULES = (
     Mutation(
         "R17",
         "different data under equal VVs is not reported",
-        (("group.hash_mismatches += 1", "group.hash_mismatches += 0"),),
+        (("replica_set.hash_mismatches += 1", "replica_set.hash_mismatches += 0"),),
     ),
     Mutation(
         "R17",
@@ -457,8 +458,8 @@ RULES = (
         "a node gossips only with live members (H13)",
         (
             (
-                "self._deck.draw(members.peers, self.runtime.rng)",
-                "self._deck.draw(members.peers & members.alive(), self.runtime.rng)",
+                "self._shuffle.draw(members.peers, self.runtime.rng)",
+                "self._shuffle.draw(members.peers & members.alive(), self.runtime.rng)",
             ),
             (_DIALS, _DIALS.replace("members.peers", "members.alive()")),
         ),
@@ -551,15 +552,15 @@ RULES = (
         "a condition is checked against what is on disk",
         (
             (
-                "chain = self.chains.applied(key)\n        return siblings_etag",
-                "chain = self.chains.durable(key)\n        return siblings_etag",
+                "siblings = self.antichains.applied(key)\n        return siblings_etag",
+                "siblings = self.antichains.durable(key)\n        return siblings_etag",
             ),
         ),
     ),
     Mutation(
         "R23",
         "every replica decides about conditions",
-        (("self.decides() and self._has_taken_over", "bool(self.place)"),),
+        (("self.is_first() and self._has_taken_over", "bool(self.place)"),),
     ),
     Mutation(
         "R37",

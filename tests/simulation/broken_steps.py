@@ -34,7 +34,7 @@ STEPS = (
     Mutation(
         "R30",
         "a step does not see the earlier ones of its request",
-        (("Keyspace(stock, edits, ", "Keyspace(stock, {}, "),),
+        (("Keyspace(store_view, edits, ", "Keyspace(store_view, {}, "),),
     ),
     Mutation(
         "R30",
@@ -76,7 +76,7 @@ STEPS = (
         "R31",
         "any node may renew a value, and a proxy reports its clock",
         (
-            ("if not self._stock.may_renew(version):", "if not version:"),
+            ("if not self._store_view.may_renew(version):", "if not version:"),
             PROXY_REPORTS_CLOCK,
         ),
     ),
@@ -150,8 +150,9 @@ STEPS = (
         "a stopping primary goes on deciding",
         (
             (
-                "return self._leads\n",
-                "return self._leads or (self._resigned and self.last_decision > 0)\n",
+                "return self._is_primary\n",
+                "return self._is_primary"
+                " or (self._resigned and self.last_decision > 0)\n",
             ),
         ),
     ),
@@ -172,8 +173,8 @@ STEPS = (
         "a primary that has stepped down executes the requests that have waited",
         (
             (
-                "if not (self._deciders.leads or self._group.committer.full):",
-                "if False:",
+                "self._primary_order.is_primary or self._replica_set.committer.full",
+                "True",
             ),
         ),
         test="tests.resp.test_busy_node.ScriptTests.test_the_primary_steps_down",
@@ -193,7 +194,7 @@ STEPS = (
     Mutation(
         "R33",
         "an increment is repeated at the next primary",
-        (("if self._stock.is_repeat:", "if False:"),),
+        (("if self._store_view.is_repeat:", "if False:"),),
         test="tests.resp.test_failover.RepeatTests.test_what_can",
     ),
 )

@@ -8,7 +8,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
-from twisted_kvs.requests.view import Regrouped
+from twisted_kvs.requests.view import ViewResult
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.simulation.storm import Storm
 from twisted_kvs.web.api import Answer
@@ -58,7 +58,7 @@ class ClusterCase(SynchronousTestCase):
         """Read what a client carries."""
         return self.node(0).payloads.decode(client.token)
 
-    def change_view(self, at: int, kind: str, name: Name) -> Regrouped:
+    def change_view(self, at: int, kind: str, name: Name) -> ViewResult:
         """Add or remove a member."""
         self.storm.events["view change asked"] += 1
         timeline = self.storm.scene.timeline

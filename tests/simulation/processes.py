@@ -27,8 +27,8 @@ from twisted_kvs.peers.api import Reply
 from twisted_kvs.replication.deltas import DeltaReceiver, DeltaSender
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messenger import Messenger
-from twisted_kvs.replication.primary import Deciders
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.memory import MemoryStorage
@@ -110,29 +110,29 @@ class Process:
             fatal=self._fatal,
         )
         members = Members(runtime, self.replica)
-        self.group = group = Group(
+        self.replica_set = replica_set = ReplicaSet(
             runtime,
             members,
             replica=self.replica,
             storage=storage,
             committer=self.committer,
         )
-        standing = OwnStanding(runtime, members, group)
+        standing = OwnStanding(runtime, members, replica_set)
         protocol = CommonProtocol(runtime, members, self.replica)
-        deciders = Deciders(members, group, standing=standing)
+        primary_order = PrimaryOrder(members, replica_set, standing=standing)
         self.messenger = messenger = Messenger(
             runtime,
             members,
-            group,
+            replica_set,
             standing=standing,
-            deciders=deciders,
+            primary_order=primary_order,
             protocol=protocol,
             transport=self,
         )
-        lost_writes = LostWrites(runtime, members, group, standing=standing)
-        self.sender = DeltaSender(runtime, group, standing)
+        lost_writes = LostWrites(runtime, members, replica_set, standing=standing)
+        self.sender = DeltaSender(runtime, replica_set, standing)
         self.receiver = DeltaReceiver(
-            runtime, group, standing, messenger=messenger, lost_writes=lost_writes
+            runtime, replica_set, standing, messenger=messenger, lost_writes=lost_writes
         )
         self.members = set(world.names)
         """Whose reports it waits for before it forgets anything."""

@@ -365,9 +365,9 @@ class ReplicaWorld:
             elif result:
                 self.events["delta taken"] += 1
                 if told is not None and not target.dead:
-                    state = target.group.of(peer)
+                    state = target.replica_set.of(peer)
                     state.holds_all = message.source.replica.holds_all
-                    target.group.learn_report(peer, told)
+                    target.replica_set.learn_report(peer, told)
 
         taking = ensureDeferred(target.receiver.take(peer, delta))
         taking.addBoth(done).addErrback(self.failures.append)
@@ -412,13 +412,13 @@ class ReplicaWorld:
     def do_compact(self, node: int, seal: bool = True) -> None:
         """One forgets what all members that it knows of have reported to have."""
         process = self.at(node)
-        replica, group = process.replica, process.group
+        replica, replica_set = process.replica, process.replica_set
         if not replica.compactable or process.committer.full:
             return
         if process.storage.result.unfolded:
             return
         others = sorted(process.members - {process.name})
-        upto = stable(replica.durable.vv, [group.of(n).report for n in others])
+        upto = stable(replica.durable.vv, [replica_set.of(n).report for n in others])
         keys, _ = process.storage.unsettled(
             upto, START, versions_max=100, bytes_max=10**6
         )

@@ -10,7 +10,7 @@ from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
 from twisted_kvs.core.gc.retired_actors import Retired, has_marker
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import HelloAnswer
-from twisted_kvs.core.messages.requests import Following
+from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.simulation.cluster import Client
 from twisted_kvs.storage.api import Cursor
@@ -26,7 +26,7 @@ class DeleteCase(ClusterCase):
     def stored(self) -> set[int]:
         """Return how many versions the replicas store."""
         return {
-            node.group.storage.count()
+            node.replica_set.storage.count()
             for node in self.nodes()
             if node.members.is_replica
         }
@@ -95,9 +95,13 @@ class CompactionTests(DeleteCase):
         self.assertEqual(self.stored(), {10})
         for node in self.nodes():
             if node.members.is_replica:
-                chains = [node.group.storage.versions(f"k{n}") for n in range(20)]
-                self.assertEqual([len(c) for c in chains], [0] * 10 + [1] * 10)
-                self.assertFalse(any(v.past for chain in chains for v in chain))
+                antichains = [
+                    node.replica_set.storage.versions(f"k{n}") for n in range(20)
+                ]
+                self.assertEqual([len(c) for c in antichains], [0] * 10 + [1] * 10)
+                self.assertFalse(
+                    any(v.past for siblings in antichains for v in siblings)
+                )
         self.assertEqual(self.values("k3") | self.values("k13"), {None, "2"})
 
     def test_a_dead_member_holds_up_compaction_and_nothing_else(self) -> None:
@@ -183,7 +187,7 @@ class CompactionTests(DeleteCase):
             client.put(self.names[0], f"k{number}", "v")
         self.cluster.advance(10)
         slices = 0
-        storage = self.node(0).group.storage
+        storage = self.node(0).replica_set.storage
         whole = storage.unsettled
 
         def counted(
@@ -222,7 +226,7 @@ class CompactionTests(DeleteCase):
         client = self.client()
         for number in range(80):
             client.put(self.names[0], f"k{number}", LARGE)
-        storage, sizes = self.node(0).group.storage, list[int]()
+        storage, sizes = self.node(0).replica_set.storage, list[int]()
         whole = storage.unsettled
 
         def slow(
@@ -267,17 +271,17 @@ class ProxyTests(DeleteCase):
             client.put(proxy, f"k{number}", "v")
             if number % 2:
                 client.delete(proxy, f"k{number}")
-        self.assertGreater(self.node(3).group.storage.count(), 10)
+        self.assertGreater(self.node(3).replica_set.storage.count(), 10)
         self.storm.weather.heal()
         self.cluster.advance(10)
         self.assertEqual(client.delete(self.names[0], "k0").status, 200)
         self.cluster.advance(self.cluster.settings.demotion_s + REST_S)
-        counts = [node.group.storage.count() for node in self.nodes()]
+        counts = [node.replica_set.storage.count() for node in self.nodes()]
         self.assertEqual(counts, [9, 9, 9, 0])
         self.assertEqual(self.node(3).replica.durable.vv, {})
         # They told what was all here then, and is not any more (R12).
         for name in self.names[:3]:
-            self.assertIsNone(self.node(3).group.of(name).report)
+            self.assertIsNone(self.node(3).replica_set.of(name).report)
         self.storm.weather.partition(0b1000)
         self.cluster.advance(5)
         self.assertIsNone(self.client().get(proxy, "k0"))
@@ -295,7 +299,7 @@ class ProxyTests(DeleteCase):
             self.client().put(name, f"k{number}", "v")
         self.change_view(0, "add", name)
         self.cluster.advance(self.cluster.settings.demotion_s + REST_S)
-        self.assertEqual(self.cluster.nodes[name].group.storage.count(), 0)
+        self.assertEqual(self.cluster.nodes[name].replica_set.storage.count(), 0)
         self.assertEqual(self.stored(), {5})
         self.assertEqual(self.values("k4"), {"v"})
 
@@ -342,7 +346,9 @@ class ReturnTests(DeleteCase):
         for number in range(3):
             client.delete(self.names[1], f"k{number}")
         self.cluster.advance(self.cluster.settings.leaving_s + REST_S)
-        self.assertEqual({self.node(i).group.storage.count() for i in (0, 1, 2)}, {2})
+        self.assertEqual(
+            {self.node(i).replica_set.storage.count() for i in (0, 1, 2)}, {2}
+        )
         self.storm.weather.heal()
         self.change_view(0, "add", away)
         self.cluster.advance(REST_S)
@@ -559,7 +565,9 @@ class GrowthTests(DeleteCase):
     def test_the_feed_asks_for_a_marker_that_its_node_does_not_know(self) -> None:
         """Else its pages would pass the marker on as an actor."""
         token, node = self.marked_for_two().token, self.node(2)
-        opening = node.watches.open(Following(), node.tokens.decode(token), ends=True)
+        opening = node.watches.open(
+            WatchOptions(), node.tokens.decode(token), ends=True
+        )
         watch = self.cluster.wait(ensureDeferred(opening))
         page = self.cluster.wait(ensureDeferred(watch.next()))
         assert page is not None

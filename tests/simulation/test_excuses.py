@@ -17,7 +17,7 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica import replica
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.compactor import Compactor
-from twisted_kvs.replication.primary import Deciders
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.simulation.histories import SMALL
 from twisted_kvs.simulation.ledger import WRITTEN
 from twisted_kvs.simulation.merges import COUNTER, HASH
@@ -67,7 +67,7 @@ class GivenUpKeyTests(ExcuseCase):
         """Here every key is sealed."""
         # Compaction does not visit a key whose past it forgets by range (R11).
         self.patch(MemoryStorage, "pasts", lambda *_, **__: None)
-        self.patch(compaction, "awaits_seal", lambda chain, *_, **__: bool(chain))
+        self.patch(compaction, "awaits_seal", lambda siblings, *_, **__: bool(siblings))
         with self.caught("stability", "k0"):
             self.clients.put(0, 0, 0)
 
@@ -154,7 +154,7 @@ class TwoWinnersTests(ExcuseCase):
         self.storm.weather.delay(150)
         self.storm.weather.pause(2, 300)
         self.cluster.advance(1)
-        self.patch(Deciders, "leads", True)
+        self.patch(PrimaryOrder, "leads", True)
         with self.caught("conditions", "both won"):
             self.storm.clients.contest(0, 0)
 
@@ -188,7 +188,7 @@ class TwoWinnersTests(ExcuseCase):
     def test_the_members_beside_it_are_not(self) -> None:
         """Here every replica decides."""
         self.start_beside_a_recruit()
-        self.patch(Deciders, "leads", True)
+        self.patch(PrimaryOrder, "leads", True)
         with self.caught("conditions", "both won"):
             self.storm.clients.contest(0, 0)
 
@@ -274,9 +274,9 @@ class LateWriteTests(ClusterCase):
         self.link((0, 1))
         self.cluster.advance(15)
         self.link((1, 3))
-        chains = self.node(1).replica.chains
-        self.cluster.advance(2, until=lambda: bool(chains.durable("key")))
-        self.assertEqual((len(chains.durable("key")), events["given up"]), (1, 0))
+        antichains = self.node(1).replica.antichains
+        self.cluster.advance(2, until=lambda: bool(antichains.durable("key")))
+        self.assertEqual((len(antichains.durable("key")), events["given up"]), (1, 0))
         self.link((0, 2))
         self.cluster.advance(2)
         self.assertEqual(events["given up"], 1)

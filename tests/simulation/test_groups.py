@@ -54,7 +54,7 @@ class SplitTests(ExcuseCase):
 
     def test_an_empty_disk_moves_no_replica(self) -> None:
         """Its VIEW is turned for its group, but the order from before stays."""
-        seed = next(n for n in range(9) if Placement(n).share(2).number)
+        seed = next(n for n in range(9) if Placement(n).slot_range(2).number)
         storm = Storm(seed=seed, nodes=3, k=1).run([("roll", 0, 2, 0), ("replace", 2)])
         for node in storm.cluster.nodes.values():
             self.assertEqual(node.members.view.order, tuple(storm.names))
@@ -83,7 +83,9 @@ class SplitTests(ExcuseCase):
         """Here a split keeps all keys."""
         self.start(2)
         self.client().put(self.names[0], "spare", "v")
-        self.cluster.disks[self.names[0]].share = self.cluster.placement.share(2)
+        self.cluster.disks[
+            self.names[0]
+        ].slot_range = self.cluster.placement.slot_range(2)
         with self.caught("groups", "foreign keys: ['spare']"):
             self.storm.splitting.divide(0, 2)
 
@@ -190,7 +192,7 @@ class FamilyTests(ExcuseCase):
 
     def test_every_group_is_followed(self) -> None:
         """The seed decides which one."""
-        numbers = {Placement(seed).share(4).number for seed in range(30)}
+        numbers = {Placement(seed).slot_range(4).number for seed in range(30)}
         self.assertEqual(numbers, {0, 1, 2, 3})
 
     def test_every_moment_is_awaited(self) -> None:

@@ -49,7 +49,7 @@ class ReadyTests(ClusterCase):
         self.assertEqual(self.ready()[2], False)
         node = self.node(2)
         while node.standing.level is not Standing.SERVING:
-            serving = bool(node.group.serving_peers())
+            serving = bool(node.replica_set.serving_peers())
             self.assertEqual(self.ready()[2], serving)
             self.cluster.advance(0.001)
         self.assertEqual(self.ready(), [True] * 3)

@@ -255,6 +255,6 @@ class ReceiverTests(ClusterCase):
         waiting = node.answer_peer(two, 5, told)
         self.cluster.wait(node.answer_peer(two, 6, Hello(told.header)))
         self.cluster.wait(waiting)
-        self.assertIsNone(node.group.of(two).report)
+        self.assertIsNone(node.replica_set.of(two).report)
         self.cluster.wait(node.answer_peer(two, 6, told))
-        self.assertEqual(node.group.of(two).report, told.vectors.vv)
+        self.assertEqual(node.replica_set.of(two).report, told.vectors.vv)

@@ -13,8 +13,8 @@ from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
 from twisted_kvs.core.replica.executed import ExecutedRequests
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.compactor import Compactor
-from twisted_kvs.replication.primary import Deciders
-from twisted_kvs.requests.routing.to_primary import Deciding
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.routing.to_primary import PrimaryRouter
 from twisted_kvs.requests.write.writes import WriteRequests
 from twisted_kvs.simulation.checkers import CHECKERS
 from twisted_kvs.simulation.excuses import Event
@@ -77,7 +77,7 @@ class RefusalTests(ExcuseCase):
         """The dead replica is no longer asked, although it stays down."""
         self.weather.kill(0)
         self.cluster.advance(4)
-        self.refuse(Deciding, "ask", Unanswered("no answer"))
+        self.refuse(PrimaryRouter, "ask", Unanswered("no answer"))
         with self.caught("answers", "UNKNOWN"):
             self.storm.counting.ask(2, "INCRBY key power", COUNTER)
 
@@ -89,7 +89,7 @@ class PrimaryTests(ExcuseCase):
         """A node cannot turn off the check of the order."""
         self.start(3)
         self.patch(Members, "skipped", lambda *_: True)
-        self.patch(Deciders, "leads", True)
+        self.patch(PrimaryOrder, "leads", True)
         with self.caught("order", "no order"):
             for draw in range(3):
                 self.storm.racing.race(draw, 0, False)
@@ -115,7 +115,7 @@ class UpdateTests(ExcuseCase):
         """Here every replica decides."""
         self.start(3).weather.update(2)
         self.cluster.advance(1)
-        self.patch(Deciders, "leads", True)
+        self.patch(PrimaryOrder, "leads", True)
         with self.caught("conditions", "both won"):
             self.storm.clients.contest(0, 0)
 
@@ -136,7 +136,9 @@ class AfterLostDiskTests(ExcuseCase):
 
     def test_what_is_stable(self) -> None:
         """Here a replica takes all that it has for stable."""
-        self.patch(Compactor, "stable", property(lambda c: c._group.replica.durable.vv))
+        self.patch(
+            Compactor, "stable", property(lambda c: c._replica_set.replica.durable.vv)
+        )
         self.weather.partition(0b001)
         with self.caught("stability", "is stable at"):
             for node in (1, 0):

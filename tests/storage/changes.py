@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.replica.reader import Change
-from twisted_kvs.core.replica.state import Burials, Commit
+from twisted_kvs.core.replica.state import Commit, GraveyardChanges
 
 from .commits import A, B, C, fence_of, run_of, tombstone, version
 from .contract import StorageCase
@@ -29,7 +29,9 @@ class ChangesContract(StorageCase):
     def drop_seal(self, dot: Dot, key: str, *, emptied: bool = False) -> Commit:
         """Make the commit that drops a seal and leaves a grave."""
         commit = self.commits.of(remove=[dot])
-        return replace(commit, burials=Burials(emptied=emptied, graves=((dot, key),)))
+        return replace(
+            commit, burials=GraveyardChanges(emptied=emptied, graves=((dot, key),))
+        )
 
     def test_changes_come_in_the_order_of_dots(self) -> None:
         """Changes are sorted by actor and counter, in whatever order they arrived."""

@@ -9,7 +9,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, make_actor
 from twisted_kvs.core.replica.state import CommitResult
-from twisted_kvs.core.values import MERGING
+from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import EXAMINED_PER_LISTED, START, SnapshotLost, part_bytes
 
@@ -151,7 +151,7 @@ class DeletesContract(StorageCase):
         plain = [version(A, n, f"k{n}", past={B: n}) for n in range(1, 10)]
         others = [
             tombstone(A, 3, "k3", past={B: 3}),
-            msgspec.structs.replace(plain[3], value=MERGING + b"."),
+            msgspec.structs.replace(plain[3], value=CRDT + b"."),
             msgspec.structs.replace(plain[4], value=b"1" * 1025),
         ]
         plain[2:5] = []

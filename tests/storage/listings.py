@@ -14,7 +14,7 @@ class ListingsContract(StorageCase):
 
     def listed(self, first: str = "") -> list[tuple[str, list[Dot]]]:
         """List keys and the dots of their versions."""
-        return [(key, dots(chain)) for key, chain in self.storage.listed(first)]
+        return [(key, dots(siblings)) for key, siblings in self.storage.listed(first)]
 
     def test_keys_come_in_the_order_of_utf_8(self) -> None:
         """Keys are sorted by their UTF-8 bytes, from the given one on."""
@@ -36,8 +36,8 @@ class ListingsContract(StorageCase):
         """Without values, a value is still told from a tombstone."""
         self.put(version(A, 1, "a", value=b'"x"'), tombstone(A, 2, "b"))
         found = [
-            (key, chain[0].value)
-            for key, chain in self.storage.listed("", values=False)
+            (key, siblings[0].value)
+            for key, siblings in self.storage.listed("", values=False)
         ]
         self.assertEqual(found, [("a", UNREAD), ("b", None)])
         self.assertEqual(self.storage.versions("a")[0].value, b'"x"')

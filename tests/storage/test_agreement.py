@@ -88,7 +88,7 @@ class _Far(_Writer):
     def __init__(self) -> None:
         super().__init__()
         self.vv: VersionVector = {}
-        self.chains: dict[str, tuple[Version, ...]] = dict.fromkeys(KEYS, ())
+        self.antichains: dict[str, tuple[Version, ...]] = dict.fromkeys(KEYS, ())
         self.reaped = 0
         """How often something went without a trace."""
 
@@ -96,21 +96,21 @@ class _Far(_Writer):
         for one in versions:
             self.hear(one)
             if not covers(self.vv, one.dot):
-                self.chains[one.key] = insert(self.chains[one.key], one)
+                self.antichains[one.key] = insert(self.antichains[one.key], one)
         self.vv = join(self.vv, vv)
 
     @property
     def live(self) -> list[Dot]:
         """All that is there, to be listed in a full join."""
-        return dots(x for chain in self.chains.values() for x in chain)
+        return dots(x for siblings in self.antichains.values() for x in siblings)
 
     def reap(self, key: str) -> None:
         """Remove what there is of a key, as when its seal is dropped."""
-        self.reaped += len(self.chains[key])
-        self.chains[key] = ()
+        self.reaped += len(self.antichains[key])
+        self.antichains[key] = ()
 
     def lacking(self, base: VersionVector) -> list[Version]:
-        found = [x for chain in self.chains.values() for x in chain]
+        found = [x for siblings in self.antichains.values() for x in siblings]
         return sorted(
             (x for x in found if not covers(base, x.dot)), key=lambda x: x.dot
         )
@@ -169,12 +169,12 @@ class TwoStores:
         assert results == [store.result for store in self.stores], "a commit failed"
         self.stored = commit.state
 
-    def chain(self, key: str) -> tuple[Version, ...]:
+    def siblings(self, key: str) -> tuple[Version, ...]:
         return maximal(x for x in self.visible.values() if x.key == key)
 
     def accept(self, one: Version) -> None:
         """Join a version into its key (R4)."""
-        before = self.chain(one.key)
+        before = self.siblings(one.key)
         after = insert(before, one)
         self.near.hear(one)
         self.commits.vv = join(self.commits.vv, {one.actor: one.counter})
@@ -323,8 +323,8 @@ class TwoStores:
     def settle(self, count: int) -> None:
         """Versions that both have lose their pasts, when nothing waits (R11)."""
         if self.whole is None and not any(s.result.unfolded for s in self.stores):
-            chains = [self.chain(key) for key in KEYS]
-            self.visible = {x.dot: x for chain in chains for x in chain}
+            antichains = [self.siblings(key) for key in KEYS]
+            self.visible = {x.dot: x for siblings in antichains for x in siblings}
             stable = [
                 dot
                 for dot, one in sorted(self.visible.items())
@@ -382,9 +382,9 @@ class TwoStores:
     def shows_what_the_rules_say(self) -> None:
         """Every key reads right, and hash and count are those of what is there."""
         assert self.stored is not None
-        chains = {key: dots(self.chain(key)) for key in KEYS}
+        antichains = {key: dots(self.siblings(key)) for key in KEYS}
         for store in self.stores:
-            assert {key: dots(store.versions(key)) for key in KEYS} == chains
+            assert {key: dots(store.versions(key)) for key in KEYS} == antichains
             snapshot = store.snapshot()
             seen = listed(snapshot)
             assert live_dots(snapshot)[0] == [x.dot for x in seen]
@@ -400,14 +400,14 @@ class TwoStores:
             wanted = {x.key for x in seen if x.past or x.value is None}
             assert sorted(found) == sorted(wanted)
             if not store.result.unfolded:
-                left = [dot for chain in chains.values() for dot in chain]
+                left = [dot for siblings in antichains.values() for dot in siblings]
                 assert dots(seen) == sorted(left), "dominated versions were left"
 
     def equal_knowledge_is_equal_state(self) -> None:
         """Two replicas that know the same hold the same."""
         if self.commits.vv == self.far.vv and self.joined == self.far.reaped:
             for key in KEYS:
-                assert dots(self.chain(key)) == dots(self.far.chains[key])
+                assert dots(self.siblings(key)) == dots(self.far.antichains[key])
 
 
 # What happens, the more frequent more often.

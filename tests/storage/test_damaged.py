@@ -38,12 +38,12 @@ class DamagedValueTests(SqliteCase):
 
     def assert_read(self, value: bytes) -> None:
         """All ways to read the key find this value."""
-        chains = (
+        antichains = (
             self.storage.versions("damaged"),
             self.storage.versions_of(["k", "damaged"])["damaged"],
             dict(self.storage.listed(""))["damaged"],
         )
-        found = {version.value for chain in chains for version in chain}
+        found = {version.value for siblings in antichains for version in siblings}
         self.assertEqual(found, {value})
 
     def test_each_byte(self) -> None:

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION, Protocol
-from twisted_kvs.core.replica.state import Burials
+from twisted_kvs.core.replica.state import GraveyardChanges
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.storage import narrowing
 from twisted_kvs.storage.api import Storage
@@ -68,9 +68,9 @@ def shown(store: Storage, keys: frozenset[str]) -> list[object]:
         [(dot, key) for dot, key in changes if key in keys],
         keys.intersection(waiting),
         {
-            key: {one.dot for one in chain}
+            key: {one.dot for one in siblings}
             for key in keys
-            if (chain := store.versions(key))
+            if (siblings := store.versions(key))
         },
     ]
 
@@ -107,7 +107,7 @@ class HalvesTests(SynchronousTestCase):
             (stores.near.mint(stores.actor, k, knowing=True).dot, k) for k in KEYS
         ]
         stores.commits.vv = {**stores.commits.vv, stores.actor: graves[-1][0][1]}
-        burials = Burials(emptied=False, graves=tuple(graves))
+        burials = GraveyardChanges(emptied=False, graves=tuple(graves))
         stores.finish(replace(stores.commits.of(), burials=burials))
         stores.sqlite.close()
         places = [stores.directory / name for name in ("left", "right")]

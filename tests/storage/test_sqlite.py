@@ -21,7 +21,7 @@ from zope.interface import implementer
 
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.replica.pending import PendingChains
+from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
 from twisted_kvs.storage.sqlite import SMALL_VALUE_BYTES, WAL_BYTES_MAX, SqliteStorage
@@ -253,18 +253,18 @@ class PublicationTests(SqliteCase):
         """The database already lacks what the commit replaces; the replica knows it."""
         old, new = version(A, 1), version(A, 2, past={A: 1})
         self.put(old, version(A, 3, "other"))
-        chains = PendingChains(self.storage)
-        chains.change("k", (new,), 1, before=(old,))
+        antichains = PendingSiblings(self.storage)
+        antichains.change("k", (new,), 1, before=(old,))
         done = self.storage.commit(self.commits.of(insert=[new], remove=[old.dot]))
         self.thread.work()
         self.assertNoResult(done)
         upto = {A: 1}
         self.assertEqual(self.storage.changed({}, upto, examined_max=9), ([], None))
-        found, _ = chains.changed({}, upto, examined_max=9)
+        found, _ = antichains.changed({}, upto, examined_max=9)
         self.assertEqual(found, [((A, 1), "k")])
         self.thread.answer()
-        chains.published(1)
-        self.assertEqual(chains.changed({}, upto, examined_max=9), ([], None))
+        antichains.published(1)
+        self.assertEqual(antichains.changed({}, upto, examined_max=9), ([], None))
 
     def test_who_was_in_a_commit_that_found_no_room_is_known_later(self) -> None:
         """Although a dropped stage has been swept away in between."""

@@ -21,9 +21,9 @@ from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
 from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
-    Following,
     Operation,
     RequestOptions,
+    WatchOptions,
     Write,
 )
 from twisted_kvs.core.payload import Payload, PayloadCodec
@@ -32,7 +32,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
 from twisted_kvs.peers.envelope import Signer
 from twisted_kvs.peers.gate import PeerGate
-from twisted_kvs.requests.view import Regrouped
+from twisted_kvs.requests.view import ViewResult
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.client_api import ClientApi
@@ -109,9 +109,9 @@ class FakeOperations:
         return self._answered(Answer(200, b'{"result":"success"}'))
 
     def watch(
-        self, following: Following, payload: Payload, *, ends: bool
+        self, watch_options: WatchOptions, payload: Payload, *, ends: bool
     ) -> Deferred[Stream]:
-        self.calls.append((following, ends, payload))
+        self.calls.append((watch_options, ends, payload))
         return fail(NotServing("no fake has a feed"))
 
     def change(
@@ -147,7 +147,7 @@ class FakeOperations:
 
     def update_view(self, kind: str, name: Name) -> Deferred[Any]:
         self.calls.append(("update_view", kind, name))
-        return self._answered(Regrouped(1, 2))
+        return self._answered(ViewResult(1, 2))
 
     def answer_peer(
         self,

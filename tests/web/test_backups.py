@@ -28,7 +28,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored, merges, to_sto
 from twisted_kvs.core.versions import Version, rank, visible, winner
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.bodies import stamp
-from twisted_kvs.web.listings import parse_following
+from twisted_kvs.web.listings import parse_watch_options
 
 REPLICA, PROXY = 0, 3
 JSON, LINES = "application/json", "application/x-ndjson"
@@ -124,8 +124,8 @@ class BackupCase(RedisCase):
 
     def export(self, at: int, query: str = "all=true") -> bytes:
         """Return the lines of the feed."""
-        following, _, _ = parse_following(query.encode())
-        opening = Answers(self.node(at)).watch(following, EMPTY_PAYLOAD, ends=True)
+        watch_options, _, _ = parse_watch_options(query.encode())
+        opening = Answers(self.node(at)).watch(watch_options, EMPTY_PAYLOAD, ends=True)
         pieces, text = self.cluster.wait(opening).pieces, b""
         while piece := self.cluster.wait(ensureDeferred(pieces.next())):
             text += piece
@@ -142,10 +142,10 @@ class BackupCase(RedisCase):
         """Return the versions on a disk, the winner first, of keys with any value."""
         found: dict[str, object] = {}
         for key in keys:
-            chain = self.node(at).replica.chains.durable(key)
-            ranked = sorted(chain, key=rank, reverse=True)
-            if any(version.value is not None for version in chain):
-                found[key] = [_content(one) for one in (winner(chain), *ranked)]
+            siblings = self.node(at).replica.antichains.durable(key)
+            ranked = sorted(siblings, key=rank, reverse=True)
+            if any(version.value is not None for version in siblings):
+                found[key] = [_content(one) for one in (winner(siblings), *ranked)]
         return found
 
 
@@ -219,7 +219,9 @@ class LawTests(BackupCase):
         self.cluster.advance(10, until=self.cluster.converged)
         self.cluster.advance(2)
         for key, writes in content.items():
-            self.assertEqual(len(self.node(0).replica.chains.durable(key)), len(writes))
+            self.assertEqual(
+                len(self.node(0).replica.antichains.durable(key)), len(writes)
+            )
 
     @given(contents(WRITES), NODES, NODES)
     @example({"k": [("json", DEEP, 0), ("json", DEEP, 0), ("delete",)]}, PROXY, PROXY)
@@ -245,11 +247,12 @@ class LawTests(BackupCase):
         """Return kind, items and expiry of the winner and of what it hides."""
         found: dict[str, object] = {}
         for key in keys:
-            chain = self.node(at).replica.chains.durable(key)
+            siblings = self.node(at).replica.antichains.durable(key)
             found[key] = [
                 (content_of(value), expires)
                 for value, expires in map(
-                    _content, filter(None, [visible(chain), *hidden_versions(chain)[0]])
+                    _content,
+                    filter(None, [visible(siblings), *hidden_versions(siblings)[0]]),
                 )
                 if value
             ]
@@ -358,7 +361,7 @@ class HiddenTests(BackupCase):
             self.assertEqual(self.connect(at).ask("EXPIREAT", "k", time), 1)
         self.storm.weather.heal()
         self.cluster.advance(10, until=self.cluster.converged)
-        self.assertEqual(len(self.node(REPLICA).replica.chains.durable("k")), 2)
+        self.assertEqual(len(self.node(REPLICA).replica.antichains.durable("k")), 2)
         found = self.exported(REPLICA)["k"]
         self.assertEqual(
             (found["expires"], found.get("hidden")), ("1900000000.000000", None)

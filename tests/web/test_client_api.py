@@ -17,7 +17,7 @@ from tests.web.test_parsing import json_texts, keys, texts
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.requests.view import Regrouped
+from twisted_kvs.requests.view import ViewResult
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.client_api import ClientApi
 
@@ -410,7 +410,7 @@ class HangUpTests(ClientApiTestCase):
             with capturedLogs() as events:
                 self.leave(method, path)
                 self.assertEqual(self.node.cancelled, 0)
-                done = Regrouped(1, 2) if "view" in path else Answer(201, b"{}")
+                done = ViewResult(1, 2) if "view" in path else Answer(201, b"{}")
                 self.node.held.pop().callback(done)
             self.assertEqual(events, [])
             self.client = RawClient(match_of(self.node))

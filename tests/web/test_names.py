@@ -17,7 +17,7 @@ from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.web.answers import Answers
-from twisted_kvs.web.listings import listed_names, parse_following
+from twisted_kvs.web.listings import listed_names, parse_watch_options
 from twisted_kvs.web.names import fields_of, key_in_path
 
 from .test_backups import JSON, NAMES, ODD, PROXY, REPLICA, BackupCase
@@ -116,8 +116,10 @@ class DatabaseTests(BackupCase):
         for at, db in [(REPLICA, 0), (PROXY, 0), (PROXY, 3)]:
             found = self.exported(at, f"db={db}").values()
             self.assertCountEqual(map(name_of, found), ALL)
-            following, _, _ = parse_following(b"db=%d&since=now" % db)
-            opening = Answers(self.node(at)).watch(following, EMPTY_PAYLOAD, ends=False)
+            watch_options, _, _ = parse_watch_options(b"db=%d&since=now" % db)
+            opening = Answers(self.node(at)).watch(
+                watch_options, EMPTY_PAYLOAD, ends=False
+            )
             pieces = self.cluster.wait(opening).pieces
             self.cluster.wait(ensureDeferred(pieces.next()))
             for name in (b"\0", b"k"):

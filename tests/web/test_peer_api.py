@@ -118,8 +118,8 @@ class PeerApiCase(SynchronousTestCase):
         for near, _ in self.net.connections:
             near.abortConnection()
         self.net.flush()
-        lane = self.there.site.state.peers
-        self.assertEqual((lane.requests.used, lane.body_bytes.used), (0, 0))
+        budget = self.there.site.state.peers
+        self.assertEqual((budget.requests.used, budget.body_bytes.used), (0, 0))
         self.assertEqual(self.flushLoggedErrors(), [])
 
 
@@ -238,7 +238,7 @@ class RefusingTests(PeerApiCase):
         self.assertEqual(self.there.node.asked, [])
 
 
-class ComplaintTests(PeerApiCase):
+class PeerWarningTests(PeerApiCase):
     """Warnings about bad messages."""
 
     def test_warnings_are_limited(self) -> None:

@@ -13,7 +13,7 @@ from tests.web.fakes import FakeOperations, RawClient, match_of
 from twisted_kvs.cli.admin import status_table
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.health_api import HealthApi
 from twisted_kvs.web.metrics_api import MetricsApi
@@ -93,7 +93,7 @@ class StatusFieldTests(ClusterCase):
         self.cluster.advance(1)
         status = json.loads(msgspec.json.encode(describe(self.node(0))))
         clock = self.cluster.clock
-        counts = GroupCounts(Share(1, 2), clock, PublicPorts(clock, None).ask)
+        counts = GroupCounts(SlotRange(1, 2), clock, PublicPorts(clock, None).ask)
         status |= describe_groups(counts)
         self.assertIn(self.names[3], status_table.status_table(status))
         for told, shown in (

@@ -10,7 +10,7 @@ that name and its group.  Behind a port mapping, it is another service.
 
 from __future__ import annotations
 
-from twisted_kvs.slots import COUNTS, Share, slot_of
+from twisted_kvs.slots import COUNTS, SlotRange, slot_of
 
 from .arguments import Text
 from .http1 import Response
@@ -36,7 +36,7 @@ class OwnPorts:
         port = self._name.rpartition(":")[2]
         self._port = int(port) if port.isdecimal() else _PORT_MAX
         """A URL of ``KVSClient`` may have a path, or no port: it has no own ports."""
-        self._share = Share()
+        self._share = SlotRange()
         self._reached: set[int] = set()
         self._avoided_until = float("-inf")
 
@@ -48,7 +48,7 @@ class OwnPorts:
         group = self._share.owner(
             slot_of(key.encode() if isinstance(key, str) else key)
         )
-        return self._port + Share(group, groups).port_offset
+        return self._port + SlotRange(group, groups).port_offset
 
     def is_reached(self, port: int) -> bool:
         """Whether a port has answered a probe, and none has failed since."""
@@ -76,7 +76,7 @@ class OwnPorts:
         """Take any answer of the machine: it may have been split, or replaced."""
         groups = self._groups_in(response)
         if groups != self._share.groups:
-            self._share, self._reached = Share(0, groups), set()
+            self._share, self._reached = SlotRange(0, groups), set()
 
     def _groups_in(self, response: Response) -> int:
         count, name, *_ = *response.headers.get("kvs-groups", "").split("; "), ""

@@ -31,7 +31,7 @@ from twisted_kvs.core.errors import (
     ValueDamaged,
 )
 from twisted_kvs.core.messages.requests import STEP_WRITES_MAX
-from twisted_kvs.core.replica.crdt_editor import Editor
+from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 
@@ -102,16 +102,16 @@ class Lua(Protocol):
 
 
 @dataclass(slots=True)
-class Stock:
+class StoreView:
     """The keys of a node at one moment."""
 
-    chain: Callable[[str], Antichain]
+    siblings: Callable[[str], Antichain]
     wall_us: int
     rng: random.Random
     lua: Lua
     may_renew: Callable[[Version], bool] = lambda version: True
     """Whether the node would know if a value had been deleted and forgotten (R31)."""
-    editor: Editor | None = None
+    editor: CrdtEditor | None = None
     """None: the steps are queries, which change no merging value."""
     listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
     """For scripts: lists the keys from one on, without their values."""
@@ -133,7 +133,7 @@ class Keyspace:
 
     def __init__(
         self,
-        stock: Stock,
+        store_view: StoreView,
         earlier: Mapping[str, Edit],
         token: AccessToken | None,
         *,
@@ -144,20 +144,20 @@ class Keyspace:
         :param divisible: whether to raise ``MustDivide`` for large values.
         """
         self._divisible = divisible
-        self._stock, self._earlier, self._token = stock, earlier, token
-        self.wall_us, self.rng = stock.wall_us, stock.rng
+        self._store_view, self._earlier, self._token = store_view, earlier, token
+        self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self._edits: dict[str, Edit] = {}
         self._drafts: dict[str, Draft] = {}
         """They take the place of the edits of their keys."""
         self.used = Quota()
         """Counts what the commands do with values."""
         self._read_quota = Quota()
-        self._chains: dict[str, Antichain] = {}
+        self._antichains: dict[str, Antichain] = {}
         """Of the keys that were read or written."""
         self.stored_bytes = 0
         """Of their values."""
         self._scripts_s: float | None = None
-        """When the first script began, by ``Stock.scripts_s``."""
+        """When the first script began, by ``StoreView.scripts_s``."""
         self.messages: list[Reply] = []
         """What scripts have published: a channel, its text, and so on."""
 
@@ -173,13 +173,13 @@ class Keyspace:
                 held = Held(draft.close(), draft.state.expires)
                 ts = self._kept_ts(key) if draft.only_renewed else None
                 self._edits[key] = Edit(held, renewed_ts=ts, merged=True)
-                self._stock.unpacked[key] = held.value, draft.state
+                self._store_view.unpacked[key] = held.value, draft.state
                 self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
         return self._edits
 
     def check_first_run(self) -> None:
         """Call this before a change that would count twice at two replicas (R33)."""
-        if self._stock.is_repeat:
+        if self._store_view.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
 
     # Any kind of value.
@@ -217,7 +217,7 @@ class Keyspace:
     def put(self, key: str, value: bytes, expires: int = 0) -> None:
         """Replace the value of a key."""
         self._write(key)
-        if self._stock.editor is not None:
+        if self._store_view.editor is not None:
             # This node will mint the write, and load what it replaces.
             self._load(key)
         if key in self._drafts or merges(value):
@@ -241,7 +241,7 @@ class Keyspace:
         if self._edit(key) is None and not (draft and draft.changed):
             version = self._version(key)
             assert version is not None, "there is no value to renew"
-            if not self._stock.may_renew(version):
+            if not self._store_view.may_renew(version):
                 raise NotServing(
                     "this node reaches no replica that serves, so the value may have "
                     "been deleted; ask another node"
@@ -267,10 +267,10 @@ class Keyspace:
     def mark(self, key: str) -> str:
         """Return a text by which ``has_changed`` knows the stored state of a key."""
         self._read(key)
-        chain = self._chain(key)
-        if visible(chain, wall_us=self.wall_us):
-            return siblings_etag(chain)
-        return _ABSENT + " ".join([etag([version.dot]) for version in chain])
+        siblings = self._siblings(key)
+        if visible(siblings, wall_us=self.wall_us):
+            return siblings_etag(siblings)
+        return _ABSENT + " ".join([etag([version.dot]) for version in siblings])
 
     def has_changed(self, key: str, mark: str) -> bool:
         """Return whether a key was written, or has expired, since it had a mark."""
@@ -281,7 +281,7 @@ class Keyspace:
             # Compaction seals what was there, and then drops it; that is no change.
             return any(
                 etag([version.dot]) not in mark
-                for version in self._chain(key)
+                for version in self._siblings(key)
                 if mark == _ABSENT or not version.is_seal
             )
         return now != mark
@@ -293,8 +293,8 @@ class Keyspace:
     ) -> object:
         """Do what ``Lua.run`` does; the scripts of a step share their time."""
         if self._scripts_s is None:
-            self._scripts_s = self._stock.scripts_s
-        return self._stock.lua.run(script, call, since_s=self._scripts_s)
+            self._scripts_s = self._store_view.scripts_s
+        return self._store_view.lua.run(script, call, since_s=self._scripts_s)
 
     def keys(self, prefix: str) -> list[str]:
         """Return the keys with a value that begin so, in their order."""
@@ -309,7 +309,9 @@ class Keyspace:
             and is_marked(key) == is_marked(prefix)
             and self._exists(key)
         ]
-        for count, (key, chain) in enumerate(self._stock.listed(prefix or FIRST_PLAIN)):
+        for count, (key, siblings) in enumerate(
+            self._store_view.listed(prefix or FIRST_PLAIN)
+        ):
             if not key.startswith(prefix):
                 break
             if count == EXAMINED_MAX:
@@ -317,7 +319,7 @@ class Keyspace:
                     f"the limit for KEYS and SCAN in a script is {EXAMINED_MAX} keys "
                     "that begin as the pattern does; nothing was written"
                 )
-            if key not in edited and visible(chain, wall_us=self.wall_us):
+            if key not in edited and visible(siblings, wall_us=self.wall_us):
                 found.append(key)
         return sorted(found)
 
@@ -352,10 +354,10 @@ class Keyspace:
             raise RedisError(WRONG_TYPE)
         if draft := self._drafts.get(key):
             return draft.state.items
-        held, known = self._held(key), self._stock.unpacked.get(key)
+        held, known = self._held(key), self._store_view.unpacked.get(key)
         assert held is not None
         if known is None or known[0] is not held.value:
-            known = self._stock.unpacked[key] = held.value, content_of(held.value)
+            known = self._store_view.unpacked[key] = held.value, content_of(held.value)
             self.used.visit(len(known[1].items) // _UNPACKED_SHARE)
         return known[1].items
 
@@ -387,17 +389,17 @@ class Keyspace:
         if draft := self._drafts.get(key):
             return draft
         self._write(key)
-        editor, edit = self._stock.editor, self._edit(key)
+        editor, edit = self._store_view.editor, self._edit(key)
         if editor is None:
             raise NotServing("a query cannot change a value")
         # A step that fails leaves nothing behind: the next one decodes the value again.
-        value, state = self._stock.unpacked.pop(key, (b"", None))
+        value, state = self._store_view.unpacked.pop(key, (b"", None))
         if edit is not None and edit.merged and edit.held is not None:
             if value is not edit.held.value or not isinstance(state, State):
                 state = State.of(edit.held.value)
             draft = editor.resume(state, self.wall_us)
         else:
-            draft = editor.begin(self._chain(key), self.wall_us)
+            draft = editor.begin(self._siblings(key), self.wall_us)
             self.used.visit(len(draft.state.items) // _UNPACKED_SHARE)
             if edit is not None:
                 draft.redo(edit.held, renewed=edit.renewed_ts is not None)
@@ -422,7 +424,7 @@ class Keyspace:
         if self._token is not None:
             self._token.check_right(right)
             self._token.check_key(key)
-        if self._stock.holds is not None and not self._stock.holds(key):
+        if self._store_view.holds is not None and not self._store_view.holds(key):
             # Only scripts get here.  Clients know the first words from Redis.
             raise BadRequest(
                 "Script attempted to access a non local key in a cluster node: "
@@ -432,21 +434,21 @@ class Keyspace:
     def _load(self, key: str) -> int:
         """Count the stored bytes of a key; return them the first time, else 0."""
         size = 0
-        if key not in self._chains:
-            self._chains[key] = chain = self._stock.chain(key)
-            for version in chain:
+        if key not in self._antichains:
+            self._antichains[key] = siblings = self._store_view.siblings(key)
+            for version in siblings:
                 size += len(version.value or b"")
             self.stored_bytes += size
             if self._divisible:
-                only_reads = self._stock.editor is None
+                only_reads = self._store_view.editor is None
                 if self.stored_bytes > (
                     QUOTA_BYTES if only_reads else REPLACED_BYTES_MAX
                 ):
                     raise MustDivide
         return size
 
-    def _chain(self, key: str) -> Antichain:
-        return self._chains.get(key) or self._stock.chain(key)
+    def _siblings(self, key: str) -> Antichain:
+        return self._antichains.get(key) or self._store_view.siblings(key)
 
     def _exists(self, key: str) -> bool:
         draft = self._drafts.get(key)
@@ -463,7 +465,7 @@ class Keyspace:
         return None if version is None else version.ts
 
     def _version(self, key: str) -> Version | None:
-        return visible(self._chain(key), wall_us=self.wall_us)
+        return visible(self._siblings(key), wall_us=self.wall_us)
 
     def _held(self, key: str) -> Held | None:
         if edit := self._edit(key):

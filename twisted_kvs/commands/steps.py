@@ -16,7 +16,7 @@ from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Step
 
 from .args import VISITS_MAX, Args
 from .command import RedisCall
-from .keyspace import Edit, Keyspace, MustDivide, Stock
+from .keyspace import Edit, Keyspace, MustDivide, StoreView
 from .replies import RedisError, Reply, pack_reply
 from .table import KEY_COMMANDS, UNNAMED
 
@@ -76,7 +76,7 @@ def plan(
 
 
 def run_steps(
-    steps: Iterable[Step], stock: Stock, goes_on: Callable[[], bool]
+    steps: Iterable[Step], store_view: StoreView, goes_on: Callable[[], bool]
 ) -> tuple[list[bytes], dict[str, Edit]]:
     """
     Run steps in their order, at least the first one.
@@ -93,7 +93,7 @@ def run_steps(
     edits: dict[str, Edit] = {}
     size = 0
     for step in steps:
-        keyspace = Keyspace(stock, edits, step.token, divisible=step.divisible)
+        keyspace = Keyspace(store_view, edits, step.token, divisible=step.divisible)
         outcome: Reply
         try:
             outcome = _run(step, keyspace)

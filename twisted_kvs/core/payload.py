@@ -31,7 +31,7 @@ from .causality import COUNTER_MAX, EMPTY, Actor, VersionVector, join, leq
 from .databases import in_words, is_marked
 from .errors import BadCheckpoint, BadPayload, TooLarge
 from .gc.retired_actors import is_marker
-from .lru_cache import Recent
+from .lru_cache import LruCache
 from .names import is_actor
 from .wire import Counter
 
@@ -125,7 +125,7 @@ class PayloadCodec:
     ) -> None:
         """:param secrets: the first one signs, all verify."""
         self._macs = [MessageMac(key) for key in secrets.token_keys]
-        self._recent: Recent[str, Payload] = Recent(
+        self._recent: LruCache[str, Payload] = LruCache(
             cache_bytes_max, size=lambda token, _: len(token) + _PAYLOAD_BYTES
         )
         self._last: tuple[VersionVector, bytes] = EMPTY, b""

@@ -63,7 +63,7 @@ class Settings:
     """Time limit of a forwarded step that reads more than fits into a usual try."""
     causal_read_s: float = 0.5
     """How long a read waits for writes that its payload names and this node lacks."""
-    recency_wait_s: float = 0.5
+    staleness_wait_s: float = 0.5
     """How long a read asks other members if its client limits the staleness (R25)."""
     busy_wait_s: float = 0.02
     """Delay before retrying a peer that was busy with a delta in parts (R14)."""

@@ -5,7 +5,7 @@ The kinds of stored values.  Only this module tells them apart, by their first b
 text     a JSON string
 JSON     any other JSON text, in UTF-8, as its client has sent it
 binary   NUL, a media type, NUL, and any bytes
-merging  ``MERGING``, and what ``crdt/contents.py`` describes
+merging  ``CRDT``, and what ``crdt/contents.py`` describes
 ======== ==========================================================
 """
 
@@ -32,7 +32,7 @@ MEDIA_TYPE_MAX = 100
 _BINARY = b"\0"
 """Begins a binary value and ends its media type.  JSON text does not contain it."""
 
-MERGING = b"\1"
+CRDT = b"\1"
 EMPTIED = 1
 """The expiry of a merging value that shows nothing, so compaction removes it."""
 
@@ -57,7 +57,7 @@ class Binary(NamedTuple):
 
 def merges(value: bytes | None) -> bool:
     """Return whether a stored value is a merging one (R32)."""
-    return value is not None and value[:1] == MERGING
+    return value is not None and value[:1] == CRDT
 
 
 def pack(binary: Binary) -> bytes:

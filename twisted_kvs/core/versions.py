@@ -108,26 +108,26 @@ def dominates(later: Version, earlier: Version) -> bool:
     return covers(later.past, (earlier.actor, earlier.counter))
 
 
-def insert(chain: Antichain, version: Version) -> Antichain:
+def insert(siblings: Antichain, version: Version) -> Antichain:
     """
     Join one version into an antichain (R4).
 
-    :returns: ``chain`` itself if the version is already there or is dominated; else a
-        new antichain with it and without the versions that it dominates.
+    :returns: ``siblings`` itself if the version is already there or is dominated; else
+        a new antichain with it and without the versions that it dominates.
     """
     dot = version.dot
-    for present in chain:
+    for present in siblings:
         if present.dot == dot or covers(present.past, dot):
-            return chain
-    return (*[x for x in chain if not dominates(version, x)], version)
+            return siblings
+    return (*[x for x in siblings if not dominates(version, x)], version)
 
 
 def maximal(versions: Iterable[Version]) -> Antichain:
     """Join any versions of one key into an antichain."""
-    chain: Antichain = ()
+    siblings: Antichain = ()
     for version in versions:
-        chain = insert(chain, version)
-    return chain
+        siblings = insert(siblings, version)
+    return siblings
 
 
 def rank(version: Version) -> tuple[object, ...]:
@@ -140,36 +140,36 @@ def rank(version: Version) -> tuple[object, ...]:
     return version.ts, name_order(version.origin), version.actor, version.counter
 
 
-def winner(chain: Antichain) -> Version | None:
+def winner(siblings: Antichain) -> Version | None:
     """
     Return the version that wins, the same on all nodes; None if there is none.
 
     Of concurrent renewals of a write, that is the one which lives longest (R31).  If a
     sibling is a merging value, it is their join, which is not stored (R32).
     """
-    if len(chain) < 2:
-        return chain[0] if chain else None
-    return _merged(chain)[0] if has_merging(chain) else _plain_winner(chain)
+    if len(siblings) < 2:
+        return siblings[0] if siblings else None
+    return _merged(siblings)[0] if has_crdt(siblings) else _plain_winner(siblings)
 
 
-def has_merging(chain: Antichain) -> bool:
+def has_crdt(siblings: Antichain) -> bool:
     """Return whether one of these siblings is a merging value."""
-    for version in chain:  # noqa: SIM110  # every write asks; a generator takes longer
+    for version in siblings:  # noqa: SIM110  # every write asks; a generator takes longer
         if merges(version.value):
             return True
     return False
 
 
-def doubted(chain: Antichain) -> list[Dot]:
+def doubted(siblings: Antichain) -> list[Dot]:
     """Return the siblings of which their join may ignore writes (R34)."""
-    return _merged(chain)[1] if len(chain) > 1 and has_merging(chain) else []
+    return _merged(siblings)[1] if len(siblings) > 1 and has_crdt(siblings) else []
 
 
 # Siblings stay until the next write, and a request asks several times.
 @lru_cache(maxsize=16)
-def _merged(chain: Antichain) -> tuple[Version, list[Dot]]:
-    ranked = [version for version in chain if merges(version.value)]
-    if plain := [v for v in chain if not merges(v.value) and not v.is_seal]:
+def _merged(siblings: Antichain) -> tuple[Version, list[Dot]]:
+    ranked = [version for version in siblings if merges(version.value)]
+    if plain := [v for v in siblings if not merges(v.value) and not v.is_seal]:
         ranked.append(_plain_winner(tuple(plain)))
     ranked.sort(key=rank, reverse=True)
     damaged = msgspec.structs.replace(ranked[0], value=DAMAGED, expires=0)
@@ -185,9 +185,9 @@ def _merged(chain: Antichain) -> tuple[Version, list[Dot]]:
     return won, [ranked[at].dot for at in places]
 
 
-def _plain_winner(chain: Antichain) -> Version:
-    won = max(chain, key=rank)
-    return max([one for one in chain if are_twins(one, won)] or [won], key=_life)
+def _plain_winner(siblings: Antichain) -> Version:
+    won = max(siblings, key=rank)
+    return max([one for one in siblings if are_twins(one, won)] or [won], key=_life)
 
 
 def are_twins(one: Version, other: Version) -> bool:
@@ -205,16 +205,16 @@ def shown_among(write: Version, siblings: Sequence[Version]) -> Version:
 
     If it would lose, it ranks just after them: its node has had them, so it is later.
     """
-    chain = (*siblings, write)
-    if has_merging(chain):
+    versions = (*siblings, write)
+    if has_crdt(versions):
         return write  # Its history says what it has seen (R32).
-    won = _plain_winner(chain)
+    won = _plain_winner(versions)
     if won.value == write.value and (won.value is None or won.expires == write.expires):
         return write
     return msgspec.structs.replace(write, ts=min(won.ts + 1, COUNTER_MAX))
 
 
-def visible(chain: Antichain, *, wall_us: int = 0) -> Version | None:
+def visible(siblings: Antichain, *, wall_us: int = 0) -> Version | None:
     """
     Return the version that a read shows, if any.
 
@@ -224,28 +224,28 @@ def visible(chain: Antichain, *, wall_us: int = 0) -> Version | None:
     :param wall_us: the wall clock, microseconds since the epoch; 0: before any value
         has expired.
     """
-    won = chain[0] if len(chain) == 1 else winner(chain)
+    won = siblings[0] if len(siblings) == 1 else winner(siblings)
     return None if won is None or won.is_over(wall_us) else won
 
 
-def has_any_value(chain: Antichain) -> bool:
+def has_any_value(siblings: Antichain) -> bool:
     """Return whether one of these siblings has a value, shown or not."""
-    return not all(version.is_over(0) for version in chain)
+    return not all(version.is_over(0) for version in siblings)
 
 
-def count_siblings(chain: Antichain) -> int:
+def count_siblings(siblings: Antichain) -> int:
     """Return the number of concurrent versions that clients know of."""
-    if len(chain) < 2:
-        return len(chain)
-    return sum(not version.is_seal for version in chain)
+    if len(siblings) < 2:
+        return len(siblings)
+    return sum(not version.is_seal for version in siblings)
 
 
-def siblings_etag(chain: Antichain) -> str:
+def siblings_etag(siblings: Antichain) -> str:
     """Return the ETag of the siblings of a key, which show a value."""
-    if len(chain) == 1 and not chain[0].is_seal:
-        return etag_of_name(f"{chain[0].actor}:{chain[0].counter}")
+    if len(siblings) == 1 and not siblings[0].is_seal:
+        return etag_of_name(f"{siblings[0].actor}:{siblings[0].counter}")
     # Seals do not count, because replicas drop them at different times.
-    return etag([version.dot for version in chain if not version.is_seal])
+    return etag([version.dot for version in siblings if not version.is_seal])
 
 
 def etag(dots: Iterable[Dot]) -> str:

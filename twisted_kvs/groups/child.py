@@ -79,7 +79,7 @@ class _LinkFactory(Factory):
 
 def _connect_links(reactor: Any, links: Links) -> None:
     """Take over the sockets that the launcher has given to this process."""
-    for group, link in links.siblings.items():
+    for group, link in links.by_group.items():
         with socket.socket(fileno=LINK_FD + group) as end:
             end.setblocking(False)
             reactor.adoptStreamConnection(end.fileno(), end.family, _LinkFactory(link))
@@ -129,7 +129,7 @@ def run_child(
     style = replace(layout.configuration.log, form="json")
     observers = [style.filtered(style.observer(sys.stdout))]
     globalLogBeginner.beginLoggingTo(observers, redirectStandardIO=False)
-    links = Links(reactor, layout.share)
+    links = Links(reactor, layout.slot_range)
     group = GroupProcess(links, partial(SharedPort, reactor, layout.http))
     try:
         service = build(layout.configuration, group)

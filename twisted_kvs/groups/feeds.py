@@ -23,7 +23,7 @@ from twisted.internet.defer import (
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import NotServing
-from twisted_kvs.core.messages.requests import NOW, Following
+from twisted_kvs.core.messages.requests import NOW, WatchOptions
 from twisted_kvs.node import Node
 from twisted_kvs.requests.feed.watching import CATCH_UP_S, CHECKPOINT_S, Watch
 from twisted_kvs.web.bodies import CheckpointLine, ResetLine, to_json
@@ -41,7 +41,7 @@ class Opening(NamedTuple):
 
     reader: str
     """A name that the asking process has made."""
-    following: Following
+    watch_options: WatchOptions
     token: str
     ends: bool
 
@@ -76,10 +76,10 @@ class GroupFeeds:
         links.serve(CLOSE, self._close)
 
     async def _open(self, opening: Opening) -> GroupPage | None:
-        reader, following, token, ends = opening
+        reader, watch_options, token, ends = opening
         self._watches[reader] = None
         payload = self._node.payloads.decode(token)
-        watch = await self._node.watch(following, payload, ends=ends)
+        watch = await self._node.watch(watch_options, payload, ends=ends)
         if reader not in self._watches:
             watch.close()
             return None
@@ -110,21 +110,21 @@ class GroupFeeds:
 
 
 class MergedFeed:
-    """The ``Pieces`` of one reader."""
+    """The ``Chunks`` of one reader."""
 
     def __init__(
         self,
         links: Links,
         parts: GroupParts,
-        following: Following,
+        watch_options: WatchOptions,
         *,
         tokens: Sequence[str],
         ends: bool,
     ) -> None:
         """:raises KVSError: as ``GroupParts.cut`` does."""
         self._links, self._parts = links, parts
-        self._following, self._ends = following, ends
-        self._groups = range(links.share.groups)
+        self._watch_options, self._ends = watch_options, ends
+        self._groups = range(links.slot_range.groups)
         self._given = parts.cut(tokens)
         self._reader = ""
         self._pages: DeferredQueue[tuple[int, GroupPage | Failure | None]]
@@ -134,7 +134,7 @@ class MergedFeed:
 
     async def begin(self) -> None:
         """Read the first page of each group; raise a ``KVSError`` if one has none."""
-        since, prefix = self._following.since, self._following.prefix
+        since, prefix = self._watch_options.since, self._watch_options.prefix
         places = dict.fromkeys(self._groups, since)
         if since not in ("", NOW):
             places = self._parts.cut_checkpoint(since, prefix=prefix)
@@ -146,9 +146,9 @@ class MergedFeed:
         self._last, self._ended, self._resets = {}, 0, not any(places.values())
         calls = []
         for group in self._groups:
-            following = replace(self._following, since=places.get(group, ""))
+            watch_options = replace(self._watch_options, since=places.get(group, ""))
             token = self._given.get(group, "")
-            opening = Opening(self._reader, following, token, self._ends)
+            opening = Opening(self._reader, watch_options, token, self._ends)
             calls.append(self._links.call(group, OPEN, opening))
         try:
             pages = await gather(calls)

@@ -72,7 +72,7 @@ class GroupChild(ProcessProtocol):
         """:param on_end: takes the group, and the status or the negative signal."""
         self._layout, self._on_end = layout, on_end
         self._begun: dict[int, bytes] = {}
-        self.group = layout.share.number
+        self.group = layout.slot_range.number
         self.ended: Deferred[None] = Deferred()
 
     def connectionMade(self) -> None:

@@ -38,7 +38,7 @@ from twisted_kvs.service.variables import (
     REDIS_LISTEN,
     Variable,
 )
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 
 from .splitting import directory_of
 
@@ -87,7 +87,7 @@ class GroupLayout(NamedTuple):
 
     configuration: Configuration
     """Name and VIEW are those of the machine."""
-    share: Share
+    slot_range: SlotRange
     http: PortRange
     """Begins with the public port."""
     redis: PortRange | None
@@ -123,18 +123,18 @@ def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
         GroupLayout(
             replace(
                 machine,
-                listen=http.endpoint(share.port_offset),
-                redis_listen=redis and redis.endpoint(share.number),
-                redis_announce=announced and _above(announced, share.number),
-                directory=root and str(directory_of(Path(root), share)),
-                secrets=machine.secrets.labelled(share.label),
+                listen=http.endpoint(slot_range.port_offset),
+                redis_listen=redis and redis.endpoint(slot_range.number),
+                redis_announce=announced and _above(announced, slot_range.number),
+                directory=root and str(directory_of(Path(root), slot_range)),
+                secrets=machine.secrets.labelled(slot_range.label),
                 settings=_divided(machine.settings, groups),
             ),
-            share,
+            slot_range,
             http,
             redis,
         )
-        for share in Share.all_of(groups)
+        for slot_range in SlotRange.all_of(groups)
     ]
 
 
@@ -190,12 +190,12 @@ def _divided(settings: Settings, groups: int) -> Settings:
     return replace(settings, body_bytes_in_flight_max=max(usual // groups, least))
 
 
-def first_view(names: Sequence[Name], share: Share, k: int | None) -> View:
+def first_view(names: Sequence[Name], slot_range: SlotRange, k: int | None) -> View:
     """Return VIEW, turned so that the groups have different replicas if they can."""
     if k is None or k >= len(names):
         return View.start(names)
     entries = View.start(names).entries
-    turn = share.number * k % len(names)
+    turn = slot_range.number * k % len(names)
     # A machine with an empty disk has this view, too.  With smaller numbers it changes
     # no view that a split has copied.
     front = names[turn:] if turn else ()

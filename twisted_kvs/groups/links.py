@@ -31,7 +31,7 @@ from twisted_kvs.core.errors import (
     error_of,
 )
 from twisted_kvs.core.settings import MIB
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 
 LATE_S = 1.0
 """After this time the client of a call may have given up, and written elsewhere."""
@@ -88,7 +88,7 @@ class Link(Protocol):
     _log = Logger()
 
     def __init__(self, clock: IReactorTime, group: int, served: _Served) -> None:
-        self._clock, self._group, self._served = clock, group, served
+        self._clock, self._replica_set, self._served = clock, group, served
         self._numbers = count(1)
         self._waiting: dict[int, _OpenCall] = {}
         self._sweeping: IDelayedCall | None = None
@@ -111,7 +111,7 @@ class Link(Protocol):
 
     def call(self, procedure: Procedure[_A, _R], argument: _A) -> Deferred[_R]:
         if self._absent:
-            absent = f"the process of group {self._group} {self._absent}"
+            absent = f"the process of group {self._replica_set} {self._absent}"
             return fail(NotServing(f"{absent}; ask another node"))
         if self._unsent > UNSENT_BYTES_MAX:
             return fail(self._clogged())
@@ -148,7 +148,9 @@ class Link(Protocol):
         """Do nothing; Twisted calls ``connectionLost`` next."""
 
     def _clogged(self) -> KVSError:
-        return Overloaded(f"overloaded: the process of group {self._group} is behind")
+        return Overloaded(
+            f"overloaded: the process of group {self._replica_set} is behind"
+        )
 
     def dataReceived(self, data: bytes) -> None:
         held, self._absent = self._input, None
@@ -210,7 +212,7 @@ class Link(Protocol):
             n for n, one in self._waiting.items() if self._absent or one.until < now
         ]
         for answered in [self._waiting.pop(number).answered for number in late]:
-            silent = f"the process of group {self._group} did not answer"
+            silent = f"the process of group {self._replica_set} did not answer"
             answered.errback(Unanswered(silent))
         if self._waiting and self._sweeping is None:
             self._sweeping = self._clock.callLater(SWEEP_S, self._sweep)
@@ -219,13 +221,13 @@ class Link(Protocol):
 class Links:
     """The links of one process to all others of its machine."""
 
-    def __init__(self, clock: IReactorTime, share: Share) -> None:
-        self.share = share
+    def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
+        self.slot_range = slot_range
         self._served: _Served = {}
-        self.siblings = {
+        self.by_group = {
             group: Link(clock, group, self._served)
-            for group in range(share.groups)
-            if group != share.number
+            for group in range(slot_range.groups)
+            if group != slot_range.number
         }
         """Connect them when all procedures are served."""
 
@@ -239,22 +241,22 @@ class Links:
         self, group: int, procedure: Procedure[_A, _R], argument: _A
     ) -> Deferred[_R]:
         """Call the process of a group, which may be this one."""
-        if group == self.share.number:
+        if group == self.slot_range.number:
             return maybeDeferred(self._served[procedure.name][1], argument)
-        return self.siblings[group].call(procedure, argument)
+        return self.by_group[group].call(procedure, argument)
 
     def notify(self, group: int, procedure: Procedure[_A, None], argument: _A) -> None:
         """Call without a result; this is never refused, and never too late."""
-        if group == self.share.number:
+        if group == self.slot_range.number:
             self._served[procedure.name][1](argument)
         else:
-            self.siblings[group].send(0, procedure.name, argument)
+            self.by_group[group].send(0, procedure.name, argument)
 
     def call_all(
         self, procedure: Procedure[_A, _R], argument: _A
     ) -> Deferred[list[_R]]:
         """Call all processes; return their results in the order of the groups."""
-        groups = range(self.share.groups)
+        groups = range(self.slot_range.groups)
         return gather([self.call(group, procedure, argument) for group in groups])
 
 

@@ -25,7 +25,7 @@ from twisted_kvs.core.messages.results import Entry, Listed, Rejected
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
 from twisted_kvs.node import Node
-from twisted_kvs.slots import Share, slot_of_key
+from twisted_kvs.slots import SlotRange, slot_of_key
 from twisted_kvs.web.load_target import BatchResult, NodeTarget
 
 from .links import Links, Procedure, gather
@@ -64,7 +64,7 @@ def serve_lists(links: Links, node: Node) -> None:
         return replace(found, payload=EMPTY_PAYLOAD), node.tokens.encode(found.payload)
 
     async def load(batch: LoadedBatch) -> tuple[BatchResult, str, bool]:
-        assert all(links.share.has(write.key) for write in batch.writes)
+        assert all(links.slot_range.has(write.key) for write in batch.writes)
         target = NodeTarget(node, node.payloads.decode(batch.token))
         written = await target.change(batch.writes, batch.hidden, batch.name)
         return written, target.token(), target.stale
@@ -100,12 +100,12 @@ class AllGroups:
 
     async def look(self, options: RequestOptions) -> Listed:
         """Return a page of keys, without a payload."""
-        wanted, share = options.selection, self._links.share
-        asked = dict.fromkeys(range(share.groups), options)
+        wanted, slot_range = options.selection, self._links.slot_range
+        asked = dict.fromkeys(range(slot_range.groups), options)
         if wanted.keys:
             asked = {
                 group: replace(options, selection=replace(wanted, keys=keys))
-                for group, keys in _by_group(share, wanted.keys, str).items()
+                for group, keys in _by_group(slot_range, wanted.keys, str).items()
             }
         sent = {group: self._tokens.get(group, "") for group in asked}
         calls = [self._links.call(n, LOOK, (sent[n], asked[n])) for n in asked]
@@ -117,7 +117,9 @@ class AllGroups:
         return page
 
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
-        return _by_group(self._links.share, writes, lambda write: write.key).values()
+        return _by_group(
+            self._links.slot_range, writes, lambda write: write.key
+        ).values()
 
     async def change(
         self,
@@ -127,7 +129,7 @@ class AllGroups:
     ) -> BatchResult:
         if self._client_left():
             raise Overloaded("the client no longer waits")
-        group = self._links.share.owner(slot_of_key(writes[0].key))
+        group = self._links.slot_range.owner(slot_of_key(writes[0].key))
         batch = LoadedBatch(self._tokens.get(group, ""), writes, dict(hidden), name)
         written, token, stale = await self._links.call(group, LOAD, batch)
         self._advance(group, batch.token, token)
@@ -136,11 +138,11 @@ class AllGroups:
 
 
 def _by_group(
-    share: Share, items: Iterable[_T], key_of: Callable[[_T], str]
+    slot_range: SlotRange, items: Iterable[_T], key_of: Callable[[_T], str]
 ) -> dict[int, tuple[_T, ...]]:
     found = defaultdict(list)
     for item in items:
-        found[share.owner(slot_of_key(key_of(item)))].append(item)
+        found[slot_range.owner(slot_of_key(key_of(item)))].append(item)
     return {group: tuple(some) for group, some in found.items()}
 
 

@@ -57,7 +57,7 @@ def machine_operations(links: Links) -> OfMachine:
 def _one_or_all(
     links: Links, of_all: _Operation, request: HttpRequest
 ) -> Deferred[Answer]:
-    group = parse_group(request.query, range(links.share.groups))
+    group = parse_group(request.query, range(links.slot_range.groups))
     return of_all(request) if group is None else relay(links, group, request)
 
 
@@ -66,7 +66,7 @@ def _ask_all(links: Links, merge: _Merge, request: HttpRequest) -> Deferred[Answ
         failed = [one for one in answers if one.status != _OK]
         return failed[0] if failed else merge(answers)
 
-    asked = [relay(links, group, request) for group in range(links.share.groups)]
+    asked = [relay(links, group, request) for group in range(links.slot_range.groups)]
     return gather(asked).addCallback(answer)
 
 
@@ -85,9 +85,9 @@ def _report(
 
     def answer(answers: list[Answer]) -> Answer:
         is_known = any(one.status == _OK for one in answers)
-        return merge(answers) if is_known else answers[links.share.number]
+        return merge(answers) if is_known else answers[links.slot_range.number]
 
-    groups = range(links.share.groups)
+    groups = range(links.slot_range.groups)
     asked = [relay(links, n, request, procedure).addErrback(silent) for n in groups]
     return gather(asked).addCallback(answer)
 

@@ -23,7 +23,7 @@ from twisted_kvs.core.payload import (
     checkpoint_prefix,
     join_payloads,
 )
-from twisted_kvs.slots import COUNTS, Share
+from twisted_kvs.slots import COUNTS, SlotRange
 
 PAYLOAD, CHECKPOINT = "v", "c"
 """The letters with which tokens begin."""
@@ -33,13 +33,20 @@ _LABELS = {str(label): label for label in range(2, 2 * COUNTS[-1])}
 class GroupParts:
     """Takes tokens apart and puts them together, for the process of one group."""
 
-    def __init__(self, share: Share, secrets: Secrets, own: PayloadCodec) -> None:
+    def __init__(
+        self, slot_range: SlotRange, secrets: Secrets, own: PayloadCodec
+    ) -> None:
         """:param own: the codec of this group."""
-        self._share, self._own = share, own
-        self._label, self._around_own = f".{share.label}", _pattern(share).fullmatch
+        self._slot_range, self._own = slot_range, own
+        self._label, self._around_own = (
+            f".{slot_range.label}",
+            _pattern(slot_range).fullmatch,
+        )
         self._codec: Callable[[int], PayloadCodec] = lru_cache(2 * COUNTS[-1])(
             lambda label: (
-                own if label == share.label else PayloadCodec(secrets.labelled(label))
+                own
+                if label == slot_range.label
+                else PayloadCodec(secrets.labelled(label))
             )
         )
 
@@ -49,7 +56,7 @@ class GroupParts:
 
         :raises KVSError: if one is invalid, or of a machine with more groups.
         """
-        groups = self._share.groups
+        groups = self._slot_range.groups
         found: dict[int, list[tuple[int, str]]] = {}
         # The payloads of a client's parallel calls have most of their parts in common.
         distinct = {one: None for token in tokens for one in _labelled(token, PAYLOAD)}
@@ -71,12 +78,12 @@ class GroupParts:
         for label, part in _labelled(token, CHECKPOINT):
             checkpoint = self._codec(label).decode_checkpoint(part, prefix=prefix)
             for group in self._cut_from(label):
-                codec = self._codec(self._share.groups + group)
+                codec = self._codec(self._slot_range.groups + group)
                 parts[group] = codec.encode_checkpoint(checkpoint)
         return parts
 
     def _cut_from(self, label: int) -> range:
-        groups = self._share.groups
+        groups = self._slot_range.groups
         if label >= 2 * groups:
             raise NotServing(
                 f"the causal_payload or checkpoint is of a machine with "
@@ -92,7 +99,7 @@ class GroupParts:
 
         :raises KVSError: as ``cut`` does.
         """
-        if self._share.groups == 1:
+        if self._slot_range.groups == 1:
             whole = self.glue(self.cut(tokens))
             return self._own.decode(whole), lambda token: token or whole
         # Most requests have one token as ``glue`` has made it.  If its own part is of
@@ -111,7 +118,7 @@ class GroupParts:
 
     def glue(self, parts: Mapping[int, str], letter: str = PAYLOAD) -> str:
         """Return one token for those of the groups; empty if all of them are."""
-        groups = self._share.groups
+        groups = self._slot_range.groups
         if groups == 1:
             return parts.get(0, "")
         # The slice keeps the dot after "v1".
@@ -121,12 +128,15 @@ class GroupParts:
         return f"{letter}2{''.join(words)}" if words else ""
 
 
-def _pattern(share: Share) -> re.Pattern[str]:
+def _pattern(slot_range: SlotRange) -> re.Pattern[str]:
     """Match a payload or none: the parts before that of a group, it, those after."""
     rest = r"\.[A-Za-z0-9_-]*+\.[A-Za-z0-9_-]{16}"
-    each = [rf"(?:\.{one.label}{rest})?" for one in Share.all_of(share.groups)]
-    before, after = "".join(each[: share.number]), "".join(each[share.number + 1 :])
-    own = rf"(?:\.{share.label}({rest}))?"
+    each = [rf"(?:\.{one.label}{rest})?" for one in SlotRange.all_of(slot_range.groups)]
+    before, after = (
+        "".join(each[: slot_range.number]),
+        "".join(each[slot_range.number + 1 :]),
+    )
+    own = rf"(?:\.{slot_range.label}({rest}))?"
     return re.compile(rf"(?:{PAYLOAD}2(?=\.)|\Z)({before}){own}({after})")
 
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.messages.requests import Following
+from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.node import Node
 from twisted_kvs.slots import slot_of_key
 from twisted_kvs.web.api import Answer, Stream
@@ -23,14 +23,14 @@ from .lists import AllGroups, serve_lists
 from .machine_api import machine_operations
 from .parts import GroupParts
 from .relay import LONG_HTTP, relay, serve_relayed
-from .router import Front
+from .router import GroupRouter
 
 GROUPS_HEADER = "KVS-Groups"
 """Of every answer: number of groups, name of the machine, group of an own port."""
 
 
-class LinkedSiblings(NamedTuple):
-    """The ``Siblings`` of a process."""
+class LinkedGroups(NamedTuple):
+    """The ``OtherGroups`` of a process."""
 
     links: Links
     parts: GroupParts
@@ -45,9 +45,9 @@ class LinkedSiblings(NamedTuple):
                 f"{one} and {other} have different slots; with groups, keys that are "
                 "written together need the same tag, as {user1} in {user1}:name"
             )
-        share = self.links.share
-        owner = share.owner(min(slots, default=share.slots[0]))
-        if owner == share.number:
+        slot_range = self.links.slot_range
+        owner = slot_range.owner(min(slots, default=slot_range.slots[0]))
+        if owner == slot_range.number:
             return None
         return relay(self.links, owner, request, LONG_HTTP)
 
@@ -57,9 +57,11 @@ class LinkedSiblings(NamedTuple):
         return AllGroups(self.links, self.parts, tokens, client_left)
 
     async def watch(
-        self, following: Following, tokens: Sequence[str], *, ends: bool
+        self, watch_options: WatchOptions, tokens: Sequence[str], *, ends: bool
     ) -> Stream:
-        feed = MergedFeed(self.links, self.parts, following, tokens=tokens, ends=ends)
+        feed = MergedFeed(
+            self.links, self.parts, watch_options, tokens=tokens, ends=ends
+        )
         await feed.begin()
         return Stream(feed, LINES)
 
@@ -68,12 +70,12 @@ def make_ports(node: Node, site: Site, links: Links) -> tuple[Site, Site]:
     """
     Return the sites for the port of the group and for the public port.
 
-    :param site: has the routes of this group, with ``LinkedSiblings``.
+    :param site: has the routes of this group, with ``LinkedGroups``.
     """
     serve_relayed(links, site)
     serve_lists(links, node)
     GroupFeeds(links, node)
-    front = Front(links, site.match, machine_operations(links))
-    line = f"{GROUPS_HEADER}: {links.share.groups}; {node.me}"
-    own = site.beside(front.match_own, f"{line}; {links.share.number}\r\n")
-    return own, site.beside(front.match_public, f"{line}\r\n")
+    router = GroupRouter(links, site.match, machine_operations(links))
+    line = f"{GROUPS_HEADER}: {links.slot_range.groups}; {node.me}"
+    own = site.beside(router.match_own, f"{line}; {links.slot_range.number}\r\n")
+    return own, site.beside(router.match_public, f"{line}\r\n")

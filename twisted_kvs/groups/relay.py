@@ -66,7 +66,7 @@ def serve_relayed(links: Links, site: Connections) -> None:
             if route.right is not Right.NONE:
                 state.turn.check()
                 state.clients.check(len(body))
-                request.lane = state.clients
+                request.budget = state.clients
         except KVSError as error:
             return refusal(request, error)
         reply = respond(request)

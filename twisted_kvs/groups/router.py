@@ -25,20 +25,26 @@ OfMachine: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]
 """Operations by path."""
 
 
-class Front:
+class GroupRouter:
     """Finds the process that answers a request."""
 
     def __init__(self, links: Links, match: Match, of_machine: OfMachine) -> None:
         """:param match: finds the routes of this group."""
-        self._share, self._match, self._of_machine = links.share, match, of_machine
-        self._relays = [partial(relay, links, n) for n in range(links.share.groups)]
+        self._slot_range, self._match, self._of_machine = (
+            links.slot_range,
+            match,
+            of_machine,
+        )
+        self._relays = [
+            partial(relay, links, n) for n in range(links.slot_range.groups)
+        ]
 
     def match_own(self, request: HttpRequest) -> Route:
         """Return the route of a request at the port of the group."""
         route, key = self._match(request), request.key
         if key and key not in RESERVED:
-            owner = self._share.owner(slot_of_key(key))
-            if owner != self._share.number:
+            owner = self._slot_range.owner(slot_of_key(key))
+            if owner != self._slot_range.number:
                 return Route(self._relays[owner], *route[1:])
         return route
 

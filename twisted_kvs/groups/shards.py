@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import TooLarge, Unanswered
-from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.node import Node
 from twisted_kvs.resp.master import PROBE_KEPT_S, QUESTION_S, Address, Master
@@ -47,10 +47,10 @@ class LinkedShards(Shards):
         self, links: Links, node: Node, master: Master, session: RedisSession
     ) -> None:
         super().__init__(node, master, session)
-        self._links, self.share = links, links.share
-        self._skipped_until = dict.fromkeys(links.siblings, 0.0)
+        self._links, self.slot_range = links, links.slot_range
+        self._skipped_until = dict.fromkeys(links.by_group, 0.0)
         """No client waits for a sibling until then, or until it answers."""
-        self._described: Recent[Address, tuple[float, list[Shard]]] = Recent(
+        self._described: LruCache[Address, tuple[float, list[Shard]]] = LruCache(
             ADDRESSES_MAX, size=lambda *_: 1
         )
         publish = super().publish
@@ -60,7 +60,7 @@ class LinkedShards(Shards):
 
     async def describe(self, reached: Address) -> list[Shard]:
         """Return the shards; like a probe, they count for ``PROBE_KEPT_S``."""
-        now, number = self._node.runtime.now, self.share.number
+        now, number = self._node.runtime.now, self.slot_range.number
         until, shards = self._described.get(reached) or (0.0, [])
         if now() < until:
             return shards
@@ -70,7 +70,7 @@ class LinkedShards(Shards):
         own = await self._master.shard(reached)
         shards = [
             told or self._guess(own, group)
-            for group, told in zip(self._links.siblings, await asked, strict=True)
+            for group, told in zip(self._links.by_group, await asked, strict=True)
         ]
         shards.insert(number, own)
         self._described.put(reached, (now() + PROBE_KEPT_S, shards))
@@ -86,7 +86,7 @@ class LinkedShards(Shards):
         Every machine has a process of that group, and each of these takes its commands.
         """
         others = [name for name in own if name != self._node.me]
-        distance = group - self.share.number
+        distance = group - self.slot_range.number
         return {name: _above(own[name], distance) for name in others or own}
 
     def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
@@ -125,7 +125,7 @@ class LinkedShards(Shards):
         return gather(
             [
                 self._wait(n, self._links.call(n, procedure, argument(n)), wait_s)
-                for n in self._links.siblings
+                for n in self._links.by_group
             ]
         )
 

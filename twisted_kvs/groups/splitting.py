@@ -34,7 +34,7 @@ from twisted_kvs.core.errors import BadConfiguration, DiskFull, StoreRefused
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.service.open_cluster import FORMAT_WITHOUT_TOKENS, OPEN_FILE, remember
 from twisted_kvs.service.variables import GROUPS
-from twisted_kvs.slots import COUNTS, WHOLE, Share, slot_of_key
+from twisted_kvs.slots import COUNTS, WHOLE, SlotRange, slot_of_key
 from twisted_kvs.storage.directory import (
     DATABASE_FILE,
     IDENTITY_FILE,
@@ -57,11 +57,11 @@ GROUP_BYTES = MIB
 PROGRESS_S = 5.0
 
 
-def directory_of(root: Path, share: Share) -> Path:
+def directory_of(root: Path, slot_range: SlotRange) -> Path:
     """Return the data directory of a group, given that of its machine."""
-    if share.groups == 1:
+    if slot_range.groups == 1:
         return root
-    return _finished(root, share.groups) / str(share.number)
+    return _finished(root, slot_range.groups) / str(slot_range.number)
 
 
 def check(root: Path, groups: int, *, name: Name, secrets: Secrets) -> None:
@@ -136,10 +136,12 @@ class _Original(NamedTuple):
     versions: int
 
     @classmethod
-    def checked(cls, share: Share, database: Path, identity: Identity) -> _Original:
+    def checked(
+        cls, slot_range: SlotRange, database: Path, identity: Identity
+    ) -> _Original:
         """:raises StoreRefused: if a node would not start with it."""
         format_, record = look_over(database, identity.store)
-        return cls(share.label, database, format_, record.visible if record else 0)
+        return cls(slot_range.label, database, format_, record.visible if record else 0)
 
     @property
     def room_bytes(self) -> int:
@@ -206,16 +208,16 @@ class _Machine:
                 f"groups, expected at least {found}: groups cannot be joined"
             )
 
-    def _store(self, place: Path, share: Share) -> StoreDirectory:
-        fingerprints = self._secrets.labelled(share.label).fingerprints
+    def _store(self, place: Path, slot_range: SlotRange) -> StoreDirectory:
+        fingerprints = self._secrets.labelled(slot_range.label).fingerprints
         return StoreDirectory(place, name=self._name, fingerprints=fingerprints)
 
-    def _inspect(self, store: StoreDirectory, share: Share) -> Identity | None:
+    def _inspect(self, store: StoreDirectory, slot_range: SlotRange) -> Identity | None:
         """Return the identity of a store; that of another group has another secret."""
         try:
             return store.inspect()
         except StoreRefused:
-            for other in [one for count in COUNTS for one in Share.all_of(count)]:
+            for other in [one for count in COUNTS for one in SlotRange.all_of(count)]:
                 with suppress(StoreRefused):
                     self._store(store.path, other).inspect()
                     break
@@ -223,33 +225,33 @@ class _Machine:
                 raise
         raise StoreRefused(
             f"{store.path}: has the data of group {other.number} of {other.groups}, "
-            f"expected group {share.number} of {share.groups}"
+            f"expected group {slot_range.number} of {slot_range.groups}"
         )
 
     def _lock_stores(
         self, identity: Identity, locks: ExitStack
-    ) -> list[tuple[Share, Path, Identity]]:
+    ) -> list[tuple[SlotRange, Path, Identity]]:
         """Return each group that there is now, with its database and its identity."""
         if identity.parts == 1:
             return [(WHOLE, self._own.database, identity)]
         stores = []
-        for share in Share.all_of(identity.parts):
-            place = directory_of(self._root, share)
+        for slot_range in SlotRange.all_of(identity.parts):
+            place = directory_of(self._root, slot_range)
             # An incomplete copy of the directory must not pass for a whole one.
             if not place.exists():
                 raise StoreRefused(
                     f"{place}: missing; restore it, or create it as an empty directory "
                     "so that this group gets its data from the other replicas"
                 )
-            store = self._store(place, share)
-            if self._inspect(store, share) is None:
+            store = self._store(place, slot_range)
+            if self._inspect(store, slot_range) is None:
                 self._log.warn(
                     "{place} is empty: group {group} of this machine has no data "
                     "until it gets it from the other replicas",
                     place=place,
-                    group=share.number,
+                    group=slot_range.number,
                 )
-            stores.append((share, store.database, store.acquire()))
+            stores.append((slot_range, store.database, store.acquire()))
             locks.callback(store.release)
         return stores
 
@@ -285,11 +287,13 @@ class _Machine:
         if original.format == FORMAT_WITHOUT_TOKENS:
             # Only its format says that it was open, and the copying upgrades it.
             remember(str(directory), True)
-        shares = [x for x in Share.all_of(self._groups) if original.label in x.lineage]
+        shares = [
+            x for x in SlotRange.all_of(self._groups) if original.label in x.lineage
+        ]
         copies = []
-        for share in shares:
-            place = _unfinished(self._root, self._groups) / str(share.number)
-            store = self._store(place, share)
+        for slot_range in shares:
+            place = _unfinished(self._root, self._groups) / str(slot_range.number)
+            store = self._store(place, slot_range)
             # This makes an empty store, and syncs it and its directories.
             store.acquire()
             store.release()

@@ -22,7 +22,7 @@ from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.metrics import RequestMetrics
 
-from .connection_limit import Seated, Seats
+from .connection_limit import ConnectionLimit, CountedConnection
 
 PEER_REQUESTS_MAX = 1024
 """Requests of peers in flight; a fixed limit of the protocol, far above any need."""
@@ -102,7 +102,7 @@ class Turn:
         self._began = None
 
 
-class Lane:
+class RequestBudget:
     """Limits for the requests in flight, either of clients or of peers."""
 
     def __init__(
@@ -143,27 +143,31 @@ class PortState:
         self.heads = Limited(HEAD_BYTES_MAX, "bytes for incomplete request headers")
         self.answers = Limited(ANSWER_BYTES_MAX, "bytes for unread answers")
         bytes_max = settings.body_bytes_in_flight_max
-        self.clients = Lane(settings.requests_in_flight_max, bytes_max)
-        self.peers = Lane(PEER_REQUESTS_MAX, bytes_max)
-        self.loads = Lane(LOADS_MAX, sys.maxsize, "bulk loads at once")
+        self.clients = RequestBudget(settings.requests_in_flight_max, bytes_max)
+        self.peers = RequestBudget(PEER_REQUESTS_MAX, bytes_max)
+        self.loads = RequestBudget(LOADS_MAX, sys.maxsize, "bulk loads at once")
         self.streams = Limited(settings.streams_max, "streams at once")
-        self.seats = Seats(settings.connections_max)
+        self.connection_limit = ConnectionLimit(settings.connections_max)
         self.requests = RequestMetrics()
         self.draining = False
         """Whether the node reports that it is not ready, because it will stop."""
 
-    def admit(self, connection: Seated, lane: Lane, body_bytes: int) -> None:
+    def admit(
+        self, connection: CountedConnection, budget: RequestBudget, body_bytes: int
+    ) -> None:
         """Check whether a request of a client may begin, or raise ``Overloaded``."""
         self.turn.check()
-        self.check_room(connection, lane, body_bytes)
+        self.check_room(connection, budget, body_bytes)
 
-    def check_room(self, connection: Seated, lane: Lane, body_bytes: int) -> None:
+    def check_room(
+        self, connection: CountedConnection, budget: RequestBudget, body_bytes: int
+    ) -> None:
         """Do what ``admit`` does, for a request that may be answered late."""
-        if self.seats.surplus:
-            self.seats.check(connection)
+        if self.connection_limit.surplus:
+            self.connection_limit.check(connection)
         if self.answers.used:
             self.answers.check(1)
-        lane.check(body_bytes)
+        budget.check(body_bytes)
 
     def drain(self) -> None:
         """

@@ -36,7 +36,7 @@ class Activity(enum.Enum):
     """Input is dropped; the last answers are being sent."""
 
 
-class Seated(Protocol):
+class CountedConnection(Protocol):
     """A connection, as the port sees it."""
 
     def check(self, now: float) -> None:
@@ -61,17 +61,17 @@ class Seated(Protocol):
         """Close now, without an answer."""
 
 
-class Seats:
+class ConnectionLimit:
     """The open connections of a port; clients and peers are counted separately."""
 
     def __init__(self, connections_max: int) -> None:
         self._connections_max = connections_max
-        self._clients: dict[Seated, None] = {}
-        self._peers: dict[Seated, None] = {}
-        self.surplus: dict[Seated, None] = {}
+        self._clients: dict[CountedConnection, None] = {}
+        self._peers: dict[CountedConnection, None] = {}
+        self.surplus: dict[CountedConnection, None] = {}
         """Connections above the limit, the oldest first."""
         # The one that has been idle longest comes first.
-        self._idle: dict[Seated, None] = {}
+        self._idle: dict[CountedConnection, None] = {}
 
     @property
     def taken(self) -> int:
@@ -86,7 +86,7 @@ class Seats:
     def peers(self) -> int:
         return len(self._peers)
 
-    def arrive(self, connection: Seated) -> None:
+    def arrive(self, connection: CountedConnection) -> None:
         """Add a new connection; above the limit this may close another one."""
         if len(self._clients) < self._connections_max:
             self._clients[connection] = None
@@ -103,23 +103,23 @@ class Seats:
             oldest.turn_away()
         self.surplus[connection] = None
 
-    def leave(self, connection: Seated) -> None:
+    def leave(self, connection: CountedConnection) -> None:
         for among in (self._clients, self._peers, self.surplus, self._idle):
             among.pop(connection, None)
 
-    def idles(self, connection: Seated, idle: bool) -> None:
+    def idles(self, connection: CountedConnection, idle: bool) -> None:
         self._idle.pop(connection, None)
         if idle:
             self._idle[connection] = None
 
-    def seat_peer(self, connection: Seated) -> None:
+    def count_as_peer(self, connection: CountedConnection) -> None:
         """Note that a connection is a peer's, after a verified message."""
         if connection not in self._peers:
             self._clients.pop(connection, None)
             self.surplus.pop(connection, None)
             self._peers[connection] = None
 
-    def check(self, connection: Seated) -> None:
+    def check(self, connection: CountedConnection) -> None:
         """Raise ``Overloaded`` if a client's connection is surplus."""
         if connection in self.surplus:
             raise Overloaded(

@@ -2,7 +2,7 @@
 The open connections of a port: time limits, answers and shutdown.
 
 A factory that listens with any protocol can inherit from ``Port``.  Its connections are
-``Seated``, and report to it when they are made and lost.
+``CountedConnection``, and report to it when they are made and lost.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from .admission import PortState
-from .connection_limit import Seated
+from .connection_limit import CountedConnection
 
 SWEEP_S = 1.0
 """How often connections are checked for being too slow."""
@@ -27,8 +27,8 @@ class Port:
         self.closing = False
         """Whether each connection closes after its next answer."""
         self._swept = reactor.seconds()
-        self._open: dict[Seated, None] = {}
-        self._sending: list[Seated] = []
+        self._open: dict[CountedConnection, None] = {}
+        self._sending: list[CountedConnection] = []
         self._sweep_call: IDelayedCall | None = None
         self._closed: list[Deferred[None]] = []
 
@@ -36,18 +36,18 @@ class Port:
     def connections(self) -> int:
         return len(self._open)
 
-    def made(self, connection: Seated) -> None:
+    def made(self, connection: CountedConnection) -> None:
         self.notice_pause()
         self._open[connection] = None
-        self.state.seats.arrive(connection)
+        self.state.connection_limit.arrive(connection)
         if self._sweep_call is None:
             self.sweep()
         if self.closing:
             connection.close()
 
-    def lost(self, connection: Seated) -> None:
+    def lost(self, connection: CountedConnection) -> None:
         del self._open[connection]
-        self.state.seats.leave(connection)
+        self.state.connection_limit.leave(connection)
         if self._open:
             return
         if self._sweep_call is not None:
@@ -79,7 +79,7 @@ class Port:
             connection.check(self.reactor.seconds())
         self._swept = self.reactor.seconds()
 
-    def send_soon(self, connection: Seated) -> None:
+    def send_soon(self, connection: CountedConnection) -> None:
         """Send a connection's answers at the end of this turn of the reactor."""
         if not self._sending:
             self.reactor.callLater(0, self._send)

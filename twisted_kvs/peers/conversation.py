@@ -42,7 +42,7 @@ from .certificates import Certificates
 from .connections import Lost, PeerConnection, PeerConnections, PeerPool, Upload
 from .deadlines import Alarm, Deadlines
 from .envelope import PEER_HEADER, Envelope, Signer, peer_path
-from .gate import Complaints
+from .gate import PeerWarnings
 from .tls import OneProtocol, TlsFailed, connect_secured
 
 _HEAD = b"POST %b HTTP/1.1\r\nHost: %b\r\nKVS-Peer: %b\r\n"
@@ -72,7 +72,7 @@ class Wiring:
     traffic: Traffic
     certificates: Certificates | None
     """None: connections are in plain text."""
-    complaints: Complaints
+    complaints: PeerWarnings
     port_offset: int
     """How far above the port in its name a peer listens."""
 

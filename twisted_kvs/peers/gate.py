@@ -24,7 +24,7 @@ _COMPLAINTS_MAX = 1024
 _REJECTED = "rejected a peer message from {peer}: {reason} ({code})"
 
 
-class Complaints:
+class PeerWarnings:
     """
     Rate-limited warnings: one per peer and kind of error in ten seconds.
 
@@ -76,7 +76,7 @@ class PeerGate:
         self.codec = codec
         self.me = signer.me
         self._signer = signer
-        self.complaints = Complaints(clock)
+        self.complaints = PeerWarnings(clock)
         self.traffic = Traffic()
         """Bytes of requests received and answers sent."""
 

@@ -37,7 +37,7 @@ from .connections import PeerAgent, PeerConnections, PeerPool
 from .conversation import Conversation, Question, Wiring
 from .deadlines import Alarm
 from .envelope import NONCE_BYTES, Signer
-from .gate import Complaints
+from .gate import PeerWarnings
 
 CONNECTIONS_KEPT_MAX = 16
 """Idle connections per peer; while there are more requests, more are open."""
@@ -113,7 +113,7 @@ class TreqTransport:
             connections=self._connections,
             traffic=self.traffic,
             certificates=certificates,
-            complaints=Complaints(reactor),
+            complaints=PeerWarnings(reactor),
             port_offset=port_offset,
         )
         self._peers: dict[Name, _Peer] = {}

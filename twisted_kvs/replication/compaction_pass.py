@@ -21,7 +21,7 @@ from twisted_kvs.core.causality import VersionVector, leq
 from twisted_kvs.core.replica.state import Pasts
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
-from .replica_set import Group
+from .replica_set import ReplicaSet
 
 VISITS_PER_WRITE = 4
 """A value that expires is read up to three times until it is gone."""
@@ -34,7 +34,7 @@ SLICE_S_MAX = 0.5
 """More does not count for the duration of a pass: the machine was suspended."""
 
 
-class Goal(NamedTuple):
+class CompactionGoal(NamedTuple):
     """What a pass goes by."""
 
     stable: VersionVector
@@ -49,12 +49,12 @@ class Interrupted(Exception):
     """The pass cannot go on."""
 
 
-class Passes:
+class CompactionPasses:
     """Runs the passes of one node, one at a time."""
 
-    def __init__(self, runtime: Runtime, group: Group) -> None:
+    def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
         self._runtime = runtime
-        self._group = group
+        self._replica_set = replica_set
         self._versions = runtime.settings.compact_versions
         """How many versions the next slice reads at most."""
         self._resting: Deferred[None] | None = None
@@ -67,7 +67,7 @@ class Passes:
         self.took_s = 0.0
         """The duration of the last pass."""
         self.stopped = False
-        self.done: Goal | None = None
+        self.done: CompactionGoal | None = None
         """Of the last complete pass."""
         self.examined = 0
         self.compacted = 0
@@ -77,9 +77,9 @@ class Passes:
     @property
     def able(self) -> bool:
         """Whether compaction may run: no stage is being folded, the disk has room."""
-        committer = self._group.committer
+        committer = self._replica_set.committer
         return (
-            self._group.replica.compactable
+            self._replica_set.replica.compactable
             and not committer.result.unfolded
             and not committer.full
             and not self.stopped
@@ -87,7 +87,7 @@ class Passes:
 
     async def run(
         self,
-        goal: Goal,
+        goal: CompactionGoal,
         *,
         passed_us: int,
         kept_from_us: int,
@@ -102,7 +102,7 @@ class Passes:
         :raises Interrupted: if they do not, or compaction is not ``able`` any more.
         :raises DiskFull: if one of its commits fails.
         """
-        replica, self._valid = self._group.replica, valid
+        replica, self._valid = self._replica_set.replica, valid
         self._writes, self._visits = self._count_writes(), 0
         self._turn_ends = self._slice_began = self._counted_at = self._runtime.now()
         self.took_s = 0.0
@@ -125,14 +125,14 @@ class Passes:
             commit = compacted.commit if compacted.changed else commit
             if not self._hurries(len(keys)):
                 await self._rest(commit)
-        await self._group.committer.durable(commit, with_others=True)
+        await self._replica_set.committer.durable(commit, with_others=True)
         self.done = goal
 
     async def _forget_pasts(self, stable: VersionVector) -> None:
         """Forget the pasts of small plain values, a range of dots at a time (R11)."""
-        replica, after = self._group.replica, START
+        replica, after = self._replica_set.replica, START
         covered: list[Pasts] = []
-        while found := self._group.storage.pasts(
+        while found := self._replica_set.storage.pasts(
             stable, after, versions_max=RANGE_SHARE * self._versions
         ):
             pasts, after = found
@@ -143,14 +143,16 @@ class Passes:
                 await self._forget(covered)
         await self._forget(covered)
         # Else the next slices would find these versions again.
-        await self._group.committer.durable(replica.last_commit, with_others=True)
+        await self._replica_set.committer.durable(replica.last_commit, with_others=True)
         self._go_on()
 
     async def _forget(self, covered: list[Pasts]) -> None:
         """Wait until the floor is durable, pause, and forget the ranges below it."""
-        replica = self._group.replica
+        replica = self._replica_set.replica
         if covered:
-            await self._group.committer.durable(replica.last_commit, with_others=True)
+            await self._replica_set.committer.durable(
+                replica.last_commit, with_others=True
+            )
         await self._rest(0)
         for pasts in covered:
             replica.forget_pasts(pasts)
@@ -158,13 +160,15 @@ class Passes:
             self.compacted += pasts.count
         covered.clear()
 
-    def _slices(self, goal: Goal, before: Goal | None) -> Iterator[list[str]]:
+    def _slices(
+        self, goal: CompactionGoal, before: CompactionGoal | None
+    ) -> Iterator[list[str]]:
         """
         Yield the keys on which there may be work, a slice at a time.
 
         :param before: if given, only keys whose values have expired since that pass.
         """
-        storage, settings = self._group.storage, self._runtime.settings
+        storage, settings = self._replica_set.storage, self._runtime.settings
         after = START if before is None else None
         while after is not None:
             keys, after = storage.unsettled(
@@ -184,7 +188,7 @@ class Passes:
 
     def _count_writes(self) -> int:
         """Return a number that grows with each write but the seals of this node."""
-        return sum(self._group.replica.applied.vv.values()) - self.seals
+        return sum(self._replica_set.replica.applied.vv.values()) - self.seals
 
     @property
     def _is_behind(self) -> bool:
@@ -223,7 +227,7 @@ class Passes:
                 self._resting = None
                 resting.errback(failure or Interrupted())
 
-        self._group.committer.durable(commit, with_others=True).addBoth(stored)
+        self._replica_set.committer.durable(commit, with_others=True).addBoth(stored)
         await resting
         self._go_on()
 

@@ -37,8 +37,8 @@ from twisted_kvs.core.names import name_order
 from twisted_kvs.core.replica.crdt_editor import Forgettable, writer_of
 from twisted_kvs.storage.api import START, Expiry
 
-from .compaction_pass import Goal, Interrupted, Passes
-from .replica_set import Group
+from .compaction_pass import CompactionGoal, CompactionPasses, Interrupted
+from .replica_set import ReplicaSet
 from .standing import OwnStanding
 
 USEFUL_SHARE = 10
@@ -53,16 +53,21 @@ class Compactor:
     _log = Logger()
 
     def __init__(
-        self, runtime: Runtime, members: Members, group: Group, *, standing: OwnStanding
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        *,
+        standing: OwnStanding,
     ) -> None:
         """Do nothing before the first ``beat``."""
         self._runtime = runtime
         self._members = members
-        self._group = group
+        self._replica_set = replica_set
         self._standing = standing
         self._next = self._next_retiring = 0.0
         self._running = False
-        self._passes = Passes(runtime, group)
+        self._passes = CompactionPasses(runtime, replica_set)
         self.keep_pace = self._passes.keep_pace
         self._unreported: dict[Name, tuple[VersionVector, float]] = {}
         """For each late member: a VV of this node that it has not reported, and since
@@ -89,11 +94,19 @@ class Compactor:
     @property
     def stable(self) -> VersionVector:
         """The vector of the writes that every member has reported (R12)."""
-        group, members, vv = self._group, self._members, self._group.replica.durable.vv
+        replica_set, members, vv = (
+            self._replica_set,
+            self._members,
+            self._replica_set.replica.durable.vv,
+        )
         unaware = members.unaware()
-        if any(n in unaware or not leq(group.of(n).vv, vv) for n in members.leaving()):
+        if any(
+            n in unaware or not leq(replica_set.of(n).vv, vv) for n in members.leaving()
+        ):
             return EMPTY
-        return stable(vv, [group.of(peer).report for peer in sorted(members.peers)])
+        return stable(
+            vv, [replica_set.of(peer).report for peer in sorted(members.peers)]
+        )
 
     def blocked_by(self) -> dict[Name, float]:
         """
@@ -131,7 +144,7 @@ class Compactor:
         """Start a pass if one is due and useful; call in every round of gossip."""
         self._note_blocking_members()
         self._note_missing_writes()
-        self._group.share_generation()
+        self._replica_set.share_generation()
         self._tell_editor()
         now = self._runtime.now()
         if self._running or self._passes.stopped or now < self._next:
@@ -140,10 +153,12 @@ class Compactor:
         if not self._passes.able:
             return
         seals, passed_us = self._seals(), self._passed_us()
-        last = self._group.storage.expiring(
+        last = self._replica_set.storage.expiring(
             Expiry(passed_us + 1, START), versions_max=1
         )
-        goal = Goal(self.stable, seals, last[0][0] if last and seals else None)
+        goal = CompactionGoal(
+            self.stable, seals, last[0][0] if last and seals else None
+        )
         if seals:
             # Also in a busy cluster: there, too, each restart leaves an actor behind.
             self._retire(goal.stable)
@@ -154,7 +169,7 @@ class Compactor:
 
     def _tell_editor(self) -> None:
         """Let merging values forget what they can, and report what they lose (R34)."""
-        editor, stable_vv = self._group.replica.editor, self.stable
+        editor, stable_vv = self._replica_set.replica.editor, self.stable
         ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
         kept_from_us = self._kept_from_us()
         passed_us, kept = self._passed_us(), self._runtime.settings.writers_kept
@@ -181,7 +196,7 @@ class Compactor:
 
     def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
         """Return the processes that have ended; their actors are retired and stable."""
-        applied = self._group.replica.applied
+        applied = self._replica_set.replica.applied
         done = meet(applied.retired.entries(applied.retired.head), stable_vv)
         writing = {writer_of(a) for a, n in applied.vv.items() if done.get(a, 0) < n}
         return {writer_of(a) for a in done if not self._may_run(a)} - writing
@@ -190,10 +205,10 @@ class Compactor:
         """Whether the process of a retired actor may go on: its node was removed."""
         name, members = actor_name(actor), self._members
         if name == members.me:
-            return actor in both_actors(self._group.replica.actor)
+            return actor in both_actors(self._replica_set.replica.actor)
         if name not in members.peers and name not in members.unaware():
             return False
-        present = self._group.of(name).actor
+        present = self._replica_set.of(name).actor
         return present is None or actor in both_actors(present)
 
     def _retire(self, stable_vv: VersionVector) -> None:
@@ -204,8 +219,8 @@ class Compactor:
         Actors are collected for ``retire_interval_s``, as each generation is kept for
         good.
         """
-        replica, now = self._group.replica, self._runtime.now()
-        peers = [self._group.of(peer) for peer in sorted(self._members.peers)]
+        replica, now = self._replica_set.replica, self._runtime.now()
+        peers = [self._replica_set.of(peer) for peer in sorted(self._members.peers)]
         actors = [replica.actor, *(peer.actor for peer in peers if peer.actor)]
         if now < self._next_retiring or len(actors) <= len(peers):
             return
@@ -218,23 +233,25 @@ class Compactor:
         if retired is not applied.retired:
             self._next_retiring = now + self._runtime.settings.retire_interval_s
             replica.retire(retired)
-            self._group.committer.kick()
+            self._replica_set.committer.kick()
 
     def _seals(self) -> bool:
         """Whether this node writes seals: the lowest name, while it serves (R9)."""
         members = self._members
         return (
             self._standing.level is Standing.SERVING
-            and self._group.replica.may_seal
+            and self._replica_set.replica.may_seal
             and min(members.replicas(), key=name_order, default=None) == members.me
         )
 
     def _passed_us(self) -> int:
         """Return a time that the wall clocks of all members have passed (R27)."""
-        told = [self._group.of(peer).wall_us for peer in sorted(self._members.peers)]
+        told = [
+            self._replica_set.of(peer).wall_us for peer in sorted(self._members.peers)
+        ]
         return min([self._runtime.wall_us(), *told])
 
-    async def _pass(self, goal: Goal, passed_us: int) -> None:
+    async def _pass(self, goal: CompactionGoal, passed_us: int) -> None:
         runtime, passes = self._runtime, self._passes
         self.passes += 1
         examined, compacted = passes.examined, passes.compacted
@@ -259,11 +276,11 @@ class Compactor:
 
     def _note_blocking_members(self) -> None:
         peers, now = self._members.peers, self._runtime.now()
-        mine = self._group.replica.durable.vv
+        mine = self._replica_set.replica.durable.vv
         for name in [n for n in self._unreported if n not in peers]:
             del self._unreported[name]
         for name in sorted(peers):
-            report = self._group.of(name).report
+            report = self._replica_set.of(name).report
             wanted = self._unreported.get(name)
             if leq(mine, report or EMPTY):
                 self._unreported.pop(name, None)
@@ -272,7 +289,7 @@ class Compactor:
         self._log_blocking_members()
 
     def _note_missing_writes(self) -> None:
-        replica, now = self._group.replica, self._runtime.now()
+        replica, now = self._replica_set.replica, self._runtime.now()
         vv, clock = replica.durable.vv, replica.durable.clock
         # A proxy's clock always covers more than it stores.
         behind = replica.holds_all and not leq(clock, vv)

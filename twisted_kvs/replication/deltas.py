@@ -34,7 +34,7 @@ from twisted_kvs.storage.api import START, Cursor, Snapshot, SnapshotLost
 
 from .lost_writes import LostWrites
 from .messenger import Messenger
-from .replica_set import Group
+from .replica_set import ReplicaSet
 from .standing import OwnStanding
 
 SESSION_BITS = 48
@@ -69,9 +69,11 @@ class DeltaSender:
 
     _log = Logger()
 
-    def __init__(self, runtime: Runtime, group: Group, standing: OwnStanding) -> None:
+    def __init__(
+        self, runtime: Runtime, replica_set: ReplicaSet, standing: OwnStanding
+    ) -> None:
         self._runtime = runtime
-        self._group = group
+        self._replica_set = replica_set
         self._standing = standing
         self._sessions: dict[int, _Session] = {}
         # Random, so that a peer cannot continue a delta at another process that uses
@@ -102,7 +104,7 @@ class DeltaSender:
         :returns: the delta or its first part; None if it needs several parts, and these
             are not wanted or too many such deltas are under way.
         """
-        replica = self._group.replica
+        replica = self._replica_set.replica
         durable = replica.durable
         if leq(durable.vv, asker):
             # Even an empty delta of a proxy needs a base: the asker may have lost since
@@ -111,7 +113,7 @@ class DeltaSender:
             return self._delta(base, durable)
         self.forget_idle()
         held = False
-        snapshot = self._group.storage.snapshot()
+        snapshot = self._replica_set.storage.snapshot()
         try:
             state = snapshot.state
             frontier = replica.frontier_of(state)
@@ -247,7 +249,7 @@ class DeltaSender:
             session=session,
             floor=dict(frontier.floor),
             full=full,
-            executed=self._group.replica.executed.between(base, frontier.vv),
+            executed=self._replica_set.replica.executed.between(base, frontier.vv),
             cuts=dict(frontier.cuts),
         )
 
@@ -259,7 +261,7 @@ class DeltaReceiver:
     _log = Logger()
 
     runtime: Runtime
-    group: Group
+    replica_set: ReplicaSet
     standing: OwnStanding
     _: KW_ONLY
     messenger: Messenger
@@ -286,23 +288,23 @@ class DeltaReceiver:
         :raises KVSError: if the peer stopped sending or the disk is full; nothing is
             applied then.
         """
-        group = self.group
-        if not (self.may_take(peer, delta) and group.replica.holds_all):
+        replica_set = self.replica_set
+        if not (self.may_take(peer, delta) and replica_set.replica.holds_all):
             return False
         # Before it is applied: our next write must not reuse a dot of this delta.
-        group.notice_clash(peer, delta.claim)
+        replica_set.notice_clash(peer, delta.claim)
         if delta.session:
             return self.receiving is None and await self._take_parts(peer, delta)
-        commit = group.replica.apply_delta(delta)
+        commit = replica_set.replica.apply_delta(delta)
         if commit is None:
             return False
         self.applied += len(delta.versions)
-        await group.committer.durable(commit)
+        await replica_set.committer.durable(commit)
         self.standing.completed(peer, delta.standing)
         return True
 
     async def _take_parts(self, peer: Name, delta: Delta) -> bool:
-        replica, committer = self.group.replica, self.group.committer
+        replica, committer = self.replica_set.replica, self.replica_set.committer
         # First, as it raises for a bad delta, which must not count as being received.
         stage = replica.staging.begin(delta)
         self.receiving, self.received = peer, 0
@@ -343,11 +345,11 @@ class DeltaReceiver:
 
         :returns: False if the sender has closed its snapshot before the last part.
         """
-        group = self.group
+        replica_set = self.replica_set
         versions, live, more, index = delta.versions, None, bool(delta.session), 0
         while True:
-            commit = group.replica.staging.add(stage, versions, live)
-            stored = group.committer.durable(commit)
+            commit = replica_set.replica.staging.add(stage, versions, live)
+            stored = replica_set.committer.durable(commit)
             index += 1
             fetched = None
             if more:
@@ -373,8 +375,8 @@ class DeltaReceiver:
 
         :raises PeerError: if the sender does not give it.
         """
-        group, messenger = self.group, self.messenger
-        base, staged = dict(group.replica.durable.vv), dict(stage.staged)
+        replica_set, messenger = self.replica_set, self.messenger
+        base, staged = dict(replica_set.replica.durable.vv), dict(stage.staged)
         answer = await self._ask_for(
             peer, Pull(header=messenger.header(), base=base, staged=staged)
         )
@@ -382,8 +384,8 @@ class DeltaReceiver:
             raise answer
         if not isinstance(answer, PullAnswer) or answer.delta is None:
             raise PeerError(f"{peer} does not send the rest of a delta now")
-        group.notice_clash(peer, answer.delta.claim)
-        group.replica.staging.resume(stage, answer.delta)
+        replica_set.notice_clash(peer, answer.delta.claim)
+        replica_set.replica.staging.resume(stage, answer.delta)
         return answer.delta
 
     async def _ask_for(
@@ -418,7 +420,7 @@ class Pulls:
 
     runtime: Runtime
     members: Members
-    group: Group
+    replica_set: ReplicaSet
     _: KW_ONLY
     messenger: Messenger
     receiver: DeltaReceiver
@@ -475,7 +477,7 @@ class Pulls:
                 waiter.callback(given)
 
     async def _pull(self, peer: Name, connect_s: float) -> bool:
-        replica, messenger = self.group.replica, self.messenger
+        replica, messenger = self.replica_set.replica, self.messenger
         if not replica.holds_all:
             return True
         asked_at = self.runtime.moment()
@@ -494,10 +496,10 @@ class Pulls:
                 if not self.receiver.may_take(peer, answer.delta):
                     return False
                 # Also if this node cannot apply it, for example with a full disk.
-                known = self.group.of(peer).vv
+                known = self.replica_set.of(peer).vv
                 messenger.learn_vv(peer, join(known, answer.delta.claim))
                 whole = answer.delta.claim if answer.header.whole else None
-                self.group.told(peer, asked_at, answer.delta.claim, whole)
+                self.replica_set.told(peer, asked_at, answer.delta.claim, whole)
                 return await self.receiver.take(peer, answer.delta)
         except PeerError as error:
             self._log.debug("pull from {peer} failed: {error}", peer=peer, error=error)

@@ -19,7 +19,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChanges
 from twisted_kvs.core.causality import Name, VersionVector, join, leq, restrict
-from twisted_kvs.core.cluster.gossip import Deck
+from twisted_kvs.core.cluster.gossip import PeerShuffle
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import (
     DiskFull,
@@ -50,8 +50,8 @@ from twisted_kvs.metrics import Outcome
 from .deltas import DeltaReceiver, DeltaSender, Pulls
 from .lost_writes import LostWrites
 from .messenger import Messenger
-from .replica_set import Group
-from .standing import OwnStanding, Wanted
+from .replica_set import ReplicaSet
+from .standing import ExchangeWanted, OwnStanding
 
 
 @dataclass(eq=False, repr=False)
@@ -62,7 +62,7 @@ class Exchanges:
 
     runtime: Runtime
     members: Members
-    group: Group
+    replica_set: ReplicaSet
     _: KW_ONLY
     standing: OwnStanding
     views: ViewChanges
@@ -73,8 +73,8 @@ class Exchanges:
     lost_writes: LostWrites
 
     def __post_init__(self) -> None:
-        self._deck = Deck()
-        self._unaware = Deck()
+        self._shuffle = PeerShuffle()
+        self._unaware = PeerShuffle()
         """Removed members that may not know that they were removed."""
         self._next_unaware = 0.0
         self._dialled: dict[Name, float] = {}
@@ -89,7 +89,7 @@ class Exchanges:
         """Versions applied from pushes."""
         self.standing.wanted.get().addCallback(self._start_wanted)
 
-    def _start_wanted(self, wanted: Wanted) -> None:
+    def _start_wanted(self, wanted: ExchangeWanted) -> None:
         self.standing.wanted.get().addCallback(self._start_wanted)
         started = gatherResults([self.start(peer) for peer in wanted.peers])
         started.addCallback(lambda _: wanted.ended.callback(None))
@@ -101,7 +101,7 @@ class Exchanges:
             return
         now = self.runtime.now()
         targets = []
-        drawn = self._deck.draw(members.peers, self.runtime.rng)
+        drawn = self._shuffle.draw(members.peers, self.runtime.rng)
         if drawn is not None:
             targets.append(drawn)
         suspects = set(members.liveness.suspects(now))
@@ -120,9 +120,9 @@ class Exchanges:
 
     def _offered(self) -> bool:
         """Whether a member has all data of this node, which was removed (R16)."""
-        mine, members = self.group.replica.applied.vv, self.members
+        mine, members = self.replica_set.replica.applied.vv, self.members
         return any(
-            leq(mine, self.group.of(peer).vv) and members.knows_view(peer)
+            leq(mine, self.replica_set.of(peer).vv) and members.knows_view(peer)
             for peer in members.peers
         )
 
@@ -172,7 +172,7 @@ class Exchanges:
         return outcome in (Outcome.EQUAL, Outcome.EXCHANGED)
 
     async def _exchange_with(self, peer: Name) -> Outcome:
-        messenger, replica = self.messenger, self.group.replica
+        messenger, replica = self.messenger, self.replica_set.replica
         mine, vv = messenger.header(), replica.durable.vv
         view = self.members.reported_view
         asked_at = self.runtime.moment()
@@ -182,14 +182,14 @@ class Exchanges:
         if hello.vectors is None:
             self._equal(peer, mine, hello.header, vv, view)
             whole = vv if hello.header.whole else None
-            self.group.told(peer, asked_at, vv, whole)
+            self.replica_set.told(peer, asked_at, vv, whole)
             return Outcome.EQUAL
         if self._is_stranger(peer, View(hello.vectors.view)):
             return Outcome.REFUSED
         if self._learn(peer, hello.vectors):
             had = hello.vectors.vv
             whole = join(had, hello.vectors.dropped)
-            self.group.told(peer, asked_at, had, whole)
+            self.replica_set.told(peer, asked_at, had, whole)
         delta, more = self._give(peer, hello.header, hello.vectors)
         answer = await self._ask(
             peer,
@@ -253,7 +253,7 @@ class Exchanges:
         """Note that the asker has the same data, if the hashes are equal."""
         mine = self.messenger.header()
         if request.header.digest == mine.digest:
-            vv = self.group.replica.durable.vv
+            vv = self.replica_set.replica.durable.vv
             self._equal(peer, mine, request.header, vv, self.members.reported_view)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
@@ -282,10 +282,10 @@ class Exchanges:
         await self.receiver.take(peer, delta)
         # After a restart of the peer the report is void: it may have lost its data.
         if self.members.peer(peer).boot_id == boot_id:
-            self.group.learn_report(peer, vectors)
+            self.replica_set.learn_report(peer, vectors)
 
     def answer_pull(self, peer: Name, request: Pull) -> PullAnswer:
-        self.group.notice_clash(peer, request.base)
+        self.replica_set.notice_clash(peer, request.base)
         delta = self.sender.make(
             peer, request.base, one_part=request.one_part, staged=request.staged
         )
@@ -293,7 +293,7 @@ class Exchanges:
 
     async def answer_push(self, peer: Name, request: Push) -> PushAnswer | Refused:
         """Apply the next writes of each actor; pull if some are missing before them."""
-        replica = self.group.replica
+        replica = self.replica_set.replica
         if request.cuts != cuts_id(replica.cuts.known):
             self.pull(peer)
             return PushAnswer({})
@@ -302,7 +302,7 @@ class Exchanges:
         if taken.gap:
             self.pull(peer)
         try:
-            await self.group.committer.durable(taken.commit)
+            await self.replica_set.committer.durable(taken.commit)
         except DiskFull as error:
             return Refused(error.status, str(error))
         actors = {version.actor for version in request.versions}
@@ -317,22 +317,26 @@ class Exchanges:
         """
         :returns: whether they say what the peer has: it knows the same cuts (R28).
         """
-        group, replica, view = self.group, self.group.replica, View(vectors.view)
+        replica_set, replica, view = (
+            self.replica_set,
+            self.replica_set.replica,
+            View(vectors.view),
+        )
         known_view, self.members.peer(peer).view = self.members.peer(peer).view, view
         if vectors.retired:
             known = replica.applied.retired
             replica.retire(Retired.decode(vectors.retired, known=known))
-            group.committer.kick()
+            replica_set.committer.kick()
         self.standing.view_changed(self.views.adopt(view, vectors.replica_count))
         if not self.lost_writes.learn(peer, vectors.cuts):
             if self.members.view.removed(peer):
                 # It has not confirmed its removal until its last VV is known (R12).
                 self.members.peer(peer).view = known_view
             return False
-        group.of(peer).named = join(vectors.clock, vectors.dropped)
+        replica_set.of(peer).named = join(vectors.clock, vectors.dropped)
         self.standing.heard_dropped(peer, vectors.dropped)
         self.messenger.learn_vv(peer, vectors.vv)
-        group.learn_report(peer, vectors)
+        replica_set.learn_report(peer, vectors)
         if not replica.holds_all:
             # Both are needed: VV may cover a write and lack what that comes after (H7).
             replica.hear_clock(vectors.clock)
@@ -347,15 +351,15 @@ class Exchanges:
 
         :param view: the one in the hash; the peer may not know a later one (R15).
         """
-        group = self.group
+        replica_set = self.replica_set
         self.members.peer(peer).view = view
         self.messenger.learn_vv(peer, vv)
         # This node may have just begun to drop its data.
-        if theirs.whole and group.keeps(vv):
-            group.of(peer).report = vv
+        if theirs.whole and replica_set.keeps(vv):
+            replica_set.of(peer).report = vv
         checkable = mine.live_hash is not None and theirs.live_hash is not None
         if checkable and mine.live_hash != theirs.live_hash:
-            group.hash_mismatches += 1
+            replica_set.hash_mismatches += 1
             if self._may_log("data differs", peer, every_s=60):
                 self._log.error(
                     "{peer} has received the same writes, but its data differs: this "
@@ -364,7 +368,7 @@ class Exchanges:
                     peer=peer,
                 )
         # With K=1 no other member stores the data, but all know which one is first.
-        if group.replica.holds_all and (theirs.holds_all or self.members.k == 1):
+        if replica_set.replica.holds_all and (theirs.holds_all or self.members.k == 1):
             self.standing.completed(peer, theirs.standing)
 
     def warn(self, peer: Name, error: KVSError) -> None:

@@ -30,9 +30,9 @@ from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.queries.feed import until
 from twisted_kvs.core.replica.cuts import below
-from twisted_kvs.core.replica.returned_writes import Returned
+from twisted_kvs.core.replica.returned_writes import ReturnedWrites
 
-from .replica_set import Group
+from .replica_set import ReplicaSet
 from .standing import OwnStanding
 
 EXAMINED_MAX = 100
@@ -44,7 +44,7 @@ BYTES_MAX = 2**20
 class _Copied(NamedTuple):
     cuts: VersionVector
     """Everything above these was written again."""
-    returned: Returned
+    returned: ReturnedWrites
     at: float
 
 
@@ -56,7 +56,7 @@ class LostWrites:
 
     runtime: Runtime
     members: Members
-    group: Group
+    replica_set: ReplicaSet
     _: KW_ONLY
     standing: OwnStanding
 
@@ -83,22 +83,22 @@ class LostWrites:
 
         :returns: whether the rest may be used: both nodes know the same cuts.
         """
-        known = self.group.replica.cuts
-        self.group.of(peer).cuts = cuts
+        known = self.replica_set.replica.cuts
+        self.replica_set.of(peer).cuts = cuts
         known.hear(cuts)
         self._take_over()
         return known.known == cuts
 
     def _take_over(self) -> None:
         """Take over the cuts of others, at once if no version is above them."""
-        replica = self.group.replica
+        replica = self.replica_set.replica
         cuts, vv = replica.cuts, replica.applied.vv
         if cuts.settled or self._writing:
             return
         self._write_below_cuts()
         if leq(vv, below(vv, cuts.new)):
             cuts.take_over()
-            self.group.committer.kick()
+            self.replica_set.committer.kick()
         elif self._copied is not None and self._copied.cuts is cuts.heard:
             self._finish(self._copied)
         elif self._leads():
@@ -107,7 +107,7 @@ class LostWrites:
 
     def _write_below_cuts(self) -> None:
         """Take a new incarnation if this node's next writes would be above a cut."""
-        replica = self.group.replica
+        replica = self.replica_set.replica
         if any(actor in replica.cuts.heard for actor in both_actors(replica.actor)):
             replica.take_incarnation(self.runtime.rng)
 
@@ -117,29 +117,29 @@ class LostWrites:
 
         If each of them did, there would be as many copies.
         """
-        group, members = self.group, self.members
-        known = group.replica.cuts.known
-        if group.clashed or not members.is_replica or members.removed:
+        replica_set, members = self.replica_set, self.members
+        known = replica_set.replica.cuts.known
+        if replica_set.clashed or not members.is_replica or members.removed:
             return True
         alike = [
             name
             for name in members.replicas()
-            if name == members.me or group.of(name).cuts == known
+            if name == members.me or replica_set.of(name).cuts == known
         ]
         return min(alike, key=name_order) == members.me
 
     async def _write_again(self) -> None:
         """Write everything again that is above the cuts; then take them over."""
-        replica, committer = self.group.replica, self.group.committer
-        if committer.full or committer.result.unfolded or replica.chains.validating:
+        replica, committer = self.replica_set.replica, self.replica_set.committer
+        if committer.full or committer.result.unfolded or replica.antichains.validating:
             return  # The next beat tries again.
         await committer.durable(replica.last_commit)
         heard, upto = replica.cuts.heard, replica.durable.vv
         done = below(upto, replica.cuts.new)
-        returned = Returned(replica, self.runtime.rng)
+        returned = ReturnedWrites(replica, self.runtime.rng)
         self._log.info("writing again what other nodes have given up")
         while True:
-            changes, last = replica.chains.changed(
+            changes, last = replica.antichains.changed(
                 done, upto, examined_max=EXAMINED_MAX
             )
             for _, key in changes:
@@ -154,19 +154,19 @@ class LostWrites:
 
     def _finish(self, copied: _Copied) -> None:
         """Take over the cuts, once other replicas have no reason to write again."""
-        group, members, runtime = self.group, self.members, self.runtime
+        replica_set, members, runtime = self.replica_set, self.members, self.runtime
         late = runtime.now() >= copied.at + runtime.settings.dead_after_s
-        cuts, copies = group.replica.cuts, copied.returned.dots
+        cuts, copies = replica_set.replica.cuts, copied.returned.dots
         if late or all(
-            leq(copies, group.of(name).vv)
+            leq(copies, replica_set.of(name).vv)
             for name in members.replicas()
-            if name != members.me and group.of(name).cuts == cuts.known
+            if name != members.me and replica_set.of(name).cuts == cuts.known
         ):
             self._copied = None
             copied.returned.end()
             cuts.take_over()
-            group.clashed = False
-            group.committer.kick()
+            replica_set.clashed = False
+            replica_set.committer.kick()
 
     def _ended(self, result: Failure | None) -> None:
         self._writing = False
@@ -178,7 +178,7 @@ class LostWrites:
     def beat(self) -> None:
         """Give up writes that no member has; call in every round of gossip."""
         self._take_over()
-        replica, now = self.group.replica, self.runtime.now()
+        replica, now = self.replica_set.replica, self.runtime.now()
         if not (
             self.standing.level is Standing.SERVING
             and replica.compactable
@@ -197,7 +197,7 @@ class LostWrites:
         lost = replica.give_up(self._named[1])
         self._write_below_cuts()
         self.given_up += sum(n - vv.get(actor, 0) for actor, n in lost.items())
-        stored = self.group.committer.durable(replica.last_commit)
+        stored = self.replica_set.committer.durable(replica.last_commit)
         stored.addCallbacks(lambda _: self.standing.announce(), lambda _: None)
         self._log.error(
             "gave up {writes}: no member has these writes any more; their node has "
@@ -208,8 +208,8 @@ class LostWrites:
     def _all_named(self) -> VersionVector:
         """Return all writes that a member or a client here has heard of; closed."""
         peers = sorted(self.members.peers)
-        named = [self.group.of(peer).named for peer in peers]
-        return join(self.group.replica.durable.clock, self._read, *named)
+        named = [self.replica_set.of(peer).named for peer in peers]
+        return join(self.replica_set.replica.durable.clock, self._read, *named)
 
     def _is_lost(self, since: float) -> bool:
         """
@@ -217,11 +217,17 @@ class LostWrites:
 
         :param since: when they were named.
         """
-        group, members, mine = self.group, self.members, self.group.replica.durable
+        replica_set, members, mine = (
+            self.replica_set,
+            self.members,
+            self.replica_set.replica.durable,
+        )
         # The last messages of a node that is gone may still be on their way.
         due = max(since, members.last_loss) + self.runtime.settings.lost_after_s
         return (
             self.runtime.now() >= due
-            and all(group.of(p).stored.until(mine.vv)[0] >= due for p in members.peers)
-            and all(leq(group.of(name).vv, mine.vv) for name in members.leavers())
+            and all(
+                replica_set.of(p).stored.until(mine.vv)[0] >= due for p in members.peers
+            )
+            and all(leq(replica_set.of(name).vv, mine.vv) for name in members.leavers())
         )

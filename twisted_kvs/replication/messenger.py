@@ -38,8 +38,8 @@ from twisted_kvs.core.messages.retired_markers import grow, shrink
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.peers.api import PeerTransport
 
-from .primary import Deciders
-from .replica_set import Group
+from .primary import PrimaryOrder
+from .replica_set import ReplicaSet
 from .standing import OwnStanding
 
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
@@ -59,18 +59,18 @@ class Messenger:
         self,
         runtime: Runtime,
         members: Members,
-        group: Group,
+        replica_set: ReplicaSet,
         *,
         standing: OwnStanding,
-        deciders: Deciders,
+        primary_order: PrimaryOrder,
         protocol: CommonProtocol,
         transport: PeerTransport,
     ) -> None:
         self._runtime = runtime
         self._members = members
-        self._group = group
+        self._replica_set = replica_set
         self._standing = standing
-        self._deciders = deciders
+        self._primary_order = primary_order
         self._protocol = protocol
         self._transport = transport
         self._redis: Callable[[], RedisAddress | None] = lambda: None
@@ -121,14 +121,14 @@ class Messenger:
         """
         if isinstance(message, _WITHOUT_MARKERS):
             return message
-        return grow(message, self._group.replica.durable.retired)
+        return grow(message, self._replica_set.replica.durable.retired)
 
     def written_for(self, peer: Name, message: _Message) -> _Message:
         """Shorten a message: replace retired actors by a marker that the peer knows."""
         if isinstance(message, _WITHOUT_MARKERS):
             return message
-        retired = self._group.replica.durable.retired
-        known = self._group.of(peer).retired == retired.head
+        retired = self._replica_set.replica.durable.retired
+        known = self._replica_set.of(peer).retired == retired.head
         return shrink(message, retired, retired.head if known else NOTHING)
 
     def close(self) -> None:
@@ -136,7 +136,7 @@ class Messenger:
 
     def header(self) -> Header:
         """Return the header of this node's messages: its state now."""
-        replica, result = self._group.replica, self._group.committer.result
+        replica, result = self._replica_set.replica, self._replica_set.committer.result
         durable = replica.durable
         checkable = replica.holds_all and not result.unfolded
         return Header(
@@ -144,7 +144,7 @@ class Messenger:
             lamport=durable.lamport,
             standing=self._standing.level,
             holds_all=replica.holds_all,
-            digest=self._group.digest(),
+            digest=self._replica_set.digest(),
             live_hash=result.live_hash if checkable else None,
             ages_ms=self._members.liveness.ages_ms(self._runtime.now()),
             retired=durable.retired.head,
@@ -153,7 +153,7 @@ class Messenger:
             wall_us=self._runtime.wall_us(),
             speaks=self._protocol.speaks,
             protocol=self._protocol.agreed,
-            place=self._deciders.place,
+            place=self._primary_order.place,
             uses=self._protocol.version,
             redis=self._redis(),
             release=RELEASE,
@@ -162,9 +162,9 @@ class Messenger:
 
     def vectors(self, peer: Name) -> Vectors:
         """Return the durable vectors, the view, K and retired actors, for a peer."""
-        replica = self._group.replica
+        replica = self._replica_set.replica
         durable, entries = replica.durable, self._members.reported_view.entries
-        same = self._group.of(peer).log == durable.retired.log
+        same = self._replica_set.of(peer).log == durable.retired.log
         return Vectors(
             vv=dict(durable.vv),
             clock=dict(replica.reported_clock),
@@ -177,15 +177,15 @@ class Messenger:
 
     def heard(self, peer: Name, boot_id: int) -> None:
         """Record a verified message of a peer."""
-        self._deciders.reconsider()
+        self._primary_order.reconsider()
         if self._members.heard(peer, boot_id):
-            self._group.restarted(peer)
+            self._replica_set.restarted(peer)
             self._standing.restarted(peer)
 
     def learn_header(self, peer: Name, boot_id: int, header: Header) -> None:
         """Learn the state of a peer from the header of a message that was ``heard``."""
         self._protocol.heard(peer, header)
-        replica, state = self._group.replica, self._group.of(peer)
+        replica, state = self._replica_set.replica, self._replica_set.of(peer)
         state.standing = header.standing
         state.holds_all = header.holds_all
         # A request and an answer may overtake each other.  A node that forgot the place
@@ -199,7 +199,7 @@ class Messenger:
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())
         replica.hear_lamport(header.lamport)
-        self._group.share_generation()
+        self._replica_set.share_generation()
         if header.actor == replica.actor and boot_id != self._runtime.boot_id:
             self._log.error(
                 "{peer} uses this node's identity {actor}; continuing under a new "
@@ -212,6 +212,6 @@ class Messenger:
 
     def learn_vv(self, peer: Name, vv: VersionVector) -> None:
         """Learn a peer's VV; detects writes of our actor that are not ours (R1)."""
-        self._group.of(peer).vv = vv
-        self._group.notice_clash(peer, vv)
+        self._replica_set.of(peer).vv = vv
+        self._replica_set.notice_clash(peer, vv)
         self._standing.heard_vv(peer)

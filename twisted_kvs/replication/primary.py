@@ -12,22 +12,22 @@ from __future__ import annotations
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name
 
-from .replica_set import Group
+from .replica_set import ReplicaSet
 from .standing import OwnStanding
 
 
-class Deciders:
+class PrimaryOrder:
     """The queue of replicas that can be the primary, from the view of this node."""
 
     def __init__(
-        self, members: Members, group: Group, *, standing: OwnStanding
+        self, members: Members, replica_set: ReplicaSet, *, standing: OwnStanding
     ) -> None:
         self._members = members
-        self._group = group
+        self._replica_set = replica_set
         self._standing = standing
         self._place = 0
         self._resigned = False
-        self._has_taken_over = self._leads = False
+        self._has_taken_over = self._is_primary = False
         self.term = 0
         """Grows whenever this node is found not to be the first in the queue."""
         self.last_decision = 0
@@ -36,11 +36,15 @@ class Deciders:
     @property
     def place(self) -> int:
         """This node's place in the queue; 0: it stops, is full, or lacks writes."""
-        if self._resigned or not self._standing.serves or self._group.committer.full:
+        if (
+            self._resigned
+            or not self._standing.serves
+            or self._replica_set.committer.full
+        ):
             self._place = 0
             self._step_down()
         elif not self._place:
-            places = [self._group.of(peer).place for peer in self._members.peers]
+            places = [self._replica_set.of(peer).place for peer in self._members.peers]
             self._place = 1 + max(places, default=0)
         return self._place
 
@@ -48,7 +52,7 @@ class Deciders:
         """List the live replicas that this node can reach and that have a place."""
         members = self._members
         places = {
-            name: self.place if name == members.me else self._group.of(name).place
+            name: self.place if name == members.me else self._replica_set.of(name).place
             for name in members.replicas()
             if not members.peer(name).unreachable
         }
@@ -61,10 +65,10 @@ class Deciders:
         return tuple(
             name
             for name in members.replicas()
-            if members.peer(name).unreachable and self._group.of(name).place
+            if members.peer(name).unreachable and self._replica_set.of(name).place
         )
 
-    def decides(self) -> bool:
+    def is_first(self) -> bool:
         """Return whether this node is the first in the queue; if not, it steps down."""
         if self.queue()[:1] == [self._members.me]:
             return True
@@ -72,15 +76,15 @@ class Deciders:
         return False
 
     @property
-    def leads(self) -> bool:
+    def is_primary(self) -> bool:
         """
         Whether this node is the primary: the first in the queue, after its takeover.
 
         Every Redis command asks, so a yes is kept until ``reconsider``.
         """
-        if not self._leads:
-            self._leads = self.decides() and self._has_taken_over
-        return self._leads
+        if not self._is_primary:
+            self._is_primary = self.is_first() and self._has_taken_over
+        return self._is_primary
 
     @property
     def answers(self) -> bool:
@@ -89,11 +93,11 @@ class Deciders:
 
     def reconsider(self) -> None:
         """Note that the queue may have changed: a peer was heard, or time passed."""
-        self._leads = False
+        self._is_primary = False
 
     def take_over(self, term: int) -> None:
         """Become the primary, if this node has been the first ever since ``term``."""
-        self._has_taken_over = self.decides() and term == self.term
+        self._has_taken_over = self.is_first() and term == self.term
 
     def resign(self) -> None:
         """Leave the queue for good, because this node will stop."""
@@ -102,6 +106,6 @@ class Deciders:
 
     def _step_down(self) -> None:
         if self._has_taken_over:
-            self.last_decision = self._group.replica.last_commit
-        self._has_taken_over = self._leads = False
+            self.last_decision = self._replica_set.replica.last_commit
+        self._has_taken_over = self._is_primary = False
         self.term += 1

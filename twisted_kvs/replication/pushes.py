@@ -26,7 +26,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
 
 from .messenger import Messenger
-from .replica_set import Group
+from .replica_set import ReplicaSet
 
 
 @dataclass(slots=True)
@@ -57,11 +57,16 @@ class Pushes:
     _log = Logger()
 
     def __init__(
-        self, runtime: Runtime, members: Members, group: Group, *, messenger: Messenger
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        *,
+        messenger: Messenger,
     ) -> None:
         self._runtime = runtime
         self._members = members
-        self._group = group
+        self._replica_set = replica_set
         self._messenger = messenger
         self._queues: dict[Name, _Queue] = {}
         self._waiters: dict[Actor, list[_Waiter]] = {}
@@ -154,10 +159,10 @@ class Pushes:
         self._failed(peer, queue)
 
     async def _send(self, peer: Name, queue: _Queue) -> None:
-        group, settings = self._group, self._runtime.settings
+        replica_set, settings = self._replica_set, self._runtime.settings
         while queue.versions:
             batch = _next_batch(queue, settings)
-            replica = group.replica
+            replica = replica_set.replica
             push = Push(
                 lamport=replica.durable.lamport,
                 versions=batch,
@@ -180,7 +185,7 @@ class Pushes:
             if not isinstance(answer, PushAnswer):
                 self._log.debug("{peer} refused a push", peer=peer)
                 break
-            self._messenger.learn_vv(peer, join(group.of(peer).vv, answer.vv))
+            self._messenger.learn_vv(peer, join(replica_set.of(peer).vv, answer.vv))
             self._confirm(answer.vv)
         else:
             queue.flying = False

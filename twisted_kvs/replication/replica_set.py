@@ -104,7 +104,7 @@ class PeerState:
         self.retired, self.log = NOTHING, ""
 
 
-class Group:
+class ReplicaSet:
     """A set of replicas that hold the same keys, from the view of this node."""
 
     _log = Logger()

@@ -26,7 +26,7 @@ LOG_AGAIN_S = 60.0
 """An unchanged problem is logged this often."""
 
 
-class Newcomer:
+class SeedJoin:
     """Asks one seed after the other, until this node has a view."""
 
     _log = Logger()

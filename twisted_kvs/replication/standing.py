@@ -25,12 +25,12 @@ from twisted_kvs.cluster.view_changes import ViewChange
 from twisted_kvs.core.causality import Name, VersionVector, actor_name, leq
 from twisted_kvs.core.messages.peer import Standing
 
-from .replica_set import Group
+from .replica_set import ReplicaSet
 
 _SERVING = Standing.SERVING  # Attributes of an enum are slow before Python 3.12.
 
 
-class Wanted(NamedTuple):
+class ExchangeWanted(NamedTuple):
     """A request to start exchanges with these members at once."""
 
     peers: Sequence[Name]
@@ -43,15 +43,17 @@ class OwnStanding:
 
     _log = Logger()
 
-    def __init__(self, runtime: Runtime, members: Members, group: Group) -> None:
+    def __init__(
+        self, runtime: Runtime, members: Members, replica_set: ReplicaSet
+    ) -> None:
         """Start as lagging; nothing happens before ``start``."""
         self._runtime = runtime
         self._members = members
-        self._group = group
+        self._replica_set = replica_set
         self.level = Standing.LAGGING
         self.pulling = True
         """False for a demoted replica that no longer pulls."""
-        self.wanted: DeferredQueue[Wanted] = DeferredQueue()
+        self.wanted: DeferredQueue[ExchangeWanted] = DeferredQueue()
         """Exchanges that are wanted at once; ``Exchanges`` takes and starts them."""
         self.was_replica: bool | None = None
         """The role as of the last ``settle``; None before the first."""
@@ -96,7 +98,7 @@ class OwnStanding:
         """Whether this node does not serve, and reaches a node that has more data."""
         if self.serves:
             return False
-        members, group = self._members, self._group
+        members, replica_set = self._members, self._replica_set
         replicas = [
             name
             for name in members.replicas()
@@ -104,10 +106,10 @@ class OwnStanding:
         ]
         if not members.is_replica:
             return bool(replicas)
-        if any(group.of(name).standing is _SERVING for name in replicas):
+        if any(replica_set.of(name).standing is _SERVING for name in replicas):
             return True
         # With a full disk this node cannot catch up, and it still answers reads.
-        if group.committer.full and group.replica.durable.vv:
+        if replica_set.committer.full and replica_set.replica.durable.vv:
             return False
         return any(
             members.heard_lately(name) and members.reaches(name)
@@ -116,7 +118,7 @@ class OwnStanding:
 
     @property
     def _after_move(self) -> bool:
-        return self._group.replica.membership.record.after_move
+        return self._replica_set.replica.membership.record.after_move
 
     @property
     def _catches_up(self) -> bool:
@@ -131,16 +133,16 @@ class OwnStanding:
 
     def start(self) -> None:
         """Start as lagging, and look for a serving replica."""
-        members, group = self._members, self._group
+        members, replica_set = self._members, self._replica_set
         members.follow_view()
         # Only presumed alive: nothing is logged until a member proves dead.
         self._alive = members.alive()
         if members.is_replica:
-            group.replica.set_holds_all(True)
+            replica_set.replica.set_holds_all(True)
         self.was_replica = None
         self.lag()
         self.settle()
-        group.committer.kick()
+        replica_set.committer.kick()
 
     def settle(self) -> None:
         """
@@ -150,13 +152,13 @@ class OwnStanding:
         A promoted node starts to pull at once.  A demoted one keeps its data for a
         while, see ``step_down``.
         """
-        members, replica = self._members, self._group.replica
+        members, replica = self._members, self._replica_set.replica
         self._log_alive(members.alive())
         is_replica = members.is_replica and not members.removed
         if is_replica and (not replica.holds_all or self.was_replica is False):
             # A demoted node may still have its data, but lacks what was written since.
             replica.set_holds_all(True)
-            self._group.committer.kick()
+            self._replica_set.committer.kick()
             self.pulling = True
             if self._search_waiters is None:
                 self.lag()
@@ -189,9 +191,9 @@ class OwnStanding:
             return
         behind = self._is_behind()
         if members.alone and not behind and self._search_waiters is None:
-            self._alone_since = self._group.replica.last_commit
+            self._alone_since = self._replica_set.replica.last_commit
             self._serve("it is the only member")
-        elif self._search_waiters is not None or self._group.serving_peers():
+        elif self._search_waiters is not None or self._replica_set.serving_peers():
             self.level = Standing.LAGGING
         elif self._may_serve_first and not behind and not self._knows_serving_replica():
             self._serve("no other replica serves, and none has newer data")
@@ -207,7 +209,7 @@ class OwnStanding:
 
     def _ahead(self) -> list[Name]:
         """List the nodes that were asked, and may have writes that are not here."""
-        durable = self._group.replica.durable.vv
+        durable = self._replica_set.replica.durable.vv
         return [
             name
             for name, vv in self._must_cover.items()
@@ -229,7 +231,7 @@ class OwnStanding:
     def _knows_serving_replica(self) -> bool:
         """Whether another live replica serves, even if clients' requests avoid it."""
         return any(
-            self._group.of(name).standing is Standing.SERVING
+            self._replica_set.of(name).standing is Standing.SERVING
             for name in self._members.replicas()
             if name != self._members.me
         )
@@ -238,11 +240,11 @@ class OwnStanding:
         """Adapt role and standing to a change of the view; None if there was none."""
         if change is None:
             return
-        self._group.forget_strangers()
+        self._replica_set.forget_strangers()
         late = self._members.is_replica and not self.serves
         if late and change.moved:
-            self._group.replica.membership.set_after_move(True)
-        self._group.committer.kick()
+            self._replica_set.replica.membership.set_after_move(True)
+        self._replica_set.committer.kick()
         if change.joined or (late and (change.removed or change.moved)):
             self.lag()
         self.settle()
@@ -270,7 +272,7 @@ class OwnStanding:
         if not self._after_move:
             return False
         vv = self._must_cover.get(peer)
-        has_all = vv is not None and leq(vv, self._group.replica.durable.vv)
+        has_all = vv is not None and leq(vv, self._replica_set.replica.durable.vv)
         # A former replica says that it serves until its next round.
         return not (has_all and peer in self._members.replicas())
 
@@ -307,7 +309,7 @@ class OwnStanding:
 
     def _want(self, peers: frozenset[Name]) -> Deferred[None]:
         ended: Deferred[None] = Deferred()
-        self.wanted.put(Wanted(sorted(peers), ended))
+        self.wanted.put(ExchangeWanted(sorted(peers), ended))
         return ended
 
     def search_ended(self) -> Deferred[None]:
@@ -329,7 +331,7 @@ class OwnStanding:
 
     def heard_header(self) -> None:
         """End the search if a peer has just reported that it serves."""
-        if self._search_waiters is not None and self._group.serving_peers():
+        if self._search_waiters is not None and self._replica_set.serving_peers():
             self._end_search()
 
     def stop(self) -> None:
@@ -355,8 +357,8 @@ class OwnStanding:
         self.level = Standing.SERVING
         self._served_since_promotion = True
         if self._after_move:
-            self._group.replica.membership.set_after_move(False)
-            self._group.committer.kick()
+            self._replica_set.replica.membership.set_after_move(False)
+            self._replica_set.committer.kick()
         self._log.info("{me} is now serving: {why}", me=self._members.me, why=why)
         # Not at once: the exchange that brought the data may still be under way.
         self._announcing = self._runtime.clock.callLater(0, self.announce)
@@ -381,7 +383,7 @@ class OwnStanding:
         self.pulling = self._still_pulls()
 
     def _still_pulls(self) -> bool:
-        members, replica = self._members, self._group.replica
+        members, replica = self._members, self._replica_set.replica
         if members.is_replica or members.removed:
             return True
         if not replica.holds_all:
@@ -391,7 +393,7 @@ class OwnStanding:
         own_only = all(actor_name(a) == members.me for a in replica.applied.vv)
         if not self._served_since_promotion and own_only:
             replica.set_holds_all(False)
-            self._group.committer.kick()
+            self._replica_set.committer.kick()
             return False
         now = self._runtime.now()
         since = now if self._demoted_at is None else self._demoted_at
@@ -406,7 +408,7 @@ class OwnStanding:
         partitioned once often is again soon.
         """
         now = self._runtime.now()
-        if not self._group.replica.applied.vv or not self._covered():
+        if not self._replica_set.replica.applied.vv or not self._covered():
             self._covered_since = None
         elif self._covered_since is None:
             self._covered_since = now
@@ -414,8 +416,10 @@ class OwnStanding:
         return since is not None and now - since >= self._runtime.settings.demotion_s
 
     def _covered(self) -> bool:
-        vv, replicas = self._group.replica.applied.vv, self._members.replicas()
-        return bool(replicas) and all(leq(vv, self._group.of(r).vv) for r in replicas)
+        vv, replicas = self._replica_set.replica.applied.vv, self._members.replicas()
+        return bool(replicas) and all(
+            leq(vv, self._replica_set.of(r).vv) for r in replicas
+        )
 
     def heard_dropped(self, peer: Name, dropped: VersionVector) -> None:
         """
@@ -436,17 +440,17 @@ class OwnStanding:
         the turn in which a replica confirms that: an older confirmation may be about a
         disk that the replica has lost since, and this node may have the last copy.
         """
-        group, members = self._group, self._members
+        replica_set, members = self._replica_set, self._members
         if self._must_cover.get(peer) is None and members.knows_view(peer):
-            self._must_cover[peer] = group.of(peer).vv
+            self._must_cover[peer] = replica_set.of(peer).vv
         if not self._may_drop or peer not in members.replicas():
             return
-        if self._covered() and group.replica.idle:
+        if self._covered() and replica_set.replica.idle:
             self._log.info(
                 "{me} is a proxy and deletes its data, which every replica has",
                 me=members.me,
             )
             self._may_drop = False
-            group.replica.forget_all(self._runtime.rng)
-            group.forget_reports()
-            group.committer.kick()
+            replica_set.replica.forget_all(self._runtime.rng)
+            replica_set.forget_reports()
+            replica_set.committer.kick()

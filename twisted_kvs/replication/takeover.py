@@ -32,9 +32,9 @@ from twisted_kvs.core.messages.peer import Hello
 from .deltas import Pulls
 from .exchange import Exchanges
 from .messenger import Messenger
-from .primary import Deciders
+from .primary import PrimaryOrder
 from .probes import Probes
-from .replica_set import Group
+from .replica_set import ReplicaSet
 
 
 @dataclass(eq=False, repr=False)
@@ -45,9 +45,9 @@ class Takeover:
 
     runtime: Runtime
     members: Members
-    group: Group
+    replica_set: ReplicaSet
     _: KW_ONLY
-    deciders: Deciders
+    primary_order: PrimaryOrder
     messenger: Messenger
     probes: Probes
     pulls: Pulls
@@ -71,12 +71,12 @@ class Takeover:
 
     def advance(self) -> None:
         """Begin a takeover if it is due, or stop waiting for members that are gone."""
-        first = next(iter(self.deciders.queue()), self.members.me)
-        if self.deciders.leads or first != self.members.me:
+        first = next(iter(self.primary_order.queue()), self.members.me)
+        if self.primary_order.is_primary or first != self.members.me:
             self._vacant_since = self.objector = None
             return
         # A takeover gets its own time, however long there was no replica for it.
-        is_first, was_first = self.deciders.decides(), self._is_first
+        is_first, was_first = self.primary_order.is_first(), self._is_first
         self._is_first = is_first
         if self._vacant_since is None or self.objector or is_first > was_first:
             self._vacant_since = self.runtime.now()
@@ -100,11 +100,11 @@ class Takeover:
         if name in members.peers:
             return name in members.alive()
         # A primary that was removed goes on until it hears of that, and has its writes.
-        may_run = self.group.of(name).place or members.heard_lately(name)
+        may_run = self.replica_set.of(name).place or members.heard_lately(name)
         return bool(may_run) and name in members.leaving()
 
     async def _take_over(self) -> None:
-        term, settings = self.deciders.term, self.runtime.settings
+        term, settings = self.primary_order.term, self.runtime.settings
         # A member that answers but never sends its writes must not block all decisions.
         until = self.runtime.now() + 2 * settings.dead_after_s
         names = sorted(filter(self._must_ask, self.members.view.entries))
@@ -119,10 +119,10 @@ class Takeover:
         objectors = [n for n, one in zip(names, consents, strict=True) if not one]
         self.objector = objectors[0] if objectors else None
         if not objectors:
-            self.deciders.take_over(term)
-        if self.deciders.leads:
+            self.primary_order.take_over(term)
+        if self.primary_order.is_primary:
             self._vacant_since = None
-        if self.deciders.leads and names:
+        if self.primary_order.is_primary and names:
             self._log.info("{me} is now the primary", me=self.members.me)
 
     async def _consents(self, peer: Name, until: float) -> bool:
@@ -145,32 +145,34 @@ class Takeover:
 
     async def _fetch(self, peer: Name, vv: VersionVector) -> bool:
         """Pull from a peer; return whether this node then covers ``vv``."""
-        if not leq(vv, self.group.replica.durable.vv):
+        if not leq(vv, self.replica_set.replica.durable.vv):
             connect_s = self.runtime.settings.gossip_connect_s
             await self.pulls.pull(peer, connect_s=connect_s)
-        return leq(vv, self.group.replica.durable.vv)
+        return leq(vv, self.replica_set.replica.durable.vv)
 
     async def objects(self, asker: Name) -> bool:
         """Return whether another replica must not take over yet."""
-        deciders = self.deciders
+        primary_order = self.primary_order
         before = self._before(asker)
         if before is not None and before != self.members.me:
             # The asker has lost contact with that replica.  This node may have, too.
             await self.probes.answers(before, self.runtime.settings.probe_s)
             before = self._before(asker)
-        if deciders.decides() or before is not None:
+        if primary_order.is_first() or before is not None:
             return True
-        replica = self.group.replica
-        return replica.durable_commit < min(deciders.last_decision, replica.last_commit)
+        replica = self.replica_set.replica
+        return replica.durable_commit < min(
+            primary_order.last_decision, replica.last_commit
+        )
 
     def _before(self, asker: Name) -> Name | None:
         """Return the first replica in the queue, if it precedes the asker there."""
-        queue = self.deciders.queue()
+        queue = self.primary_order.queue()
         return queue[0] if asker in queue[1:] else None
 
     def leave(self) -> None:
         """Begin the handover, unless no other replica could take over."""
-        if any(name != self.members.me for name in self.deciders.queue()):
+        if any(name != self.members.me for name in self.primary_order.queue()):
             self._within(self.runtime.settings.dead_after_s, self._hand_over)
 
     def hand_over(self) -> Deferred[None]:
@@ -187,23 +189,23 @@ class Takeover:
         return ensureDeferred(quietly()).addTimeout(limit_s, self.runtime.clock)
 
     async def _hand_over(self, until: float) -> None:
-        members, group, runtime = self.members, self.group, self.runtime
+        members, replica_set, runtime = self.members, self.replica_set, self.runtime
         if members.alone:
             return
-        self.deciders.resign()
+        self.primary_order.resign()
         hello = Hello(self.messenger.header())
         told = [
             ensureDeferred(self.probes.ask(name, hello))
             for name in sorted(filter(self._must_ask, members.peers))
         ]
-        await group.committer.durable(group.replica.last_commit)
-        written = group.replica.durable.vv
+        await replica_set.committer.durable(replica_set.replica.last_commit)
+        written = replica_set.replica.durable.vv
         while runtime.now() < until:
-            successor = next(iter(self.deciders.queue()), None)
-            if successor is None or leq(written, group.of(successor).vv):
+            successor = next(iter(self.primary_order.queue()), None)
+            if successor is None or leq(written, replica_set.of(successor).vv):
                 break
             await self.exchanges.start(successor)
-            if not leq(written, group.of(successor).vv):
+            if not leq(written, replica_set.of(successor).vv):
                 await deferLater(runtime.clock, runtime.settings.busy_wait_s)
         # A member that has not heard would send its next request to a closed port.
         for answered in told:

@@ -20,7 +20,7 @@ from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.replication.standing import OwnStanding
 
-from .in_flight import Running
+from .in_flight import InFlight
 from .request import KeyRequest
 
 RETRY_S = 0.1
@@ -43,7 +43,7 @@ class CatchingUp:
 
     runtime: Runtime
     standing: OwnStanding
-    running: Running
+    in_flight: InFlight
 
     def check(self, request: KeyRequest) -> None:
         """
@@ -73,7 +73,7 @@ class CatchingUp:
                 return await answer(request)
             except Postponed as postponed:
                 request = postponed.request
-                if runtime.now() >= until or self.running.stopping:
+                if runtime.now() >= until or self.in_flight.stopping:
                     if request.options.tried and not request.operation.reads:
                         raise Unanswered(MAYBE_EXECUTED) from None
                     raise request.worded(NotServing(str(postponed))) from None

@@ -30,7 +30,7 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.replication.deltas import Pulls
 from twisted_kvs.replication.exchange import Exchanges
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.replica_set import ReplicaSet
 
 LOST_ACTORS_MAX = 4096
 
@@ -42,14 +42,14 @@ class CausalFetch:
         self,
         runtime: Runtime,
         members: Members,
-        group: Group,
+        replica_set: ReplicaSet,
         *,
         pulls: Pulls,
         exchanges: Exchanges,
     ) -> None:
         self.runtime = runtime
         self.members = members
-        self.group = group
+        self.replica_set = replica_set
         self.pulls = pulls
         self._exchanges = exchanges
         self._lost: dict[Actor, tuple[int, float]] = {}
@@ -64,14 +64,14 @@ class CausalFetch:
         limit = min(settings.causal_read_s, left)
 
         def missing() -> VersionVector:
-            return self.group.replica.lacks(key, self._expanded(vector))
+            return self.replica_set.replica.lacks(key, self._expanded(vector))
 
         if limit > 0:
             await self._wait(_Fetch(self, missing, limit, timeout_means_lost=True))
 
     async def for_write(self, key: str, vector: VersionVector, deadline: float) -> None:
         """Wait briefly in the same way, to learn whether a PUT creates the key (R3)."""
-        settings, replica = self.runtime.settings, self.group.replica
+        settings, replica = self.runtime.settings, self.replica_set.replica
         left = deadline - settings.answer_reserve_s - self.runtime.now()
 
         def missing() -> VersionVector:
@@ -90,7 +90,7 @@ class CausalFetch:
             fetch.stop()
 
     def _expanded(self, vector: VersionVector) -> VersionVector:
-        return self.group.replica.durable.retired.unpack(vector)
+        return self.replica_set.replica.durable.retired.unpack(vector)
 
     def ask(self, peer: Name, missing: VersionVector) -> Deferred[bool]:
         """Ask a peer for what is missing; fires as ``Pulls.pull`` does."""
@@ -101,7 +101,9 @@ class CausalFetch:
     async def _learn_markers(self, peer: Name) -> bool:
         await self._exchanges.start(peer)
         with suppress(DiskFull):
-            await self.group.committer.durable(self.group.replica.last_commit)
+            await self.replica_set.committer.durable(
+                self.replica_set.replica.last_commit
+            )
         return await self.ask(peer, {})
 
     def obtainable(self, missing: VersionVector) -> VersionVector:
@@ -111,7 +113,7 @@ class CausalFetch:
         Later dots of the same actor are left out, too: VV can cover them only after the
         lost one.  A dot that has arrived since is no longer lost.
         """
-        now, vv = self.runtime.now(), self.group.replica.durable.vv
+        now, vv = self.runtime.now(), self.replica_set.replica.durable.vv
         wanted = {}
         for actor, counter in missing.items():
             lost, until = self._lost.get(actor, (0, 0.0))
@@ -149,7 +151,7 @@ class _Fetch:
         self._owner = owner
         self._runtime = owner.runtime
         self._members = owner.members
-        self._group = owner.group
+        self._replica_set = owner.replica_set
         self._missing = missing
         self._timeout_means_lost = timeout_means_lost
         self._done: Deferred[None] = Deferred()
@@ -172,7 +174,9 @@ class _Fetch:
         missing = self._owner.obtainable(self._missing())
         if not missing:
             return
-        committed = self._group.committer.durable(self._group.replica.last_commit)
+        committed = self._replica_set.committer.durable(
+            self._replica_set.replica.last_commit
+        )
         committed.addBoth(lambda _: self._check())
         if self._done.called:
             return
@@ -218,7 +222,7 @@ class _Fetch:
             self._busy.discard(name)
         else:
             self._busy.add(name)
-            if not self._group.committer.full:
+            if not self._replica_set.committer.full:
                 self._retry_later(name)
         self._continue()
 

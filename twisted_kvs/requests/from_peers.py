@@ -24,12 +24,12 @@ from twisted_kvs.core.messages.results import Read, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import UNREAD, VALUE_BYTES_MAX
-from twisted_kvs.replication.primary import Deciders
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.standing import OwnStanding
 
 from .reads import ReadRequests
 from .request import KeyRequest
-from .routing.to_primary import Deciding
+from .routing.to_primary import PrimaryRouter
 from .write.writes import WriteRequests
 
 
@@ -42,8 +42,8 @@ class ForwardedRequests:
     replica: Replica
     _: KW_ONLY
     standing: OwnStanding
-    deciders: Deciders
-    deciding: Deciding
+    primary_order: PrimaryOrder
+    primary_router: PrimaryRouter
     reads: ReadRequests
     writes: WriteRequests
 
@@ -113,8 +113,8 @@ class ForwardedRequests:
     async def _run(self, request: KeyRequest, sender: Name) -> Result | Refused:
         try:
             if request.needs_primary:
-                if not self.deciders.leads:
-                    return await self.deciding.pass_on(request, sender)
+                if not self.primary_order.is_primary:
+                    return await self.primary_router.pass_on(request, sender)
                 if request.options.tried:
                     # The takeover has fetched the last writes of these replicas.
                     request = request.with_options(tried=())

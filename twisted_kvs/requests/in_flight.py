@@ -16,7 +16,7 @@ from twisted_kvs.core.errors import Overloaded
 _T = TypeVar("_T")
 
 
-class Running:
+class InFlight:
     """The running operations; there are no new ones once the node is stopping."""
 
     def __init__(self, runtime: Runtime) -> None:
@@ -32,11 +32,11 @@ class Running:
 
     def run(self, operation: Coroutine[Any, Any, _T]) -> Deferred[_T]:
         """Run an operation, or a part of one; a stop waits for it."""
-        running = ensureDeferred(operation)
-        if not running.called:
+        in_flight = ensureDeferred(operation)
+        if not in_flight.called:
             self.count += 1
-            running.addBoth(self._ended)
-        return running
+            in_flight.addBoth(self._ended)
+        return in_flight
 
     def _ended(self, result: _T | Failure) -> _T | Failure:
         self.count -= 1

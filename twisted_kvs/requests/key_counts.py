@@ -43,7 +43,7 @@ class KeyCount:
     """The sum of the times to live."""
 
 
-class Census:
+class KeyCounter:
     """The last count of one node."""
 
     _log = Logger()
@@ -97,7 +97,7 @@ class Census:
         counts: defaultdict[int, KeyCount] = defaultdict(KeyCount)
         after: str | None = BEFORE_MARKED
         while after is not None:
-            # Between two pages other requests have their turn, see ``Pace``.
+            # Between two pages other requests have their turn, see ``PageThrottle``.
             selection = Selection(after=after, limit=LISTED_MAX, values=False)
             options = RequestOptions(selection=selection)
             page = await self._reads.look(Operation.KEYS, "", payload, options)

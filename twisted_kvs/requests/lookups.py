@@ -11,7 +11,7 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
-from twisted_kvs.commands.keyspace import Lua, Stock
+from twisted_kvs.commands.keyspace import Lua, StoreView
 from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.crdt.contents import kind_of
@@ -34,13 +34,13 @@ from twisted_kvs.core.versions import (
     Antichain,
     Version,
     count_siblings,
-    has_merging,
+    has_crdt,
     rank,
     siblings_etag,
     visible,
     winner,
 )
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.replica_set import ReplicaSet
 
 from .request import TOO_BUSY, KeyRequest
 
@@ -52,13 +52,13 @@ class Lookups:
     """Shows the durable state of this node."""
 
     def __init__(
-        self, runtime: Runtime, members: Members, group: Group, lua: Lua
+        self, runtime: Runtime, members: Members, replica_set: ReplicaSet, lua: Lua
     ) -> None:
         self._runtime, self._lua = runtime, lua
         self._wall_us, self._rng = runtime.wall_us, runtime.rng
         self._holds = runtime.holds
         self._members = members
-        self._group = group
+        self._replica_set = replica_set
 
     async def wait_for_turn(self, request: KeyRequest) -> None:
         """
@@ -82,32 +82,32 @@ class Lookups:
 
         :raises ValueDamaged: if another replica should be asked.
         """
-        replica, (vector, lamport) = self._group.replica, request.payload
+        replica, (vector, lamport) = self._replica_set.replica, request.payload
         looked: dict[str, Antichain] = {}
         examined: list[Antichain] = []
         named = request.keys
         hurried = request.asker_left is not None and not request.options.patient
         room = WORK_BYTES_MAX if hurried else math.inf
 
-        def chain(key: str) -> Antichain:
+        def siblings(key: str) -> Antichain:
             nonlocal room
             if key not in looked:
                 if len(looked) % _KEYS_AHEAD == 1:
-                    replica.chains.prepare(named[len(looked) :][:_KEYS_AHEAD])
-                looked[key] = replica.chains.durable(key)
+                    replica.antichains.prepare(named[len(looked) :][:_KEYS_AHEAD])
+                looked[key] = replica.antichains.durable(key)
                 room -= sum([len(version.value or b"") for version in looked[key]])
             if room < 0:
                 raise LongRead
             return looked[key]
 
         def listed(first: str) -> Iterator[tuple[str, Antichain]]:
-            for found in replica.chains.lister(values=False)(first):
+            for found in replica.antichains.lister(values=False)(first):
                 examined.append(found[1])
                 yield found
 
         try:
-            stock = Stock(
-                chain,
+            store_view = StoreView(
+                siblings,
                 self._wall_us(),
                 self._rng,
                 lua=self._lua,
@@ -115,7 +115,7 @@ class Lookups:
                 holds=self._holds,
             )
             replies, _ = run_steps(
-                request.options.steps, stock, self._runtime.turn.piece()
+                request.options.steps, store_view, self._runtime.turn.piece()
             )
             upto = join_upto([*looked.values(), *examined])
         except LongRead:
@@ -131,18 +131,18 @@ class Lookups:
 
         :raises TooLarge: if the named keys are too large together.
         """
-        replica, selection = self._group.replica, request.options.selection
+        replica, selection = self._replica_set.replica, request.options.selection
         wall_us = self._wall_us()
         if selection.keys:
-            page = read_keys(replica.chains, selection)
+            page = read_keys(replica.antichains, selection)
         else:
-            page = find_page(replica.chains, selection, wall_us=wall_us)
+            page = find_page(replica.antichains, selection, wall_us=wall_us)
         vector = join(request.payload.vector, page.upto)
         fresh = not replica.lacks("", vector)
         seen = replica.seen((), Payload(vector, request.payload.lamport))
         entries = [
-            self.entry(key, chain, values=selection.values, wall_us=wall_us)
-            for key, chain in page.keys
+            self.entry(key, siblings, values=selection.values, wall_us=wall_us)
+            for key, siblings in page.keys
         ]
         return Listed(
             entries=entries,
@@ -153,7 +153,7 @@ class Lookups:
         )
 
     def entry(
-        self, key: str, chain: Antichain, *, values: bool, wall_us: int = 0
+        self, key: str, siblings: Antichain, *, values: bool, wall_us: int = 0
     ) -> Entry:
         """
         Return what a key with these siblings shows.
@@ -161,25 +161,25 @@ class Lookups:
         :param wall_us: hides a value that has expired by then.
         :raises ValueDamaged: if another replica should be asked for the value.
         """
-        version = visible(chain, wall_us=wall_us)
+        version = visible(siblings, wall_us=wall_us)
         if version is None:
             return Entry(key)
         return Entry(
             key,
             _intact(version) if values else b"",
             version.expires,
-            siblings_etag(chain),
+            siblings_etag(siblings),
             version.ts,
             self._number(version.origin),
-            count_siblings(chain),
+            count_siblings(siblings),
         )
 
-    def whole_entry(self, key: str, chain: Antichain) -> Entry:
+    def whole_entry(self, key: str, siblings: Antichain) -> Entry:
         """Return what ``entry`` does, with the values of all siblings (R21)."""
-        entry = self.entry(key, chain, values=True)
-        if len(chain) < 2:
+        entry = self.entry(key, siblings, values=True)
+        if len(siblings) < 2:
             return entry
-        versions, omitted = hidden_versions(chain)
+        versions, omitted = hidden_versions(siblings)
         hidden = [
             Hidden() if one.value is None else Hidden(_intact(one), one.expires)
             for one in versions
@@ -192,24 +192,24 @@ class Lookups:
 
         :raises TooLarge: if the versions are too large together.
         """
-        replica, key, wall_us = self._group.replica, request.key, self._wall_us()
+        replica, key, wall_us = self._replica_set.replica, request.key, self._wall_us()
         read = replica.read(key, request.payload, wall_us=wall_us)
-        chain = [x for x in replica.chains.durable(key) if not x.is_seal]
-        won = winner(tuple(chain))
-        counted = _counted(chain, won) if won else []
-        chain.sort(key=lambda one: (one in counted, rank(one)), reverse=True)
+        siblings = [x for x in replica.antichains.durable(key) if not x.is_seal]
+        won = winner(tuple(siblings))
+        counted = _counted(siblings, won) if won else []
+        siblings.sort(key=lambda one: (one in counted, rank(one)), reverse=True)
         merged = None
-        if won and has_merging(tuple(chain)) and counted != [max(chain, key=rank)]:
+        if won and has_crdt(tuple(siblings)) and counted != [max(siblings, key=rank)]:
             merged = (
                 Hidden() if won.is_over(wall_us) else Hidden(_intact(won), won.expires)
             )
-        size = sum(shown_bytes(version.value) for version in chain)
-        if len(chain) > 1 and size > VALUE_BYTES_MAX:
+        size = sum(shown_bytes(version.value) for version in siblings)
+        if len(siblings) > 1 and size > VALUE_BYTES_MAX:
             raise TooLarge(
-                f"the {len(chain)} versions of this key have {size} bytes together; "
+                f"the {len(siblings)} versions of this key have {size} bytes together; "
                 f"the limit is {VALUE_BYTES_MAX}"
             )
-        siblings = [
+        listed = [
             Sibling(
                 version.dot,
                 None if version.is_over(wall_us) else _intact(version),
@@ -218,40 +218,48 @@ class Lookups:
                 self._number(version.origin),
                 joined=merged is not None and version in counted,
             )
-            for version in chain
+            for version in siblings
         ]
         dot = request.options.dot
         return Examined(
-            siblings=siblings,
+            siblings=listed,
             etag=read.etag,
-            fate=self._fate(dot, chain, counted) if dot else None,
-            held_by=sorted(map(self._number, self._group.holders(dot))) if dot else [],
+            fate=self._fate(dot, siblings, counted) if dot else None,
+            held_by=sorted(map(self._number, self._replica_set.holders(dot)))
+            if dot
+            else [],
             merged=merged,
             payload=read.payload,
             fresh=read.fresh,
         )
 
-    def _fate(self, dot: Dot, chain: list[Version], counted: list[Version]) -> FateName:
+    def _fate(
+        self, dot: Dot, siblings: list[Version], counted: list[Version]
+    ) -> FateName:
         if any(version.dot == dot for version in counted):
             return "shown"
-        if any(version.dot == dot for version in chain):
+        if any(version.dot == dot for version in siblings):
             return "hidden"
-        return "replaced" if covers(self._group.replica.durable.vv, dot) else "unknown"
+        return (
+            "replaced"
+            if covers(self._replica_set.replica.durable.vv, dot)
+            else "unknown"
+        )
 
     def _number(self, name: Name) -> int:
         # A node that was started without a view has the number 0.
         return self._members.view.numbers.get(name, 0)
 
 
-def _counted(chain: list[Version], won: Version) -> list[Version]:
+def _counted(siblings: list[Version], won: Version) -> list[Version]:
     """Return the siblings that make what a key shows: the winner, or a join (R32)."""
-    if not has_merging(tuple(chain)):
+    if not has_crdt(tuple(siblings)):
         return [won]
-    plain = winner(tuple(one for one in chain if not merges(one.value)))
+    plain = winner(tuple(one for one in siblings if not merges(one.value)))
     shown = kind_of(won.value or b"").type
     return [
         one
-        for one in chain
+        for one in siblings
         if (one is plain or merges(one.value))
         and (one.is_over(0) or kind_of(one.value or b"").type == shown)
     ]

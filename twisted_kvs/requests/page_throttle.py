@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 
-from .in_flight import Running
+from .in_flight import InFlight
 
 SHARE = 0.08
 """Of the time of a busy event loop."""
@@ -24,13 +24,13 @@ WAIT_MAX_S = 0.15
 """Less than ``read_hedge_s``, or another replica would be asked for the page, too."""
 
 
-class Pace:
+class PageThrottle:
     """When the next page may be made."""
 
-    def __init__(self, runtime: Runtime, running: Running) -> None:
+    def __init__(self, runtime: Runtime, in_flight: InFlight) -> None:
         """Let the first page be made at once."""
         self._runtime = runtime
-        self._running = running
+        self._in_flight = in_flight
         self._waiting = 0
         self._free_at = self._page_s = 0.0
 
@@ -53,7 +53,7 @@ class Pace:
         began, cpu_s = runtime.now(), runtime.cpu_s()
         await deferLater(runtime.clock, LOOK_S)
         used = (runtime.cpu_s() - cpu_s) / (runtime.now() - began)
-        return used > BUSY or self._running.count > self._waiting
+        return used > BUSY or self._in_flight.count > self._waiting
 
     def took(self, seconds: float) -> None:
         self._page_s = seconds

@@ -25,7 +25,7 @@ from twisted_kvs.core.errors import (
     PeerError,
     TooLarge,
 )
-from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.peer import (
     CountSubscribers,
     Publish,
@@ -45,7 +45,7 @@ SENDERS_MAX = 4096
 """Processes whose last batch is remembered."""
 
 
-class Audience(Protocol):
+class Subscribers(Protocol):
     """The subscribers at one node."""
 
     async def hear(self, channel: bytes, text: bytes, past: Payload) -> int:
@@ -102,7 +102,7 @@ class _Backlog:
         return batch
 
 
-class Publishing:
+class PubSub:
     """Sends the messages of this node's clients, and receives those of other nodes."""
 
     _log = Logger()
@@ -111,17 +111,17 @@ class Publishing:
         self, runtime: Runtime, members: Members, *, messenger: Messenger
     ) -> None:
         self._runtime, self._members, self._messenger = runtime, members, messenger
-        self._audience: Audience | None = None
+        self._local_subscribers: Subscribers | None = None
         self._queues: dict[Name, _Backlog] = {}
         self._numbers = count(1)
-        self._last: Recent[int, int] = Recent(SENDERS_MAX, size=lambda *_: 1)
+        self._last: LruCache[int, int] = LruCache(SENDERS_MAX, size=lambda *_: 1)
         """The number of the last batch of each process, by its boot id."""
         self._hearing: set[int] = set()
         """The processes of which a batch is being delivered."""
 
-    def attach(self, audience: Audience) -> None:
+    def attach(self, local_subscribers: Subscribers) -> None:
         """Deliver messages from now on; a node without a Redis port drops them."""
-        self._audience = audience
+        self._local_subscribers = local_subscribers
 
     def check(self) -> None:
         """Raise an error if messages of this node cannot reach the members."""
@@ -221,9 +221,14 @@ class Publishing:
         return answer.counts if isinstance(answer, PublishAnswer) else ()
 
     async def _deliver(self, publish: Publish) -> list[int]:
-        audience, past = self._audience, Payload(publish.vector, publish.lamport)
+        local_subscribers, past = (
+            self._local_subscribers,
+            Payload(publish.vector, publish.lamport),
+        )
         return [
-            0 if audience is None else await audience.hear(channel, text, past)
+            0
+            if local_subscribers is None
+            else await local_subscribers.hear(channel, text, past)
             for channel, text in publish.messages
         ]
 
@@ -282,6 +287,6 @@ class Publishing:
         return await self._count_here(question)
 
     async def _count_here(self, question: CountSubscribers) -> SubscriberCounts:
-        if self._audience is None:
+        if self._local_subscribers is None:
             return SubscriberCounts({})
-        return await self._audience.count(question)
+        return await self._local_subscribers.count(question)

@@ -13,15 +13,17 @@ from __future__ import annotations
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.messages.peer import Standing
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.replica_set import ReplicaSet
 
 
-def find_obstacle(members: Members, group: Group, own: Standing) -> str | None:
+def find_obstacle(
+    members: Members, replica_set: ReplicaSet, own: Standing
+) -> str | None:
     """Return why clients should use another node; None if this one is ready."""
     if members.removed:
         return f"{members.me} was removed from the view"
     standings = {
-        name: own if name == members.me else group.of(name).standing
+        name: own if name == members.me else replica_set.of(name).standing
         for name in members.replicas()
     }
     wanted = Standing.PROVISIONAL

@@ -40,20 +40,20 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.replication.lost_writes import LostWrites
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 
 from .catching_up import CatchingUp
 from .causal_fetch import CausalFetch
 from .feed.watching import Watches
-from .in_flight import Running
+from .in_flight import InFlight
 from .lookups import Lookups
-from .page_throttle import Pace
+from .page_throttle import PageThrottle
 from .request import KeyRequest
-from .routing.batched_gets import SharedGets
+from .routing.batched_gets import BatchedGets
 from .routing.forwarding import Forwarder
-from .routing.to_primary import Deciding
-from .staleness import Recency
+from .routing.to_primary import PrimaryRouter
+from .staleness import StalenessBound
 
 _Shown = TypeVar("_Shown", Read, Listed, Examined, Replied)
 
@@ -64,38 +64,38 @@ class ReadRequests:
     def __init__(
         self,
         runtime: Runtime,
-        group: Group,
+        replica_set: ReplicaSet,
         *,
         standing: OwnStanding,
         forwarder: Forwarder,
-        deciding: Deciding,
+        primary_router: PrimaryRouter,
         fetch: CausalFetch,
         lookups: Lookups,
-        recency: Recency,
+        staleness_bound: StalenessBound,
         watches: Watches,
-        pace: Pace,
+        throttle: PageThrottle,
         lost_writes: LostWrites,
-        running: Running,
+        in_flight: InFlight,
         catching_up: CatchingUp,
     ) -> None:
         self._runtime = runtime
-        self._group = group
+        self._replica_set = replica_set
         self._standing = standing
         self._forwarder = forwarder
-        self._deciding = deciding
+        self._primary_router = primary_router
         self._fetch = fetch
         self._lookups = lookups
-        self._recency = recency
+        self._staleness_bound = staleness_bound
         self._watches = watches
-        self._pace = pace
+        self._throttle = throttle
         self._lost_writes = lost_writes
-        self._running = running
+        self._in_flight = in_flight
         self._catching_up = catching_up
-        self._shared = SharedGets(
+        self._shared = BatchedGets(
             runtime,
-            group.replica,
+            replica_set.replica,
             forwarder=forwarder,
-            running=running,
+            in_flight=in_flight,
             alone=self._answer_through,
         )
 
@@ -103,7 +103,7 @@ class ReadRequests:
     def answers_alone(self) -> bool:
         """Whether this node reads for clients without asking any other node."""
         spreads = self._runtime.settings.spread
-        return self._standing.serves and not (spreads or self._running.stopping)
+        return self._standing.serves and not (spreads or self._in_flight.stopping)
 
     async def wait_for(self, payload: Payload) -> None:
         """Wait until this node has all that a payload covers, or time is up."""
@@ -122,11 +122,11 @@ class ReadRequests:
         request = self._begin(Operation.GET, (Write(key),), payload, options)
         if not alone and self._shared.takes(request):
             return self._shared.get(request)
-        return self._running.run(self._answer(request))
+        return self._in_flight.run(self._answer(request))
 
     def at_once(self, key: str, payload: Payload) -> Read | None:
         """Read a key; None if that has to wait for writes, or for another node."""
-        replica = self._group.replica
+        replica = self._replica_set.replica
         if payload.vector:
             payload = replica.durable.expand(payload)
         read = replica.read(key, payload, wall_us=self._runtime.wall_us())
@@ -153,7 +153,7 @@ class ReadRequests:
         request = self._begin(
             operation, (Write(key),) if key else (), payload, options, deadline
         )
-        return self._running.run(self._answer(self._waiting(request, waits)))
+        return self._in_flight.run(self._answer(self._waiting(request, waits)))
 
     def query(
         self,
@@ -166,7 +166,7 @@ class ReadRequests:
     ) -> Deferred[Result]:
         """Run the steps of clients that only read these keys (R30)."""
         request = self._begin(Operation.QUERY, keys, payload, options, deadline)
-        return self._running.run(self._query(self._waiting(request, waits)))
+        return self._in_flight.run(self._query(self._waiting(request, waits)))
 
     def _waiting(self, request: KeyRequest, waits: bool) -> KeyRequest:
         if not waits:
@@ -203,12 +203,12 @@ class ReadRequests:
         options: RequestOptions,
         deadline: float | None = None,
     ) -> KeyRequest:
-        self._running.check()
+        self._in_flight.check()
         return KeyRequest(
             operation=operation,
             writes=keys,
             options=options,
-            payload=self._group.replica.durable.expand(payload),
+            payload=self._replica_set.replica.durable.expand(payload),
             deadline=deadline or self._runtime.now() + self._runtime.settings.request_s,
         )
 
@@ -220,7 +220,9 @@ class ReadRequests:
 
         :raises ValueDamaged: if another replica should be asked for the value.
         """
-        read = self._group.replica.read(key, payload, wall_us=self._runtime.wall_us())
+        read = self._replica_set.replica.read(
+            key, payload, wall_us=self._runtime.wall_us()
+        )
         version = read.version
         if (
             version is not None
@@ -244,7 +246,7 @@ class ReadRequests:
         await self._forwarder.ready()
         stays = request.options.ordered or bool(request.options.steps)
         if request.options.ordered:
-            answer = await self._deciding.ask(request)
+            answer = await self._primary_router.ask(request)
             if not isinstance(answer, KeyRequest):
                 return answer
             request = answer
@@ -268,18 +270,18 @@ class ReadRequests:
     async def read(self, request: KeyRequest) -> Result:
         """Read here, after asking other members if the client wants that."""
         self._catching_up.check(request)
-        request, since = await self._recency.prepare(request)
+        request, since = await self._staleness_bound.prepare(request)
         found = await self._read_here(request)
         # If another replica has answered, that has dated it.
         if since is None or found.staleness_s is not None:
             return found
-        return self._recency.date(found, since)
+        return self._staleness_bound.date(found, since)
 
     async def _read_here(self, request: KeyRequest) -> Result:
         """Answer a read (R14), after waiting for what its payload names."""
-        replica, key, payload = self._group.replica, request.key, request.payload
+        replica, key, payload = self._replica_set.replica, request.key, request.payload
         if request.operation is Operation.KEYS:
-            await self._pace.turn()
+            await self._throttle.turn()
         if replica.lacks(key, payload.vector):
             await self._fetch.for_read(key, payload.vector, request.deadline)
             payload = replica.durable.expand(payload)
@@ -306,7 +308,7 @@ class ReadRequests:
             # Another replica would say the same.
             return Rejected.of(error)
         finally:
-            self._pace.took(self._runtime.now() - began)
+            self._throttle.took(self._runtime.now() - began)
 
     async def _read_where_it_is(
         self, request: KeyRequest, missing: VersionVector
@@ -320,7 +322,7 @@ class ReadRequests:
         targets = [
             name
             for name in self._forwarder.targets()
-            if leq(missing, self._group.of(name).vv)
+            if leq(missing, self._replica_set.of(name).vv)
         ]
         try:
             return await self._forwarder.forward(

@@ -2,8 +2,8 @@
 Asks other members before a request that must see what they have acknowledged (R25).
 
 This node knows, for every other member, a moment up to which it has everything that the
-member has acknowledged (``Group.has_all_until``).  Gossip advances these moments; a
-pull advances one of them at once.
+member has acknowledged (``ReplicaSet.has_all_until``).  Gossip advances these moments;
+a pull advances one of them at once.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.deltas import Pulls
 from twisted_kvs.replication.exchange import Exchanges
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.replica_set import ReplicaSet
 
 from .request import KeyRequest
 
 
-class Recency:
+class StalenessBound:
     """Bounds the staleness of this node's answers."""
 
     def __init__(
         self,
         runtime: Runtime,
         members: Members,
-        group: Group,
+        replica_set: ReplicaSet,
         *,
         pulls: Pulls,
         exchanges: Exchanges,
     ) -> None:
         self._runtime = runtime
         self._members = members
-        self._group = group
+        self._replica_set = replica_set
         self._pulls = pulls
         self._exchanges = exchanges
 
@@ -55,7 +55,7 @@ class Recency:
         runtime, settings = self._runtime, self._runtime.settings
         since = runtime.moment(request.options.max_staleness_s or 0)
         until = min(
-            runtime.now() + settings.recency_wait_s,
+            runtime.now() + settings.staleness_wait_s,
             request.deadline - settings.answer_reserve_s,
         )
         again = False
@@ -71,7 +71,7 @@ class Recency:
 
     def _ask(self, name: Name, *, again: bool) -> Deferred[bool]:
         # Only an exchange names the writes that a proxy has dropped (R15).
-        if again and not self._group.of(name).holds_all:
+        if again and not self._replica_set.of(name).holds_all:
             return self._exchanges.start(name)
         return self._pulls.pull(name, connect_s=self._runtime.settings.connect_s)
 
@@ -86,7 +86,10 @@ class Recency:
         if request.options.steps and (names or skipped):
             # The last write of a replica that fails may be at any other one (R30).
             failed = {*names, *skipped}
-            names = *names, *[n for n in self._group.serving_peers() if n not in failed]
+            names = (
+                *names,
+                *[n for n in self._replica_set.serving_peers() if n not in failed],
+            )
         await self.pull_from(names, request)
         if request.options.max_staleness_s is None:
             return request, None
@@ -94,7 +97,7 @@ class Recency:
         if request.options.steps:
             # So the later steps of the client see all that, too, wherever they run.
             vector, lamport = request.payload
-            vector = join(vector, self._group.replica.durable.closed)
+            vector = join(vector, self._replica_set.replica.durable.closed)
             request = replace(request, payload=Payload(vector, lamport))
         return request, since
 
@@ -116,18 +119,18 @@ class Recency:
         await DeferredList(pulls, consumeErrors=True).addTimeout(limit_s, runtime.clock)
 
     def _behind(self, since: Moment) -> list[Name]:
-        if not self._group.replica.holds_all:
+        if not self._replica_set.replica.holds_all:
             return []
         return [
             name
             for name in sorted(self._members.alive() & self._members.peers)
             if not self._members.skipped(name)
-            and self._group.has_all_until(name).before(since)
+            and self._replica_set.has_all_until(name).before(since)
         ]
 
     def date(self, found: Result, since: Moment) -> Result:
         """Return what this node has found in this turn, and how stale it may be."""
-        until = [self._group.has_all_until(name) for name in self._members.peers]
+        until = [self._replica_set.has_all_until(name) for name in self._members.peers]
         late_s = max(map(self._runtime.passed_s, until), default=0.0)
         fresh = found.fresh and not any(one.before(since) for one in until)
         return replace(found, fresh=fresh, staleness_s=late_s)

@@ -13,14 +13,14 @@ from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.requests import Needs, Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.replication.primary import Deciders
+from twisted_kvs.replication.primary import PrimaryOrder
 
 from .reads import ReadRequests
 from .routing.forwarding import Forwarder
 from .write.writes import WriteRequests
 
 
-class Way(Struct, frozen=True, gc=False):
+class Routing(Struct, frozen=True, gc=False):
     """How steps are run; those with the same way can share a request."""
 
     needs: Needs
@@ -36,7 +36,7 @@ class StepRequests:
     def __init__(
         self,
         runtime: Runtime,
-        deciders: Deciders,
+        primary_order: PrimaryOrder,
         *,
         forwarder: Forwarder,
         reads: ReadRequests,
@@ -44,24 +44,24 @@ class StepRequests:
     ) -> None:
         self._runtime = runtime
         self._forwarder = forwarder
-        self._deciders = deciders
+        self._primary_order = primary_order
         self._reads = reads
         self._writes = writes
 
-    def travel(self, way: Way) -> bool:
+    def travel(self, routing: Routing) -> bool:
         """Return whether steps will probably be sent to another node."""
-        if way.ordered or way.needs is Needs.DECISION:
-            return not (self._deciders.leads and self._reads.answers_alone)
+        if routing.ordered or routing.needs is Needs.DECISION:
+            return not (self._primary_order.is_primary and self._reads.answers_alone)
         return not self._reads.answers_alone
 
     def may_mix(self) -> bool:
         """Return whether steps that need a decision will probably not be refused."""
-        return self._deciders.answers
+        return self._primary_order.answers
 
     async def run(
         self,
         plans: Sequence[StepPlan],
-        way: Way,
+        routing: Routing,
         payload: Payload,
         client_left: Callable[[], bool] | None = None,
     ) -> Replied | Changed:
@@ -75,7 +75,7 @@ class StepRequests:
         until = self._runtime.now() + self._runtime.settings.request_s
         # A node that has just started learns meanwhile which replica is the primary.
         await self._forwarder.ready()
-        staleness_s = 0.0 if way.recent else None
+        staleness_s = 0.0 if routing.recent else None
         options = RequestOptions(
             steps=tuple([one.step for one in plans]), max_staleness_s=staleness_s
         )
@@ -84,7 +84,7 @@ class StepRequests:
             keys = ()  # Else the replica would wait only for the writes of this key.
         result = await self._send(
             keys,
-            way,
+            routing,
             payload,
             options,
             until=until,
@@ -112,15 +112,15 @@ class StepRequests:
         await self._forwarder.ready()
         checked = {write.key for write in conditions}
         others = [Write(key) for key in dict.fromkeys(plan.keys) if key not in checked]
-        way = Way(plan.needs, ordered=plan.needs is not Needs.READS)
+        routing = Routing(plan.needs, ordered=plan.needs is not Needs.READS)
         options = replace(options, steps=(plan.step,))
         keys = (*conditions, *others)
-        return await self._send(keys, way, payload, options, until=until)
+        return await self._send(keys, routing, payload, options, until=until)
 
     def _send(
         self,
         keys: tuple[Write, ...],
-        way: Way,
+        routing: Routing,
         payload: Payload,
         options: RequestOptions,
         *,
@@ -128,13 +128,13 @@ class StepRequests:
         waits: bool = False,
         client_left: Callable[[], bool] | None = None,
     ) -> Deferred[Result]:
-        reads = way.needs is Needs.READS
+        reads = routing.needs is Needs.READS
         options = replace(
             options,
-            decided=way.needs is Needs.DECISION,
-            once=way.needs is Needs.MERGES,
+            decided=routing.needs is Needs.DECISION,
+            once=routing.needs is Needs.MERGES,
             # A read that the primary has begun is in the order, however late it ends.
-            ordered=way.ordered and not (reads and self._deciders.leads),
+            ordered=routing.ordered and not (reads and self._primary_order.is_primary),
         )
         if reads:
             return self._reads.query(

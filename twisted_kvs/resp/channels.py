@@ -42,7 +42,7 @@ class Channels:
         self._of_events = 0
         """How many of the channels and patterns need notifications."""
         self.notifications = Notifications(node, self.hear)
-        node.publishing.attach(self)
+        node.pubsub.attach(self)
 
     def __len__(self) -> int:
         """Return the number of channels and patterns."""

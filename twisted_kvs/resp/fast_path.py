@@ -19,7 +19,7 @@ from twisted_kvs.core.crdt.contents import plain_of
 from twisted_kvs.core.databases import DATABASES, marked_key
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
-from twisted_kvs.core.values import DAMAGED, MERGING, from_stored, to_stored
+from twisted_kvs.core.values import CRDT, DAMAGED, from_stored, to_stored
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Kind
 
@@ -62,7 +62,7 @@ class Show(Protocol):
         """Return a version with a value, or None."""
 
 
-class NotPlain(Exception):
+class NeedsSlowPath(Exception):
     """The commands of a run must take the long path; nothing was written."""
 
 
@@ -74,7 +74,7 @@ class Answered(NamedTuple):
     """What each command was, and the status that HTTP would have."""
 
 
-class PlainRun:
+class FastPath:
     """Plain commands in a row, while the node answers alone."""
 
     def __init__(
@@ -178,7 +178,7 @@ class PlainRun:
         """
         Find the replies to ``late_gets``; call it just before the writes are minted.
 
-        :raises NotPlain: if a value is unusual, or the replies are too long.
+        :raises NeedsSlowPath: if a value is unusual, or the replies are too long.
         """
         for place, key, written in self.late_gets:
             if written is None:
@@ -187,7 +187,7 @@ class PlainRun:
                 content = from_stored(written.value or b"")
                 reply = b"$%d\r\n%b\r\n" % (len(content), content)
             if reply is None or self._bytes > LATE_BYTES_MAX:
-                raise NotPlain
+                raise NeedsSlowPath
             self._replies[place] = reply or self._nil
             self._results[place] = _FOUND if reply else _MISSING
             self._bytes += len(reply)
@@ -215,7 +215,7 @@ def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes |
     if version is None:
         return None if key in unusual else b""
     value = version.value
-    if value is not None and value[:1] == MERGING:
+    if value is not None and value[:1] == CRDT:
         value = plain_of(value)
     if value is None or value == DAMAGED:
         return None
@@ -223,7 +223,7 @@ def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes |
     return b"$%d\r\n%b\r\n" % (len(content), content)
 
 
-def begins_plain(data: bytes, at: int) -> bool:
+def fits_fast_path(data: bytes, at: int) -> bool:
     """Return whether a plain command begins at a place."""
     return data.startswith(_BEGINNINGS, at)
 

@@ -21,7 +21,7 @@ from twisted_kvs.core.messages.requests import WRITES_MAX
 
 from .client import RedisClient
 from .reader import DIVISIBLE
-from .session import Bundle
+from .session import StepBatch
 from .wire import encode
 
 STEP_KEYS = 10
@@ -93,11 +93,11 @@ def _plan_steps(client: RedisClient, call: RedisCall, words: int) -> list[StepPl
 
 async def _run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:
     """Return the replies of the first steps; none if the first must be divided."""
-    bundle, replies = Bundle(), list[Reply]()
+    batch, replies = StepBatch(), list[Reply]()
     for one in plans:
-        if not bundle.add(Bundle.of(one)):
+        if not batch.add(StepBatch.of(one)):
             break
-    for outcome in await client.run(bundle):
+    for outcome in await client.run(batch):
         if outcome == DIVIDE:
             break
         reply = outcome[0] if isinstance(outcome, list) else outcome

@@ -72,10 +72,10 @@ class Master:
 
         :param reached: the local address of the client's connection.
         """
-        decider = self._decider()
-        if decider is not None and self._may_send(decider, reached):
-            decider = await self._confirmed(decider, QUESTION_S)
-        return self._answer(decider, reached)
+        primary = self._primary()
+        if primary is not None and self._may_send(primary, reached):
+            primary = await self._confirmed(primary, QUESTION_S)
+        return self._answer(primary, reached)
 
     async def shard(self, reached: Address) -> dict[Name, Address]:
         """
@@ -86,7 +86,7 @@ class Master:
         """
         node = self._node
         master, silent = node.me, set()
-        for name in node.deciders.queue():
+        for name in node.primary_order.queue():
             if name == node.me:
                 break
             if name in self._usable(reached):
@@ -122,10 +122,10 @@ class Master:
         return answered
 
     def _answer(
-        self, decider: Destination | None, reached: Address
+        self, primary: Destination | None, reached: Address
     ) -> tuple[Name, Address]:
-        if decider is not None and self._may_send(decider, reached):
-            return decider.name, decider.address
+        if primary is not None and self._may_send(primary, reached):
+            return primary.name, primary.address
         return self._node.me, self.address(reached)
 
     def address(self, reached: Address) -> Address:
@@ -144,9 +144,9 @@ class Master:
             return False
         return _unmapped(reached) == split_name(own.name)
 
-    def _decider(self) -> Destination | None:
+    def _primary(self) -> Destination | None:
         """Return the decider as last heard of; None if this node names itself."""
-        queue = self._node.deciders.queue()
+        queue = self._node.primary_order.queue()
         return self._destination(queue[0]) if queue else None
 
     def _destination(self, name: Name) -> Destination | None:
@@ -154,7 +154,7 @@ class Master:
         node, own = self._node, self.own
         if node.settings.redis_local or name == node.me:
             return None
-        theirs = node.group.of(name).redis
+        theirs = node.replica_set.of(name).redis
         if theirs is None or theirs.name is None or not is_name(theirs.name):
             return None
         if (own.plain and not theirs.plain) or (own.tls and not theirs.tls):
@@ -162,15 +162,15 @@ class Master:
         return Destination(name, split_name(theirs.name), theirs.announced)
 
     async def _confirmed(
-        self, decider: Destination, limit_s: float
+        self, primary: Destination, limit_s: float
     ) -> Destination | None:
         """
         Return the decider if it answers in time, and may still be named.
 
         A node is believed dead only after seconds; its clients ask at once.
         """
-        answered = await self._node.probes.answers(decider.name, limit_s)
-        return decider if answered and decider == self._decider() else None
+        answered = await self._node.probes.answers(primary.name, limit_s)
+        return primary if answered and primary == self._primary() else None
 
     def check(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
         """
@@ -178,33 +178,33 @@ class Master:
 
         :param clients: returns the local address of each client's connection.
         """
-        members, group = self._node.members, self._node.group
+        members, replica_set = self._node.members, self._node.replica_set
         alive = members.alive() & members.peers
         present = {(name, False) for name in alive}
-        present |= {(name, True) for name in alive if group.of(name).redis}
+        present |= {(name, True) for name in alive if replica_set.of(name).redis}
         # Any node may have named itself, and cannot tell its clients that it is gone.
         self._has_lost |= not self._present <= present
         self._present = present
         if not self._channels:
-            self._told, self._has_lost = self._decider(), False
+            self._told, self._has_lost = self._primary(), False
         elif not self._checks:
             self._checks = True
             ensureDeferred(self._publish(clients))
 
     async def _publish(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
-        decider = self._decider()
-        if decider is not None:
+        primary = self._primary()
+        if primary is not None:
             # Patiently, because some clients reconnect at each message.
-            decider = await self._confirmed(decider, self._node.settings.probe_after_s)
+            primary = await self._confirmed(primary, self._node.settings.probe_after_s)
         self._checks = False
-        if self.obstacle() or (decider == self._told and not self._has_lost):
+        if self.obstacle() or (primary == self._told and not self._has_lost):
             return
         told, has_lost, reached = self._told, self._has_lost, clients()
-        self._told, self._has_lost = decider, False
+        self._told, self._has_lost = primary, False
         for deliver, beginning in self._channels.listeners(SWITCH):
             if deliver in reached:
                 _, old = self._answer(told, reached[deliver])
-                _, new = self._answer(decider, reached[deliver])
+                _, new = self._answer(primary, reached[deliver])
                 if has_lost or old != new:
                     words = [str(word).encode() for word in (*old, *new)]
                     deliver(Pushed([*beginning, b" ".join([SERVICE, *words])]))

@@ -18,14 +18,14 @@ from twisted_kvs.commands.channel_names import event_channels
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.messages.requests import NOW, ExpiryPlace, Following
-from twisted_kvs.core.messages.results import EventName, Followed, KeyEvent
+from twisted_kvs.core.messages.requests import NOW, ExpiryPlace, WatchOptions
+from twisted_kvs.core.messages.results import EventName, KeyEvent, Watched
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.node import Node
 from twisted_kvs.requests.feed.watching import Watch
 
 RETRY_S = 0.1
-_FROM_NOW = Following(since=NOW, values=False, events=ExpiryPlace())
+_FROM_NOW = WatchOptions(since=NOW, values=False, events=ExpiryPlace())
 _ALL, _FLAGS = "g$lshzxetd", "g$lshzxetdnKEm"
 """The letters of ``notify-keyspace-events`` that ``A`` stands for, and all of them."""
 _CLASSES: dict[EventName, frozenset[str]] = {
@@ -66,7 +66,7 @@ class Notifications:
         self._node, self._say = node, say
         self.flags = read_flags(b"AKE")
         """Which events are told, and in which channels."""
-        self._following = _FROM_NOW
+        self._watch_options = _FROM_NOW
         self._is_wanted = False
         self._watch: Watch | None = None
         self._reading: Deferred[None] | None = None
@@ -93,7 +93,7 @@ class Notifications:
         if self._reading is not None:
             self._reading.cancel()
         self._close()
-        self._following = _FROM_NOW
+        self._watch_options = _FROM_NOW
 
     def _close(self) -> None:
         watch, self._watch = self._watch, None
@@ -101,7 +101,7 @@ class Notifications:
             watch.close()
 
     async def _open(self) -> None:
-        watch = await self._node.watch(self._following, EMPTY_PAYLOAD, ends=False)
+        watch = await self._node.watch(self._watch_options, EMPTY_PAYLOAD, ends=False)
         if self._watch is None:
             self._watch = watch
         else:
@@ -121,14 +121,14 @@ class Notifications:
                 self._close()
                 await deferLater(self._node.runtime.clock, RETRY_S)
             else:
-                self._following = Following(
+                self._watch_options = WatchOptions(
                     since=page.checkpoint,
                     values=False,
                     events=page.place or ExpiryPlace(),
                 )
                 await self._tell(page)
 
-    async def _tell(self, page: Followed) -> None:
+    async def _tell(self, page: Watched) -> None:
         # Replicas send a proxy only entries until all members are updated (R29).
         plain = [
             KeyEvent(entry.key, "del" if entry.value is None else "set")

@@ -7,7 +7,7 @@ PATIENCE_S, OVERLOADED_S = 0.5, 5.0
 refuses others at once."""
 
 
-class Patience:
+class OverloadWait:
     """Since when the commands of one connection find no room at the node."""
 
     since: float | None = None

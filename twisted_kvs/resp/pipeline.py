@@ -11,10 +11,10 @@ from twisted_kvs.metrics import Kind
 from .client import RedisClient
 from .large_commands import is_long
 from .reader import DIVISIBLE
-from .session import Bundle
+from .session import StepBatch
 
 
-class CommandRow:
+class PipelineBatch:
     """
     Commands that follow each other, use keys; each is a step.
 
@@ -31,13 +31,13 @@ class CommandRow:
         self._client = client
         self.commands: list[list[bytes]] = []
         self.kinds: list[Kind] = []
-        self.bundle = Bundle()
+        self.batch = StepBatch()
         self.publishes = False
         self._is_mixed = False
 
     def add(self, args: list[bytes]) -> bool:
         """Add a command if it fits and is valid so far; return whether it was added."""
-        client, plans = self._client, self.bundle.plans
+        client, plans = self._client, self.batch.plans
         shared = client.shared
         name = args[0].upper()
         if name == b"PUBLISH" and not plans and client.is_plain:
@@ -64,8 +64,8 @@ class CommandRow:
         except KVSError:
             return False
         if not plans:
-            self.bundle, self.first = Bundle.of(step), call
-        elif not (self._mixes(step) and self.bundle.add(Bundle.of(step))):
+            self.batch, self.first = StepBatch.of(step), call
+        elif not (self._mixes(step) and self.batch.add(StepBatch.of(step))):
             return False
         self.commands.append(args)
         self.kinds.append(known.kind)
@@ -73,11 +73,11 @@ class CommandRow:
 
     def _mixes(self, step: StepPlan) -> bool:
         """Return whether a step may join the others, which may need something else."""
-        if step.needs is self.bundle.needs:
+        if step.needs is self.batch.needs:
             return True
         # Reads of many keys may have long replies, which a write has no time for.
         reads_much = len(step.keys) > 1 or step.uses_others
-        if self.bundle.needs is Needs.READS or (
+        if self.batch.needs is Needs.READS or (
             step.needs is Needs.READS and reads_much
         ):
             return False

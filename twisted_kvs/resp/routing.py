@@ -16,7 +16,7 @@ from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.table import KEY_COMMANDS, ONE_AND_COUNTED, UNNAMED
 from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.keys import RESERVED
-from twisted_kvs.slots import Share, slot_of
+from twisted_kvs.slots import SlotRange, slot_of
 
 from .master import Address, Master
 
@@ -42,15 +42,16 @@ def declared_keys(command: Command[Any, Any], words: list[bytes]) -> list[bytes]
 class SlotRouter:
     """Checks the keys of commands at a process that has one of several groups."""
 
-    def __init__(self, share: Share, master: Master, turn: TurnBudget) -> None:
-        self._share, self._master, self._turn = share, master, turn
-        self._first, self._end = share.slots.start, share.slots.stop
+    def __init__(self, slot_range: SlotRange, master: Master, turn: TurnBudget) -> None:
+        self._slot_range, self._master, self._turn = slot_range, master, turn
+        self._first, self._end = slot_range.slots.start, slot_range.slots.stop
 
     def __contains__(self, key: object) -> bool:
         """Return whether the short path must leave a key to the long one."""
         assert isinstance(key, str)
-        # This runs for every miss of a cache, and ``Share.has`` takes twice as long.
-        # The keys of that path are ASCII, behind the mark of their database (R35).
+        # This runs for every miss of a cache, and ``SlotRange.has`` takes twice as
+        # long.  The keys of that path are ASCII, behind the mark of their database
+        # (R35).
         name = (key[1:] if key < FIRST_PLAIN else key).encode()
         return key in RESERVED or not self._first <= slot_of(name) < self._end
 
@@ -74,8 +75,8 @@ class SlotRouter:
     def _check(self, keys: Sequence[bytes], reached: Address) -> None:
         if not keys:
             return
-        slot, share = _only_slot(keys), self._share
-        if distance := share.owner(slot) - share.number:
+        slot, slot_range = _only_slot(keys), self._slot_range
+        if distance := slot_range.owner(slot) - slot_range.number:
             # The sibling lives as long as this process, and takes all commands (R30).
             host, port = self._master.address(reached)
             raise RedisError(f"MOVED {slot} {host}:{port + distance}")

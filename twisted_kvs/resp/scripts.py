@@ -12,7 +12,7 @@ from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.scripts.source import SOURCE_BYTES_MAX, script_hash
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.lua.process import LuaProcess
 
 from .shards import Shards
@@ -28,7 +28,7 @@ class KnownScripts:
 
     def __init__(self, lua: LuaProcess) -> None:
         self._lua = lua
-        self._sources: Recent[bytes, bytes] = Recent(
+        self._sources: LruCache[bytes, bytes] = LruCache(
             KEPT_BYTES_MAX, size=lambda _, source: _ENTRY_BYTES + len(source)
         )
 

@@ -36,7 +36,7 @@ from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.node import Node
 from twisted_kvs.requests.request import ClientLeft, KeyRequest
-from twisted_kvs.requests.steps import Way
+from twisted_kvs.requests.steps import Routing
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
 
 SHARED_BYTES_MAX = 256 * 1024
@@ -48,7 +48,7 @@ _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
 _ORDERED = RequestOptions(ordered=True)
 
 
-class Bundle(Struct):
+class StepBatch(Struct):
     """Steps that fit into one request."""
 
     plans: list[StepPlan] = []
@@ -57,7 +57,7 @@ class Bundle(Struct):
     needs: Needs = Needs.READS
     """The most that one of them needs."""
 
-    def add(self, other: Bundle) -> bool:
+    def add(self, other: StepBatch) -> bool:
         """Add steps if there is room; return whether there was."""
         keys, size = self.keys + other.keys, self.size + other.size
         if self.plans and (keys > WRITES_MAX or size > SHARED_BYTES_MAX):
@@ -69,7 +69,7 @@ class Bundle(Struct):
         return True
 
     @classmethod
-    def of(cls, plan: StepPlan) -> Bundle:
+    def of(cls, plan: StepPlan) -> StepBatch:
         """Return one step."""
         size = 0
         for _, words, _ in plan.step.commands:
@@ -80,7 +80,7 @@ class Bundle(Struct):
 class _ClientSteps(Struct):
     """The steps of one client."""
 
-    bundle: Bundle
+    batch: StepBatch
     has_left: Callable[[], bool]
     outcomes: Deferred[list[Reply]]
 
@@ -90,7 +90,7 @@ class _Leaving:
     """Steps that share a request, and the clients that wait."""
 
     since: float
-    bundle: Bundle = field(default_factory=Bundle)
+    batch: StepBatch = field(default_factory=StepBatch)
     waiting: list[_ClientSteps] = field(default_factory=list)
 
     def any_has_left(self) -> bool:
@@ -109,7 +109,7 @@ class RedisSession:
         self._last_written = EMPTY_PAYLOAD
         self._covering: Frontier | None = None
         """A durable state that covers ``past``."""
-        self._leaving: dict[Way, _Leaving] = {}
+        self._leaving: dict[Routing, _Leaving] = {}
 
     def answers_alone(self) -> bool:
         """
@@ -132,11 +132,11 @@ class RedisSession:
 
     def show(self, key: str, *, wall_us: int) -> Version | None:
         """Return what a key shows, only if this node answers alone."""
-        return visible(self._replica.chains.durable(key), wall_us=wall_us)
+        return visible(self._replica.antichains.durable(key), wall_us=wall_us)
 
     def show_applied(self, key: str, *, wall_us: int) -> Version | None:
         """Return what a key shows to a write: with changes that are not durable."""
-        return visible(self._replica.chains.applied(key), wall_us=wall_us)
+        return visible(self._replica.antichains.applied(key), wall_us=wall_us)
 
     def learn(self, payload: Payload) -> None:
         """Let the clients see all that a payload covers."""
@@ -149,7 +149,7 @@ class RedisSession:
             self._covering = None
 
     def run(
-        self, bundle: Bundle, way: Way, has_left: Callable[[], bool]
+        self, batch: StepBatch, routing: Routing, has_left: Callable[[], bool]
     ) -> Deferred[list[Reply]]:
         """
         Run the steps of one client in their order, at least the first one.
@@ -159,77 +159,79 @@ class RedisSession:
         :param has_left: returns whether the client may have given up.
         :returns: the outcome of each one that has run; see ``run_steps``.
         """
-        writes = way.needs is not _READS
+        writes = routing.needs is not _READS
         if writes and has_left():
             return fail(ClientLeft())
-        if not (writes or self._node.steps.travel(way)):
-            return ensureDeferred(self._send(bundle.plans, way))
-        leaving = full = self._leaving.get(way)
-        if leaving is None or not leaving.bundle.add(bundle):
-            leaving = self._leaving[way] = _Leaving(self._node.runtime.now())
-            leaving.bundle.add(bundle)
+        if not (writes or self._node.steps.travel(routing)):
+            return ensureDeferred(self._send(batch.plans, routing))
+        leaving = full = self._leaving.get(routing)
+        if leaving is None or not leaving.batch.add(batch):
+            leaving = self._leaving[routing] = _Leaving(self._node.runtime.now())
+            leaving.batch.add(batch)
             if full is None:
-                self._node.runtime.clock.callLater(0, self._end_turn, way)
+                self._node.runtime.clock.callLater(0, self._end_turn, routing)
         outcomes: Deferred[list[Reply]] = Deferred()
-        leaving.waiting.append(_ClientSteps(bundle, has_left, outcomes))
+        leaving.waiting.append(_ClientSteps(batch, has_left, outcomes))
         if full is not None and full is not leaving:
             # The budget of this turn must see how long many steps take.
-            self._leave(way, full)
+            self._leave(routing, full)
         return outcomes
 
-    def _end_turn(self, way: Way) -> None:
-        leaving = self._leaving.pop(way)
+    def _end_turn(self, routing: Routing) -> None:
+        leaving = self._leaving.pop(routing)
         if self._node.runtime.now() - leaving.since > LONG_WAIT_S:
-            self._regroup(way, leaving.waiting, len(leaving.waiting))
+            self._regroup(routing, leaving.waiting, len(leaving.waiting))
         else:
-            self._leave(way, leaving)
+            self._leave(routing, leaving)
 
-    def _regroup(self, way: Way, waiting: list[_ClientSteps], size: int) -> None:
+    def _regroup(
+        self, routing: Routing, waiting: list[_ClientSteps], size: int
+    ) -> None:
         """Send the steps of the clients that still wait, ``size`` clients at a time."""
         for at in range(0, len(waiting), size):
             leaving = _Leaving(self._node.runtime.now())
             for one in waiting[at : at + size]:
-                if way.needs is not _READS and one.has_left():
+                if routing.needs is not _READS and one.has_left():
                     one.outcomes.errback(ClientLeft())
                 else:
-                    leaving.bundle.add(one.bundle)
+                    leaving.batch.add(one.batch)
                     leaving.waiting.append(one)
             if leaving.waiting:
-                self._leave(way, leaving)
+                self._leave(routing, leaving)
 
-    def _leave(self, way: Way, leaving: _Leaving) -> None:
+    def _leave(self, routing: Routing, leaving: _Leaving) -> None:
         waiting = leaving.waiting
 
         def answered(outcomes: list[Reply]) -> None:
             end, served = 0, []
             for one in waiting:
-                start, end = end, end + len(one.bundle.plans)
+                start, end = end, end + len(one.batch.plans)
                 if own := outcomes[start:end]:
                     served.append((one.outcomes, own))
             # In requests that a turn has time for, so that all are in the queue of the
             # primary before the next commands of the served clients.
-            self._regroup(way, waiting[len(served) :], len(served))
+            self._regroup(routing, waiting[len(served) :], len(served))
             for deferred, own in served:
                 deferred.callback(own)
 
         def failed(failure: Failure) -> None:
             if len(waiting) > 1 and failure.check(ValueDamaged, ClientLeft):
                 # No step has run, and not all clients are to blame.
-                self._regroup(way, waiting, 1)
+                self._regroup(routing, waiting, 1)
                 return
             for one in waiting:
                 one.outcomes.errback(failure)
 
-        sending = self._send(leaving.bundle.plans, way, leaving.any_has_left)
+        sending = self._send(leaving.batch.plans, routing, leaving.any_has_left)
         ensureDeferred(sending).addCallbacks(answered, failed)
 
     async def _send(
         self,
         plans: Sequence[StepPlan],
-        way: Way,
+        routing: Routing,
         client_left: Callable[[], bool] | None = None,
     ) -> list[Reply]:
-        result = await self._node.steps.run(plans, way, self.past, client_left)
+        result = await self._node.steps.run(plans, routing, self.past, client_left)
         self.learn(result.payload)
         if isinstance(result, Changed) and result.executed:
             self.written = including(self.written, result.executed.last)
@@ -263,7 +265,7 @@ class RedisSession:
         :param read: see ``KeyRequest.read_first``.
         """
         node, now = self._node, self._node.runtime.now()
-        node.running.check()
+        node.in_flight.check()
         request = KeyRequest(
             operation=_BATCH,
             writes=writes,
@@ -273,7 +275,7 @@ class RedisSession:
             client_left=client_left,
             read_first=read,
         )
-        return node.writes.gathering.execute(request).addCallback(self._written)
+        return node.writes.coalescer.execute(request).addCallback(self._written)
 
     def _written(self, result: Result) -> None:
         # The clients of one turn get the same payload.
@@ -282,12 +284,12 @@ class RedisSession:
             self.answers_alone()
             self._take(result)
 
-    async def page(self, selection: Selection, way: Way) -> Listed:
+    async def page(self, selection: Selection, routing: Routing) -> Listed:
         """Return a page of keys (R24)."""
         options = RequestOptions(
             selection=selection,
-            ordered=way.ordered and self._node.steps.travel(way),
-            max_staleness_s=0.0 if way.recent else None,
+            ordered=routing.ordered and self._node.steps.travel(routing),
+            max_staleness_s=0.0 if routing.recent else None,
         )
         reads = self._node.reads
         page = await reads.look(Operation.KEYS, "", self.past, options, waits=True)

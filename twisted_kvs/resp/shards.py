@@ -20,7 +20,7 @@ Shard = dict[Name, Address]
 class Shards:
     """A cluster without groups; ``groups/shards.py`` extends this to one with them."""
 
-    share = WHOLE
+    slot_range = WHOLE
     """The slots of this process."""
 
     def __init__(self, node: Node, master: Master, session: RedisSession) -> None:
@@ -35,9 +35,9 @@ class Shards:
         return [await self._master.shard(reached)]
 
     def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
-        """Send a message to all subscribers, as ``Publishing.publish`` does."""
-        return self._node.publishing.publish(channel, text, self._session.past)
+        """Send a message to all subscribers, as ``PubSub.publish`` does."""
+        return self._node.pubsub.publish(channel, text, self._session.past)
 
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
-        """Add up all subscribers, as ``Publishing.count`` does."""
-        return await self._node.publishing.count(question)
+        """Add up all subscribers, as ``PubSub.count`` does."""
+        return await self._node.pubsub.count(question)

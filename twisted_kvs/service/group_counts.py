@@ -33,7 +33,7 @@ from twisted_kvs.peers.addresses import AddressBook, thread_lookup
 from twisted_kvs.peers.api import PeerTransport, Reply
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.tls import OneProtocol, TlsFailed, connect_secured
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 
 LOOK_S = 2.0
 ASK_S = 20.0
@@ -55,9 +55,11 @@ class GroupCounts:
 
     _log = Logger()
 
-    def __init__(self, share: Share, clock: IReactorTime, ask: AskCount) -> None:
-        self.share, self._clock, self._ask = share, clock, ask
-        self.own = range(share.number, share.number + 1)
+    def __init__(
+        self, slot_range: SlotRange, clock: IReactorTime, ask: AskCount
+    ) -> None:
+        self.slot_range, self._clock, self._ask = slot_range, clock, ask
+        self.own = range(slot_range.number, slot_range.number + 1)
         """The groups for which this process answers by itself."""
         self.others: dict[Name, int] = {}
         """The silent members and seeds that have another number, with that number."""
@@ -83,7 +85,7 @@ class GroupCounts:
         return asked.addTimeout(limit_s, self._clock, lambda *_: None)
 
     def _found(self, count: int | None, name: Name) -> None:
-        if count is None or count == self.share.groups or name not in self._ask_at:
+        if count is None or count == self.slot_range.groups or name not in self._ask_at:
             self.others.pop(name, None)
             return
         self.others[name], now = count, self._clock.seconds()
@@ -96,16 +98,16 @@ class GroupCounts:
 
     def explain(self, name: Name, count: int) -> str:
         """Return the words for a machine that has another number of groups."""
-        mine = self.share.groups
+        mine = self.slot_range.groups
         return f"{name} has KVS_GROUPS={count}, but this machine has KVS_GROUPS={mine}"
 
     def explain_refusal(self, refused: Failure, name: Name) -> Deferred[Never]:
         """Fail with why a node was not added: its number of groups, if that differs."""
 
         def refuse(count: int | None) -> Never:
-            if count is None or count == self.share.groups == 1:
+            if count is None or count == self.slot_range.groups == 1:
                 refused.raiseException()
-            if count == self.share.groups:
+            if count == self.slot_range.groups:
                 raise BadRequest(
                     f"{refused.value} (if {name} is the port of one group, name the "
                     "IPPORT of its machine)"

@@ -25,7 +25,7 @@ from twisted_kvs.core.auth.secrets import (
     parse_secret_file,
 )
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.slots import COUNTS, Share
+from twisted_kvs.slots import COUNTS, SlotRange
 from twisted_kvs.storage.directory import IDENTITY_FILE, Identity
 from twisted_kvs.text import decode
 
@@ -95,7 +95,7 @@ def _find_bound(secrets: dict[bytes, int], directory: Path) -> bytes | None:
         # The node reports a damaged or unreadable store when it opens it.
         with suppress(OSError, msgspec.MsgspecError):
             stored.add(msgspec.json.decode(path.read_bytes(), type=Identity).secret)
-    labels = [Share(n, count).label for count in COUNTS for n in range(count)]
+    labels = [SlotRange(n, count).label for count in COUNTS for n in range(count)]
     for secret in secrets if stored else ():
         if any(Secrets([secret], label).fingerprints[0] in stored for label in labels):
             return secret

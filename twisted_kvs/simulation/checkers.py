@@ -417,7 +417,7 @@ class Witness:
         with checking("invariants"):
             self.invariants.demand_closed(payload.vector, asking.process.foreign)
         session.payload, session.token = payload, headers["KVS-Causal-Payload"]
-        session.groups = asking.process.share.groups
+        session.groups = asking.process.slot_range.groups
         if wrote:
             self._wrote(asking, dots, headers, payload)
         elif answer.status == 412:

@@ -389,7 +389,9 @@ class Clients:
                 node.replica.durable.vv.get(actor, 0) >= counter for node in replicas
             ):
                 return False
-        able = [p for p in self.cluster.processes if p.share.groups >= session.groups]
+        able = [
+            p for p in self.cluster.processes if p.slot_range.groups >= session.groups
+        ]
         if not able:
             return False
         given = able[0].node.payloads.decode(session.token).vector
@@ -481,6 +483,6 @@ def _needs(asking: Asking) -> Requires:
     needs = Requires.NOTHING if asking.operation.reads else Requires.DISK
     if any(write.expects is not None for write in asking.writes):
         needs = Requires.DECISION
-    if asking.session.groups > asking.process.share.groups:
+    if asking.session.groups > asking.process.slot_range.groups:
         needs |= Requires.MORE_GROUPS
     return needs

@@ -28,7 +28,7 @@ from twisted_kvs.groups.layout import first_view
 from twisted_kvs.node import Node
 from twisted_kvs.service.lifecycle import STOP_S, KVSService, Parts
 from twisted_kvs.service.variables import DRAIN_DEFAULT_S
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 from twisted_kvs.storage.api import START
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
@@ -74,8 +74,8 @@ class Process:
     """When its turn ends; 0 if no work holds it."""
 
     @property
-    def share(self) -> Share:
-        return self.disk.share
+    def slot_range(self) -> SlotRange:
+        return self.disk.slot_range
 
 
 class Client:
@@ -225,11 +225,11 @@ class SimulatedCluster:
     ) -> Process:
         boot_id = self.rng.getrandbits(64)
         clock = ProcessClock(self.clock)
-        share = self.placement.share(self.groups.get(name, 1))
-        foreign = self.placement.foreign(share.groups)
+        slot_range = self.placement.slot_range(self.groups.get(name, 1))
+        foreign = self.placement.foreign(slot_range.groups)
         holds = (lambda key: key not in foreign) if foreign else None
-        if holds is not None and disk.share != share:
-            disk.narrow(share, holds)
+        if holds is not None and disk.slot_range != slot_range:
+            disk.narrow(slot_range, holds)
         disk.clock = clock
 
         def fatal(failure: Failure) -> None:
@@ -249,7 +249,7 @@ class SimulatedCluster:
             speaks=self.speaks.get(name, PROTOCOL_VERSION),
             holds=holds,
         )
-        self.network.keys[boot_id] = SECRETS.labelled(share.label).peer_keys
+        self.network.keys[boot_id] = SECRETS.labelled(slot_range.label).peer_keys
         transport = self.network.transport(name, boot_id, clock)
         gossip = SimulatedGossip()
         opened: list[SimulatedPorts] = []
@@ -260,8 +260,8 @@ class SimulatedCluster:
                 storage=disk,
                 stored=stored,
                 transport=transport,
-                payloads=GroupPayloads(share, SECRETS),
-                first_view=first_view(view, share, k),
+                payloads=GroupPayloads(slot_range, SECRETS),
+                first_view=first_view(view, slot_range, k),
                 replica_count=k,
                 fatal=fatal,
                 seeds=Seeds(self.seeds.get(name, ())),
@@ -292,7 +292,7 @@ class SimulatedCluster:
     @property
     def is_divided(self) -> bool:
         """Whether running processes have different numbers of groups."""
-        return bool(self.groups) and len({p.share for p in self.processes}) > 1
+        return bool(self.groups) and len({p.slot_range for p in self.processes}) > 1
 
     def wall_us(self, name: Name) -> int:
         """Return a node's wall clock: virtual time and the skew of the node."""

@@ -211,13 +211,13 @@ class Counting:
 
     def _needs(self, process: Process, words: Words) -> Requires:
         if words[0] == "KVS.SESSION":
-            lags = process.share.groups < max(self._cluster.groups.values(), default=1)
+            lags = process.slot_range.groups < max(
+                self._cluster.groups.values(), default=1
+            )
             return Requires.MORE_GROUPS if lags else Requires.NOTHING
         if words[0] in _READING:
             return Requires.NOTHING
-        return (
-            Requires.MERGING | Requires.RENEWAL if renews(words) else Requires.MERGING
-        )
+        return Requires.CRDT | Requires.RENEWAL if renews(words) else Requires.CRDT
 
     def look(self) -> None:
         """Take the replies of this step."""
@@ -309,9 +309,9 @@ class Counting:
     def _check_shown(self, key: str) -> None:
         """Check that all nodes answer and list what the replicas store."""
         nodes = [self._cluster.nodes[name] for name in self._scene.names]
-        chains = next(n for n in nodes if n.members.is_replica).replica.chains
-        shown = visible(chains.durable(key))
-        listed = dict(chains.lister(values=False)("")).get(key, ())
+        antichains = next(n for n in nodes if n.members.is_replica).replica.antichains
+        shown = visible(antichains.durable(key))
+        listed = dict(antichains.lister(values=False)("")).get(key, ())
         assert bool(visible(listed)) == bool(shown), f"a list is wrong about {key}"
         for node in range(len(nodes)):
             found = _numbers(key, self.ask(node, _READS[key], key))

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.state import Commit, CommitResult
-from twisted_kvs.slots import WHOLE, Share
+from twisted_kvs.slots import WHOLE, SlotRange
 from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.storage.narrowing import narrow_memory
 
@@ -56,7 +56,7 @@ class SimulatedDisk(MemoryStorage):
         """Number of commits that failed so."""
         self.slow = 0
         """Number of commits that took ``SLOW_S`` or longer."""
-        self.share = WHOLE
+        self.slot_range = WHOLE
         """The group whose store it has."""
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
@@ -97,10 +97,10 @@ class SimulatedDisk(MemoryStorage):
         made.full, made.refused, made.slow = False, 0, 0
         return made
 
-    def narrow(self, share: Share, keeps: Callable[[str], bool]) -> None:
+    def narrow(self, slot_range: SlotRange, keeps: Callable[[str], bool]) -> None:
         """Split the store, and keep only that of one group."""
         super().__init__(manual=True, content=narrow_memory(self, keeps).content)
-        self.share = share
+        self.slot_range = slot_range
 
     def _end(self, commit: Commit) -> None:
         if self.waiting is not commit:

@@ -25,7 +25,7 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.core.causality import Name, actor_name
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.node import Node
-from twisted_kvs.requests.view import Regrouped
+from twisted_kvs.requests.view import ViewResult
 
 from .cluster import Process, SimulatedCluster
 from .disk import SimulatedDisk
@@ -187,7 +187,7 @@ class Timeline:
         """Record a cause at this moment, for one node or for all."""
         self._last[cause][node] = self._cluster.clock.rightNow
 
-    def change_view(self, at: Node, kind: str, name: Name) -> Deferred[Regrouped]:
+    def change_view(self, at: Node, kind: str, name: Name) -> Deferred[ViewResult]:
         """Let an operator add, remove or move a member, as ``Node.update_view``."""
         self.view_changes(name)
         if kind == "remove":

@@ -57,11 +57,11 @@ class Executions:
     def _check(
         self, process: Process, key: str, before: Antichain, run: list[Words]
     ) -> None:
-        chain = process.node.replica.chains.applied(key)
-        [write] = [minted(v) for v in chain if all(v.dot != o.dot for o in before)]
+        siblings = process.node.replica.antichains.applied(key)
+        [write] = [minted(v) for v in siblings if all(v.dot != o.dot for o in before)]
         with checking("renewals"):
             now = self._cluster.wall_us(process.name)
-            self._renewals.executed(write, run, chain, wall_us=now)
+            self._renewals.executed(write, run, siblings, wall_us=now)
         if key in KEYS or key in RACED_KEYS:
             with checking("merging"):
                 self._merges.made(process, write.dot, before, run)

@@ -159,7 +159,7 @@ class GivenUp:
 
     def _excuse(self, node: Node, member: Name, dot: Dot) -> Cause | Event | None:
         """Return why a member may have a write that it lacked when it was asked."""
-        asked = node.group.of(member).stored.until(node.replica.durable.vv)
+        asked = node.replica_set.of(member).stored.until(node.replica.durable.vv)
         asked_at = self._cluster.clock.seconds() - (node.runtime.now() - asked.steady_s)
         # The answer may have come from another disk under that name.
         stale = Cause.TWIN, Cause.OLD_DISK

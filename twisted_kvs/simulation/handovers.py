@@ -63,7 +63,7 @@ class Handovers:
         self._lulls.lull()
         self._race(draw)
         nodes, names = self._scene.cluster.nodes, self._scene.names
-        leading = [n for n in names if n in nodes and nodes[n].deciders.leads]
+        leading = [n for n in names if n in nodes and nodes[n].primary_order.is_primary]
         return names.index(leading[0]) if leading else draw
 
     def _race(self, draw: int) -> None:

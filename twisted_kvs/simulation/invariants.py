@@ -69,14 +69,14 @@ class Invariants:
         self._forgotten_among: dict[Dot, set[Dot]] = {}
         """For each version that has lost its past: the siblings at that moment."""
 
-    def forgot_apart(self, chain: Antichain) -> bool:
+    def forgot_apart(self, siblings: Antichain) -> bool:
         """Return whether each sibling lost its past before all of them had met."""
-        dots = {version.dot for version in chain}
+        dots = {version.dot for version in siblings}
         return not any(
             version.past
             or version.value is None
             or dots <= self._forgotten_among.get(version.dot, dots)
-            for version in chain
+            for version in siblings
         )
 
     def check(self, replica: Replica, foreign: frozenset[str] = NO_KEYS) -> bool:
@@ -106,7 +106,7 @@ class Invariants:
             replica.durable,
         )
         self.checks += 1
-        pending = replica.chains
+        pending = replica.antichains
         self._check_state(replica.applied, pending.applied, foreign)
         self._check_state(replica.durable, pending.durable, foreign)
         self.demand_closed(joined(replica.applied.clock, replica.applied.vv), foreign)
@@ -139,14 +139,14 @@ class Invariants:
         for key, writes in self.oracle.by_key.items():
             if key in foreign:
                 continue
-            chain = read(key)
+            siblings = read(key)
             # All that the check of a key depends on.  Most keys are in a state that was
             # checked before, here or at another replica.
             there = [get(write.actor, 0) >= write.counter for write in writes]
-            looked_at = (key, chain, floor, cuts, *there)
+            looked_at = (key, siblings, floor, cuts, *there)
             shown = self._shown.get(looked_at)
             if shown is None:
-                shown = self._shown[looked_at] = self._check_key(key, chain, state)
+                shown = self._shown[looked_at] = self._check_key(key, siblings, state)
             live |= shown
         seen = frozenset(state.vv.items()), cuts, foreign
         known = self._seen.setdefault(seen, frozenset(live))
@@ -157,25 +157,27 @@ class Invariants:
     ) -> frozenset[Dot]:
         """Check the live versions of a key, and return them without seals."""
         vv, writes = state.vv, self.oracle.by_key[key]
-        chain = [self._as_minted(version, state.floor) for version in versions]
-        for write in chain:
+        siblings = [self._as_minted(version, state.floor) for version in versions]
+        for write in siblings:
             assert write.key == key
             assert covered(write, vv), f"{write} is live, but VV {vv} does not cover it"
-            assert not any(after(x, write) for x in chain), f"not concurrent: {chain}"
-        dots = {write.dot for write in chain}
-        assert len(dots) == len(chain), f"duplicate versions: {chain}"
-        for version, write in zip(versions, chain, strict=True):
+            assert not any(after(x, write) for x in siblings), (
+                f"not concurrent: {siblings}"
+            )
+        dots = {write.dot for write in siblings}
+        assert len(dots) == len(siblings), f"duplicate versions: {siblings}"
+        for version, write in zip(versions, siblings, strict=True):
             if write.past and not version.past:
                 self._forgotten_among.setdefault(write.dot, dots)
         for write in writes:
             if write.counter > state.cuts.get(write.actor, write.counter):
                 assert write.dot not in dots, f"{write} is above a cut: {state.cuts}"
             elif covered(write, vv) and write.dot not in dots:
-                gone = any(after(x, write) for x in chain)
+                gone = any(after(x, write) for x in siblings)
                 assert gone or reaped(write, writes, state.floor), (
                     f"VV {vv} covers {write}, which is missing"
                 )
-        return frozenset(write.dot for write in chain if write.ts >= 0)
+        return frozenset(write.dot for write in siblings if write.ts >= 0)
 
     def _as_minted(self, version: Version, floor: VersionVector) -> Write:
         write = self.oracle.writes[version.dot]

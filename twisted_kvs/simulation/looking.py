@@ -21,7 +21,7 @@ def at_ease(node: Node) -> bool:
     a failure.
     """
     return (
-        not node.running.count
+        not node.in_flight.count
         and node.replica.idle
         and node.receiver.receiving is None
         and not node.committer.result.unfolded
@@ -43,15 +43,16 @@ def still_kept(
         if not node.members.is_replica:
             continue
         for key in keys:
-            chain = cluster.disks[node.me].versions(key)
-            won = winner(chain)
+            siblings = cluster.disks[node.me].versions(key)
+            won = winner(siblings)
             # A delete of missing writes stays, because these may return (R28).
             stays = node.replica.cuts.known and any(
-                v.value is None and v.expires > cluster.wall_us(node.me) for v in chain
+                v.value is None and v.expires > cluster.wall_us(node.me)
+                for v in siblings
             )
-            deleted = won is not None and won.is_over(0) and not is_excused(chain)
-            if (deleted and not stays) or any(v.past for v in chain):
-                return f"{chain} at {node.me}"
+            deleted = won is not None and won.is_over(0) and not is_excused(siblings)
+            if (deleted and not stays) or any(v.past for v in siblings):
+                return f"{siblings} at {node.me}"
     return None
 
 

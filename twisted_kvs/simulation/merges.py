@@ -87,11 +87,11 @@ class Merges:
         """The versions that each command has gone into."""
 
     def made(
-        self, process: Process, dot: Dot, chain: Antichain, run: list[Words]
+        self, process: Process, dot: Dot, siblings: Antichain, run: list[Words]
     ) -> None:
         """Record a version that commands have made of a chain, and check its TTL."""
         write = self._oracle.writes[dot]
-        now, stamps = self._cluster.wall_us(process.name), [old.ts for old in chain]
+        now, stamps = self._cluster.wall_us(process.name), [old.ts for old in siblings]
         kept = any(map(renews, run)) and write.ts in stamps
         raised = is_plain(write) and write.ts - 1 in stamps
         assert kept or raised or write.ts == now, f"{write} was made at {now}"
@@ -104,13 +104,13 @@ class Merges:
         entry.is_behind = now < self._oracle.latest_us() - TIE_US
         if write.actor in self._ahead:
             entry.latest_us = self._oracle.latest_us()
-        for old in chain:
+        for old in siblings:
             entry.take(self._entry(old.dot))
         replica, had = process.node.replica, set(entry.added)
         known = self._known(write.key, replica.applied.vv, but=write)
-        bounds = self.bounds(known, replica.cuts.known, chain)
+        bounds = self.bounds(known, replica.cuts.known, siblings)
         entry.unsure |= (had & bounds.may) - bounds.must
-        ttls = self._demand_ttl(chain, known, bounds)
+        ttls = self._demand_ttl(siblings, known, bounds)
         if has_expired(ttls, now):
             entry.remove()
             bounds = Bounds(set(), set())
@@ -123,14 +123,14 @@ class Merges:
                 if other not in known:
                     entry.unsure |= self._excuse(other.added - had, Event.PARTITION)
                     entry.undone |= other.removed - entry.removed
-        siblings = joined_siblings([self._entry(old.dot) for old in chain])
-        if all(is_plain(one.write) for one in siblings):
+        joined = joined_siblings([self._entry(old.dot) for old in siblings])
+        if all(is_plain(one.write) for one in joined):
             # A plain value does not record whether it ever had a TTL.
             ttls = {ttl if ttl.expires else NO_TTL for ttl in ttls}
-        entry.ttls_seen = entry.ttls_seen.union(*[one.ttls_seen for one in siblings])
+        entry.ttls_seen = entry.ttls_seen.union(*[one.ttls_seen for one in joined])
         self._take_ttl(entry, ttls_after(run, Before(ttls, bounds), write, now))
         self._add(entry)
-        self._events["merged"] += len(chain) > 1
+        self._events["merged"] += len(siblings) > 1
 
     def _take_ttl(self, entry: Booking, allowed: set[Ttl]) -> None:
         """Check the TTL of a new version, and record it."""
@@ -145,19 +145,19 @@ class Merges:
             entry.ttls_seen |= entry.ttls
 
     def _demand_ttl(
-        self, chain: Antichain, known: Sequence[Booking], bounds: Bounds
+        self, siblings: Antichain, known: Sequence[Booking], bounds: Bounds
     ) -> set[Ttl]:
         """Check the TTL that a node shows; return the changes that it may stem from."""
-        shown, allowed = visible(chain), self._allowed_ttls(chain, known, bounds)
+        shown, allowed = visible(siblings), self._allowed_ttls(siblings, known, bounds)
         if shown is None:
             return {NO_TTL}
-        if any(one.expires > EMPTIED for one in chain if one.value is not None):
+        if any(one.expires > EMPTIED for one in siblings if one.value is not None):
             excuse = self._excuse_of(bounds) or Event.PARTITION
             is_open = len({ttl.expires for ttl in allowed}) > 1
             self._verdicts.judges("merging: TTL", excuse if is_open else None)
         found = {ttl for ttl in allowed if ttl.expires == shown.expires}
         assert found, (
-            f"{shown.key} expires at {shown.expires}, but {[v.dot for v in chain]} "
+            f"{shown.key} expires at {shown.expires}, but {[v.dot for v in siblings]} "
             f"must have a TTL of {allowed}"
         )
         return found
@@ -395,22 +395,22 @@ class Merges:
                 self.outdated.note(process.name, held, lacked)
 
     def _judge(self, replica: Replica, key: str) -> None:
-        state, chain = replica.applied, replica.chains.applied(key)
+        state, siblings = replica.applied, replica.antichains.applied(key)
         known = self._known(key, state.vv)
         self._had.setdefault(replica.name, set()).update(known)
-        seen = (*[v.dot for v in chain], frozenset(state.cuts.items()), *known)
+        seen = (*[v.dot for v in siblings], frozenset(state.cuts.items()), *known)
         if not known or seen in self._judged:
             return
         self._judged.add(seen)
-        shown, bounds = visible(chain), self.bounds(known, state.cuts, chain)
+        shown, bounds = visible(siblings), self.bounds(known, state.cuts, siblings)
         # The bounds hold also if they leave some effects open.
         self._verdicts.judges("merging", self._excuse_of(bounds))
         try:
             bounds.demand(numbers_of(shown.value if shown else None))
-            self._demand_ttl(chain, known, bounds)
+            self._demand_ttl(siblings, known, bounds)
         except AssertionError as error:
             raise AssertionError(f"{key} at {replica.name}: {error}") from None
-        self._events["joins judged"] += len(chain) > 1
+        self._events["joins judged"] += len(siblings) > 1
 
     def hidden_by(
         self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int

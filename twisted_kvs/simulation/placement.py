@@ -13,7 +13,7 @@ from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.keys import NO_KEY
 from twisted_kvs.core.payload import TOKEN_BYTES_MAX, Payload, PayloadCodec
 from twisted_kvs.groups.parts import GroupParts
-from twisted_kvs.slots import SLOTS, Share
+from twisted_kvs.slots import SLOTS, SlotRange
 
 SPARE_KEYS = ("spare", "spare1", "spare2")
 """Writes share a batch only if their keys differ.  Two of these leave the group."""
@@ -29,25 +29,25 @@ class Placement:
         leaves_at |= {key: rng.choice((2, 4, SLOTS, SLOTS)) for key in ("k1", "k2")}
         self._slots = {key: self._slot ^ SLOTS // n for key, n in leaves_at.items()}
 
-    def share(self, groups: int) -> Share:
+    def slot_range(self, groups: int) -> SlotRange:
         """Return the followed group of a machine with so many groups."""
-        return Share(Share(0, groups).owner(self._slot), groups)
+        return SlotRange(SlotRange(0, groups).owner(self._slot), groups)
 
     def foreign(self, groups: int) -> frozenset[str]:
         """Return the keys that the other groups of such a machine have."""
-        own = self.share(groups).slots
+        own = self.slot_range(groups).slots
         return frozenset(key for key, slot in self._slots.items() if slot not in own)
 
 
 class GroupPayloads(PayloadCodec):
     """Reads and writes the tokens of clients as the ports of a group do (G5)."""
 
-    def __init__(self, share: Share, secrets: Secrets) -> None:
-        own = secrets.labelled(share.label)
+    def __init__(self, slot_range: SlotRange, secrets: Secrets) -> None:
+        own = secrets.labelled(slot_range.label)
         super().__init__(own)
-        self._number = share.number
+        self._number = slot_range.number
         self._own = PayloadCodec(own)
-        self._parts = GroupParts(share, secrets, self._own)
+        self._parts = GroupParts(slot_range, secrets, self._own)
 
     def encode(self, payload: Payload) -> str:
         return self._parts.glue({self._number: self._own.encode(payload)})

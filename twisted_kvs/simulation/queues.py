@@ -47,7 +47,7 @@ QUEUES = (
     ),
     Queue(
         "open snapshots",
-        lambda n: len(getattr(n.group.storage, "_snapshots", ())),
+        lambda n: len(getattr(n.replica_set.storage, "_snapshots", ())),
         lambda s: s.delta_sessions_max,
     ),
     Queue(
@@ -57,7 +57,7 @@ QUEUES = (
     ),
     Queue(
         "requests in progress",
-        lambda n: n.running.count,
+        lambda n: n.in_flight.count,
         lambda s: s.requests_in_flight_max,
     ),
     Queue(

@@ -102,9 +102,9 @@ class Readers:
     def _follow(self, reader: Reader, node: Node | None, *, waits: bool) -> None:
         reader.node, reader.waits = node, waits
         if process := node and self._cluster.process(node):
-            if process.share.groups < reader.groups:
+            if process.slot_range.groups < reader.groups:
                 reader.checkpoint = None
-            reader.groups = process.share.groups
+            reader.groups = process.slot_range.groups
             for key in process.foreign:
                 reader.copy.pop(key, None)
         since = reader.checkpoint
@@ -146,7 +146,7 @@ class Readers:
         if reader.waits and reader.feed.lacks(replica.durable.vv):
             self._events["feed waited"] += 1
             return False
-        page = reader.feed.read(replica.chains, replica.durable)
+        page = reader.feed.read(replica.antichains, replica.durable)
         kind = f"{'reset, ' * page.reset}{'live' if page.live else 'not live'}"
         keys = " ".join(key for key, _ in page.keys)
         self._tell(f"  reader {reader.number} at {node.me}: {kind} {keys}")
@@ -163,8 +163,8 @@ class Readers:
                 self._demand_need(since, node)
             reader.copy.clear()
         received = EMPTY if page.reset or since is None else since.seen
-        for key, chain in page.keys:
-            version = visible(chain)
+        for key, siblings in page.keys:
+            version = visible(siblings)
             if key not in self._oracle.merging:
                 shown_dot = None if version is None else version.dot
                 self._oracle.demand_shown(key, received, shown_dot)
@@ -181,7 +181,7 @@ class Readers:
 
     def _shown(self, node: Node, prefix: str) -> dict[str, bytes | None]:
         keys = [key for key in self._oracle.by_key if key.startswith(prefix)]
-        found = [(key, visible(node.replica.chains.durable(key))) for key in keys]
+        found = [(key, visible(node.replica.antichains.durable(key))) for key in keys]
         return {key: version.value for key, version in found if version is not None}
 
     def _demand_need(self, since: Checkpoint, node: Node) -> None:

@@ -86,7 +86,7 @@ class Reconnecting:
         state = PortState(self._cluster.settings, process.clock)
         port = RedisPort(process.node, state=state)
         # A new port takes the messages of its node from the subscribers of the first.
-        process.node.publishing.attach(process.ports.redis.shared.channels)
+        process.node.pubsub.attach(process.ports.redis.shared.channels)
         return process, RedisLine(self._cluster, port)
 
     def _dots(self, value: bytes) -> list[Dot]:

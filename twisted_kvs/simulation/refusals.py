@@ -35,7 +35,7 @@ class Requires(Flag):
     """It depends on a value, so a replica with all data must run it."""
     MORE_GROUPS = auto()
     """It has the payload of a machine with more groups than that of its node."""
-    MERGING = DISK | ANSWER
+    CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
 

@@ -56,18 +56,18 @@ class Renewals:
         self._asked.add((words[1], FOREVER if "PERSIST" in words else int(words[-1])))
 
     def executed(
-        self, write: Write, run: Sequence[Words], chain: Antichain, *, wall_us: int
+        self, write: Write, run: Sequence[Words], siblings: Antichain, *, wall_us: int
     ) -> None:
         """
         Check that commands have taken effect at the node that has run them.
 
         :param write: the version that they have made.
-        :param chain: the versions that its key has now.
+        :param siblings: the versions that its key has now.
         """
         self._executed.update(run)
         changes = [words for words in run if words[0] not in _READS]
         has_value = write.value is not None and write.expires != EMPTIED
-        shown = visible(chain)
+        shown = visible(siblings)
         if changes and _is_simple_renewal(changes[-1]) and has_value:
             self._verdicts.judges("renewals")
             wanted = _expiry(changes[-1], wall_us)

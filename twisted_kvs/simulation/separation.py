@@ -23,7 +23,7 @@ class Separation:
 
     def check(self, process: Process) -> None:
         """Check a process; call this in each step in which it has changed."""
-        state, groups = process.node.replica.applied, process.share.groups
+        state, groups = process.node.replica.applied, process.slot_range.groups
         with checking("groups"):
             for actor in (*state.vv, *state.clock):
                 # No process hears of an actor before its own one has changed.

@@ -313,12 +313,12 @@ class ReadChecks:
 
     def _is_join(self, fields: Fields, live: Sequence[Write]) -> bool:
         """Return whether siblings may show this, by the clock of any node."""
-        chain = tuple(
+        siblings = tuple(
             Version(*w.dot, w.key, w.value, w.ts, dict(w.past), w.expires) for w in live
         )
         if not fields:
-            return visible(chain, wall_us=self._oracle.latest_us()) is None
-        won = visible(chain)
+            return visible(siblings, wall_us=self._oracle.latest_us()) is None
+        won = visible(siblings)
         return bool(won and show(won.value or b"").value == bytes(fields["value"]))
 
     def _writes(self, fields: Fields, payload: Payload) -> list[Dot]:

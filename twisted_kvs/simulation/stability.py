@@ -127,7 +127,7 @@ class Stability:
     def _look_at(self, process: Process) -> None:
         node = process.node
         mine = node.replica.durable.vv
-        reports = [node.group.of(peer).report for peer in node.members.peers]
+        reports = [node.replica_set.of(peer).report for peer in node.members.peers]
         seen = (mine, *reports)
         last = self._seen.get(process.boot_id, ())
         if len(last) == len(seen) and all(map(is_, last, seen)):

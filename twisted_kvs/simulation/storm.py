@@ -392,8 +392,10 @@ class Storm:
     def _demand_tidy(self) -> None:
         """Check that no request, unfinished delta or queued byte is left over."""
         for name, node in self.cluster.nodes.items():
-            assert not node.group.hash_mismatches, "equal VV, different data (R17)"
-            assert node.running.count == 0
+            assert not node.replica_set.hash_mismatches, (
+                "equal VV, different data (R17)"
+            )
+            assert node.in_flight.count == 0
             assert node.receiver.receiving is None
             assert node.committer.waiting_bytes == 0
             assert not node.committer.full
@@ -495,7 +497,7 @@ class Storm:
         self.events["disk damaged"] += 1
         self.clients.everywhere(0)
         self.cluster.advance(4)
-        told = sum(n.group.hash_mismatches for n in replicas)
+        told = sum(n.replica_set.hash_mismatches for n in replicas)
         with checking("convergence"):
             assert told, f"no replica noticed the damage at {rotten[0].me} (R17)"
         tally.live_hash ^= 1

@@ -15,7 +15,7 @@ from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import BadRequest, DiskFull, Overloaded, Removed
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.node import Node
-from twisted_kvs.requests.view import Regrouped
+from twisted_kvs.requests.view import ViewResult
 
 from .checkers import ANSWER_S, SLACK_S
 from .clients import Clients
@@ -473,7 +473,7 @@ class Weather:
         if judged and took > ANSWER_S + SLACK_S:
             raise Violation("answers", f"{node.me} took {took:.3f} s for a view change")
 
-    def _changed(self, updated: Regrouped) -> None:
+    def _changed(self, updated: ViewResult) -> None:
         self.events["view changed"] += 1
         alive = updated.alive
         if not 0 <= alive <= len(self.names):

@@ -177,10 +177,10 @@ class MemoryStorage(Storage):
         self, first: str, *, values: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
         for key in self._keys.irange(first):
-            chain = self.versions(key)
+            siblings = self.versions(key)
             if not values:
-                chain = tuple(map(_without_value, chain))
-            yield key, chain
+                siblings = tuple(map(_without_value, siblings))
+            yield key, siblings
 
     def changed(
         self, done: VersionVector, upto: VersionVector, *, examined_max: int

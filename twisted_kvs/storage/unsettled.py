@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
 from twisted_kvs.core.replica.state import Pasts
-from twisted_kvs.core.values import MERGING
+from twisted_kvs.core.values import CRDT
 
 from .api import STORED_COUNTER_MAX, Cursor
 from .fresh import select_stored
@@ -20,7 +20,7 @@ _INDEXED = "version INDEXED BY version_unsettled"
 _IS_WANTED = f"stage = ?1 AND {IS_UNSETTLED} AND dot > ?2 AND dot <= ?3"
 _LOSES_BY_RANGE = (
     f"{_IS_WANTED} AND length(value) BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
-    f" AND substr(value, 1, 1) != x'{MERGING.hex()}'"
+    f" AND substr(value, 1, 1) != x'{CRDT.hex()}'"
 )
 """As ``compaction.loses_by_range``."""
 

@@ -25,7 +25,7 @@ import msgspec
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
-from twisted_kvs.core.replica.state import Burials, Commit, ReplicaState
+from twisted_kvs.core.replica.state import Commit, GraveyardChanges, ReplicaState
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, version_hash
 
@@ -386,7 +386,7 @@ class CommitWriter:
             pages = 1 + 2 * smaller * _ROW_BYTES // PAGE_BYTES
             self.space.count(pages, removed=smaller)
 
-    def _bury(self, burials: Burials) -> None:
+    def _bury(self, burials: GraveyardChanges) -> None:
         if burials.emptied:
             gone = self._connection.execute("DELETE FROM gone").rowcount
             self.space.count(1 + gone * _ROW_BYTES // PAGE_BYTES)
@@ -452,27 +452,27 @@ class CommitWriter:
         return f"{_OF_STAGES} ({stages})"
 
     def _drop_dominated(self, select: str, parameters: tuple[object, ...]) -> None:
-        chains = defaultdict(list)
+        antichains = defaultdict(list)
         fences = self._tally.active_fences
         for dot, stage, hash_, key, past in self._connection.execute(
             select, parameters
         ):
             if not (fences and self._tally.dooms(self._actors.named(dot))):
-                chains[key].append(((dot, stage, hash_, key), past))
-        for chain in chains.values():
-            if len(chain) > 1:
+                antichains[key].append(((dot, stage, hash_, key), past))
+        for siblings in antichains.values():
+            if len(siblings) > 1:
                 self._delete(
-                    [row[0] for row, _ in chain if self._is_covered(row, chain)]
+                    [row[0] for row, _ in siblings if self._is_covered(row, siblings)]
                 )
 
     def _is_covered(
-        self, row: _Present, chain: Sequence[tuple[_Present, bytes | None]]
+        self, row: _Present, siblings: Sequence[tuple[_Present, bytes | None]]
     ) -> bool:
         # A version's own past may cover it, too, and does not dominate it.
         dot = self._actors.named(row[0])
         return any(
             other is not row and covers(self._actors.unpack_past(past), dot)
-            for other, past in chain
+            for other, past in siblings
         )
 
     def _forget_all(self) -> None:

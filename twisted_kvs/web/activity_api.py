@@ -84,7 +84,7 @@ class ActivityApi:
         if last is None or now.at <= last.at:
             return
         seconds = now.at - last.at
-        lags = map(node.group.lag_s, node.members.peers)
+        lags = map(node.replica_set.lag_s, node.members.peers)
         sample = ActivitySample(
             ago_s=0.0,
             reads=round((now.reads - last.reads) / seconds, 1),
@@ -101,10 +101,10 @@ class ActivityApi:
         return ensureDeferred(self._describe(token is None or token.reads_all))
 
     async def _describe(self, with_keys: bool) -> Answer:
-        census, databases, counted_at = self._node.census, None, None
+        key_counter, databases, counted_at = self._node.key_counter, None, None
         if with_keys:
-            counts = await census.databases(EMPTY_PAYLOAD, rest=REST)
-            counted_at = census.counted_at
+            counts = await key_counter.databases(EMPTY_PAYLOAD, rest=REST)
+            counted_at = key_counter.counted_at
             databases = [
                 DatabaseCount(db=db, keys=one.keys, expiring=one.expiring)
                 for db, one in counts.items()

@@ -25,21 +25,21 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
-    Following,
     Operation,
     RequestOptions,
+    WatchOptions,
     Write,
     meets,
 )
 from twisted_kvs.core.messages.results import (
     Changed,
     Examined,
-    Followed,
     Listed,
     Read,
     Rejected,
     Replied,
     Result,
+    Watched,
 )
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.values import from_stored, media_type_of, unpack
@@ -147,10 +147,10 @@ class Answers:
         return len(token) <= self._header_bytes_accepted
 
     def watch(
-        self, following: Following, payload: Payload, *, ends: bool
+        self, watch_options: WatchOptions, payload: Payload, *, ends: bool
     ) -> Deferred[Stream]:
         """Follow a prefix: 200, and a line for each key."""
-        opening = self._node.watch(following, payload, ends=ends)
+        opening = self._node.watch(watch_options, payload, ends=ends)
         return opening.addCallback(self._lines.stream)
 
     def look(
@@ -244,7 +244,7 @@ class Answers:
             case Rejected():
                 detailed = options.bare or operation not in _OF_ONE_KEY
                 return self._of_refusal(result, detailed=detailed)
-            case Followed():
+            case Watched():
                 return Answer(200, self._lines.of(result), (), LINES)
         token = self._encode(result.payload)
         body: object

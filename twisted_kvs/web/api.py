@@ -18,7 +18,7 @@ class Answer(NamedTuple):
     content_type: str = JSON
 
 
-class Pieces(Protocol):
+class Chunks(Protocol):
     """What a stream sends, produced as fast as its client reads."""
 
     async def next(self) -> bytes | None:
@@ -47,7 +47,7 @@ class Stream(NamedTuple):
     When it starts, the port drops the body of the request.
     """
 
-    pieces: Pieces
+    pieces: Chunks
     content_type: str
     headers: tuple[tuple[str, str], ...] = ()
     status: int = 200

@@ -8,7 +8,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from twisted_kvs.core.messages.results import Followed
+from twisted_kvs.core.messages.results import Watched
 from twisted_kvs.requests.feed.watching import Watch
 from twisted_kvs.requests.tokens import ClientTokens
 
@@ -25,15 +25,15 @@ class FeedLines:
 
     def __init__(self, tokens: ClientTokens) -> None:
         self._tokens = tokens
-        self._texts: WeakKeyDictionary[Followed, bytes] = WeakKeyDictionary()
-        self._parts: WeakKeyDictionary[Followed, tuple[bytes, CheckpointLine]] = (
+        self._texts: WeakKeyDictionary[Watched, bytes] = WeakKeyDictionary()
+        self._parts: WeakKeyDictionary[Watched, tuple[bytes, CheckpointLine]] = (
             WeakKeyDictionary()
         )
 
     def stream(self, watch: Watch) -> Stream:
         return Stream(_Pages(watch, self.of), LINES)
 
-    def of(self, page: Followed) -> bytes:
+    def of(self, page: Watched) -> bytes:
         """Return the lines of a page; the last one is its checkpoint."""
         text = self._texts.get(page)
         if text is None:
@@ -41,14 +41,14 @@ class FeedLines:
             text = self._texts[page] = _RESET * page.reset + keys + to_json(end)
         return text
 
-    def parts_of(self, page: Followed) -> tuple[bytes, CheckpointLine]:
+    def parts_of(self, page: Watched) -> tuple[bytes, CheckpointLine]:
         """Return the lines about the keys of a page, and its checkpoint."""
         parts = self._parts.get(page)
         if parts is None:
             parts = self._parts[page] = self._write(page)
         return parts
 
-    def _write(self, page: Followed) -> tuple[bytes, CheckpointLine]:
+    def _write(self, page: Watched) -> tuple[bytes, CheckpointLine]:
         lines = [
             # Only between the parts of a stored value: in texts they are escaped.
             _encode(line_of(entry)).replace(b"\n", b" ").replace(b"\r", b" ")
@@ -64,10 +64,10 @@ class FeedLines:
 
 
 class _Pages(NamedTuple):
-    """The ``Pieces`` of one reader."""
+    """The ``Chunks`` of one reader."""
 
     watch: Watch
-    write: Callable[[Followed], bytes]
+    write: Callable[[Watched], bytes]
 
     async def next(self) -> bytes | None:
         page = await self.watch.next()

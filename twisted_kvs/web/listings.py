@@ -11,8 +11,8 @@ from twisted_kvs.core.messages.requests import (
     DELIMITERS_MAX,
     KEYS_MAX,
     LISTED_MAX,
-    Following,
     Selection,
+    WatchOptions,
 )
 
 from . import parsing
@@ -93,7 +93,7 @@ def _delimiters(fields: Mapping[str, str], *, ascii_only: bool) -> str:
     return found
 
 
-def parse_following(query: bytes) -> tuple[Following, bool, str]:
+def parse_watch_options(query: bytes) -> tuple[WatchOptions, bool, str]:
     """
     Return what a reader of the feed follows, and its causal payload.
 
@@ -103,14 +103,18 @@ def parse_following(query: bytes) -> tuple[Following, bool, str]:
     """
     database, pairs = _pairs(query)
     fields = parsing.only_once(pairs, _OF_FEED)
-    following = Following(
+    watch_options = WatchOptions(
         prefix=_stored("prefix", prefix_in, database, fields.get("prefix", "")),
         since=fields.get("since", ""),
         values=_boolean(fields, "values"),
         all=_boolean(fields, "all", default="false"),
         hidden=_boolean(fields, "hidden") or fields.get("all") != "true",
     )
-    return following, not _boolean(fields, "follow"), fields.get("causal_payload", "")
+    return (
+        watch_options,
+        not _boolean(fields, "follow"),
+        fields.get("causal_payload", ""),
+    )
 
 
 def _boolean(fields: Mapping[str, str], name: str, *, default: str = "true") -> bool:

@@ -30,7 +30,7 @@ from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.service.group_counts import GroupCounts
 from twisted_kvs.service.turns import TurnProbe
-from twisted_kvs.slots import WHOLE, Share
+from twisted_kvs.slots import WHOLE, SlotRange
 
 from .answers import Answers
 from .api import Answer
@@ -110,18 +110,18 @@ class NodeCollector(Collector):
                 _add(seconds, [kind.value], counted.seconds)
         yield total
         yield seconds
-        lanes = {"clients": port.clients, "peers": port.peers}
+        budgets = {"clients": port.clients, "peers": port.peers}
         yield _labelled(
             GaugeMetricFamily,
             "kvs_requests_in_flight",
             "Requests whose headers have arrived and which are not answered yet.",
             "asker",
-            {asker: lane.requests.used for asker, lane in lanes.items()},
+            {asker: budget.requests.used for asker, budget in budgets.items()},
         )
         yield GaugeMetricFamily(
             "kvs_connections",
             "Open connections to this node's port.",
-            port.seats.taken,
+            port.connection_limit.taken,
         )
         yield GaugeMetricFamily(
             "kvs_streams", "Streams that are open to clients.", port.streams.used
@@ -190,12 +190,12 @@ class NodeCollector(Collector):
             "kvs_keys",
             "Stored versions: one for each key, plus concurrent versions, overwritten "
             "ones that are not removed yet, and deletions that are not compacted yet.",
-            node.group.storage.count(),
+            node.replica_set.storage.count(),
         )
         yield GaugeMetricFamily(
             "kvs_store_bytes",
             "Size of the store on disk; for a store in memory, of its keys and values.",
-            node.group.storage.size_bytes,
+            node.replica_set.storage.size_bytes,
         )
         yield CounterMetricFamily(
             "kvs_stale_answers",
@@ -212,13 +212,13 @@ class NodeCollector(Collector):
             "kvs_hash_mismatches",
             "Times that a peer had received the same writes but had different data: a "
             "broken disk or a bug; see the log.",
-            node.group.hash_mismatches,
+            node.replica_set.hash_mismatches,
         )
         yield GaugeMetricFamily(
             "kvs_damaged_values",
             "Stored values that the disk has changed, as far as they were read since "
             "the start; see the log.",
-            node.group.storage.damaged,
+            node.replica_set.storage.damaged,
         )
         yield GaugeMetricFamily(
             "kvs_disk_full",
@@ -242,7 +242,7 @@ class NodeCollector(Collector):
             len(node.members.alive() & members),
         )
         yield GaugeMetricFamily(
-            "kvs_groups", "Groups of this machine.", self._counts.share.groups
+            "kvs_groups", "Groups of this machine.", self._counts.slot_range.groups
         )
         yield GaugeMetricFamily(
             "kvs_group_count_mismatches",
@@ -271,7 +271,9 @@ class NodeCollector(Collector):
             "1 while this node is ready for clients, as /health/ready says.",
             self._ready(),
         )
-        lags = {peer: node.group.lag_s(peer) for peer in sorted(node.members.peers)}
+        lags = {
+            peer: node.replica_set.lag_s(peer) for peer in sorted(node.members.peers)
+        }
         yield _labelled(
             GaugeMetricFamily,
             "kvs_replication_lag_seconds",
@@ -286,7 +288,7 @@ class NodeCollector(Collector):
             "How far the wall clock of a member is ahead of this node's, about.",
             "peer",
             {
-                peer: node.group.of(peer).clock_ahead_s
+                peer: node.replica_set.of(peer).clock_ahead_s
                 for peer in sorted(node.members.peers)
             },
         )
@@ -371,12 +373,12 @@ class _OfGroup(Collector):
 class MetricsApi:
     """Answers with the metrics of a node and its process."""
 
-    def __init__(self, collector: Collector, share: Share = WHOLE) -> None:
-        """:param share: with groups, every sample has the label ``group``."""
+    def __init__(self, collector: Collector, slot_range: SlotRange = WHOLE) -> None:
+        """:param slot_range: with groups, every sample has the label ``group``."""
         self._registry = CollectorRegistry()
         collectors = [collector, ProcessCollector(registry=None)]
-        if share.groups > 1:
-            collectors = [_OfGroup(collectors, share.number)]
+        if slot_range.groups > 1:
+            collectors = [_OfGroup(collectors, slot_range.number)]
         for one in collectors:
             self._registry.register(one)
 

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
-from twisted_kvs.core.messages.requests import Following
+from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.payload import Payload
 
 from .api import Answer, Stream
@@ -25,7 +25,7 @@ class TokenParts(Protocol):
         """Return a checkpoint for each group."""
 
 
-class Siblings(Protocol):
+class OtherGroups(Protocol):
     """Serves requests that may concern other groups; see ``groups/ports.py``."""
 
     def pass_on(
@@ -43,6 +43,6 @@ class Siblings(Protocol):
         """Return the keys of all groups, for a client with these payloads."""
 
     async def watch(
-        self, following: Following, tokens: Sequence[str], *, ends: bool
+        self, watch_options: WatchOptions, tokens: Sequence[str], *, ends: bool
     ) -> Stream:
         """Follow a prefix in all groups."""

@@ -20,7 +20,7 @@ from .bodies import to_json
 from .client_api import ClientApi
 from .health_api import HealthApi
 from .metrics_api import MetricsApi, NodeCollector
-from .other_groups import Siblings, TokenParts
+from .other_groups import OtherGroups, TokenParts
 from .parsing import parse_group
 from .peer_api import PeerApi
 from .port.client_gate import ClientGate
@@ -43,7 +43,7 @@ def make_port(
     logs_requests: bool = False,
     certificates: Certificates | None = None,
     parts: TokenParts | None = None,
-    siblings: Siblings | None = None,
+    other_groups: OtherGroups | None = None,
 ) -> Site:
     """
     Return the site that listens on a node's port.
@@ -57,7 +57,7 @@ def make_port(
     :param certificates: for TLS; None: the port speaks plain HTTP only.
     :param origins: web origins whose pages may use the node; ``*``: all.
     :param auth_file: verifies the access tokens of clients; None: they need none.
-    :param parts: with ``siblings``, as for ``ClientApi``.
+    :param parts: with ``other_groups``, as for ``ClientApi``.
     """
     state = PortState(node.settings, node.runtime.clock)
 
@@ -85,7 +85,7 @@ def make_port(
     operators = Operators(
         live=health.live,
         ready=health.ready,
-        metrics=MetricsApi(collector, counts.share).answer,
+        metrics=MetricsApi(collector, counts.slot_range).answer,
         status=status,
         activity=activity.answer,
     )
@@ -96,7 +96,7 @@ def make_port(
             node.runtime.clock,
             wall_us=node.runtime.wall_us,
             parts=parts,
-            siblings=siblings,
+            other_groups=other_groups,
             counts=counts,
         ),
         PeerApi(node, gate=gate),

@@ -28,8 +28,8 @@ def describe(node: Node) -> dict[str, object]:
     peer is null until this node has heard from it.
     ``joining`` says why the node has not joined its cluster yet (R37), or is null.
     """
-    members, group, compactor = node.members, node.group, node.compactor
-    replica, committer = group.replica, group.committer
+    members, replica_set, compactor = node.members, node.replica_set, node.compactor
+    replica, committer = replica_set.replica, replica_set.committer
     durable, view = replica.durable, members.view
     blocked = compactor.blocked_by().items()
     blocked_s = {name: round(seconds, 1) for name, seconds in blocked}
@@ -40,7 +40,7 @@ def describe(node: Node) -> dict[str, object]:
         "boot_id": f"{node.runtime.boot_id:016x}",
         "role": "replica" if members.is_replica else "proxy",
         "removed": members.removed,
-        "joining": node.newcomer.obstacle,
+        "joining": node.seed_join.obstacle,
         "standing": node.standing.level.name.lower(),
         "replica_count": members.k,
         "replicas": list(members.replicas()),
@@ -50,8 +50,8 @@ def describe(node: Node) -> dict[str, object]:
         "version_vector": dict(durable.vv),
         "clock": dict(replica.reported_clock),
         "lamport": durable.lamport,
-        "versions": group.storage.count(),
-        "size_bytes": group.storage.size_bytes,
+        "versions": replica_set.storage.count(),
+        "size_bytes": replica_set.storage.size_bytes,
         "unfolded": committer.result.unfolded,
         "floor": dict(durable.floor),
         "compaction": {
@@ -70,7 +70,7 @@ def describe(node: Node) -> dict[str, object]:
         },
         "commits": committer.commits,
         "disk_full": committer.disk_full,
-        "hash_mismatches": group.hash_mismatches,
+        "hash_mismatches": replica_set.hash_mismatches,
         "peers": {peer: _peer(node, peer) for peer in sorted(members.peers)},
     }
 
@@ -79,10 +79,10 @@ def describe_groups(counts: GroupCounts) -> dict[str, object]:
     """
     Return the fields of the status that are about groups.
 
-    Only the process of a group has ``group``, its number.  ``other_group_counts`` maps
-    silent members and seeds to their ``group_count``, if that is another one.
+    Only the process of a group has ``replica_set``, its number.  ``other_group_counts``
+    maps silent members and seeds to their ``group_count``, if that is another one.
     """
-    number, groups = counts.share
+    number, groups = counts.slot_range
     return {
         **({"group": number} if groups > 1 else {}),
         "group_count": groups,
@@ -99,7 +99,7 @@ def compare_auth_file(
     :returns: ``missing`` if only this node has an auth file; None if the peer has not
         said it, as release 0.3.0 does not.
     """
-    mark = node.group.of(peer).auth
+    mark = node.replica_set.of(peer).auth
     if mark is None:
         return None
     if mark in node.runtime.auth_marks():
@@ -108,9 +108,9 @@ def compare_auth_file(
 
 
 def _peer(node: Node, peer: Name) -> dict[str, object]:
-    state, durable = node.group.of(peer), node.replica.durable.vv
+    state, durable = node.replica_set.of(peer), node.replica.durable.vv
     heard = node.members.liveness.last_heard_s(peer, node.runtime.now())
-    behind = node.group.lag_s(peer)
+    behind = node.replica_set.lag_s(peer)
     return {
         "alive": peer in node.members.alive(),
         "release": state.release,

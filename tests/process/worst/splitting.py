@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.groups.directories import StoppedMachine
 from tests.storage.commits import NAME, Commits, version
 from twisted_kvs.core.causality import make_actor
-from twisted_kvs.slots import Share
+from twisted_kvs.slots import SlotRange
 
 KEYS = 24
 
@@ -25,10 +25,13 @@ def main(root: str, groups: str) -> None:
     machine.prepare(int(groups))
     actor = make_actor(NAME, os.getpid())
     versions = [version(actor, n, f"{actor}/{n}") for n in range(1, KEYS + 1)]
-    stores = {share: machine.store(share) for share in Share.all_of(int(groups))}
-    for share, store in stores.items():
+    stores = {
+        slot_range: machine.store(slot_range)
+        for slot_range in SlotRange.all_of(int(groups))
+    }
+    for slot_range, store in stores.items():
         state = store.open()
-        own = [one for one in versions if share.has(one.key)]
+        own = [one for one in versions if slot_range.has(one.key)]
         store.commit(Commits(vv=dict(state.vv) if state else {}).of(insert=own))
         os.write(1, "".join(f"{one.key}\n" for one in own).encode())
     os._exit(0)

@@ -175,8 +175,8 @@ class ServerCase(SynchronousTestCase):
         self.net.advance(0)
         state = self.site.state
         self.assertEqual((state.heads.used, state.answers.used), (0, 0))
-        for lane in (state.clients, state.peers):
-            self.assertEqual((lane.requests.used, lane.body_bytes.used), (0, 0))
+        for budget in (state.clients, state.peers):
+            self.assertEqual((budget.requests.used, budget.body_bytes.used), (0, 0))
         self.assertEqual(self.site.connections, 0)
         self.assertEqual(self.net.open_connections, 0)
         self.assertEqual(self.net.getDelayedCalls(), [])

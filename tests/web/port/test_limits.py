@@ -24,7 +24,7 @@ from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
-from twisted_kvs.limits.connection_limit import Seats
+from twisted_kvs.limits.connection_limit import ConnectionLimit
 from twisted_kvs.limits.outbox import BYTES_PER_S_MIN, CLOSE_S
 from twisted_kvs.peers.envelope import PEER_HEADER, Signer, peer_path
 from twisted_kvs.web.port.connection import (
@@ -174,9 +174,9 @@ class OverloadTests(ServerCase):
                 else:
                     transport.loseConnection()
             self.net.flush()
-            lane = self.site.state.clients
+            budget = self.site.state.clients
             self.assertTrue(
-                0 <= lane.requests.used <= 3 and lane.body_bytes.used <= 300_000
+                0 <= budget.requests.used <= 3 and budget.body_bytes.used <= 300_000
             )
         self.resource.kept.clear()
         self.assert_nothing_left()
@@ -349,14 +349,18 @@ class PeerGateTests(ServerCase):
 
     def test_peers_get_in_beyond_the_limit_of_connections(self) -> None:
         """A peer is answered even if clients use all connections."""
-        self.site.state.seats = Seats(1)
+        self.site.state.connection_limit = ConnectionLimit(1)
         self.send(put(5))
         body = b"from a peer"
         asking = self.send(self.head(body), body)
         self.assertEqual(Answer(asking.heard).body, body)
         self.assertFalse(asking.lost)
         self.assertEqual(
-            (self.site.state.seats.clients, self.site.state.seats.peers), (1, 1)
+            (
+                self.site.state.connection_limit.clients,
+                self.site.state.connection_limit.peers,
+            ),
+            (1, 1),
         )
         self.assertEqual(self.ask(GET).status, 503)
 

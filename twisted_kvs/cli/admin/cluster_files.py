@@ -45,7 +45,7 @@ from twisted_kvs.service.addresses import REDIS_PORT
 from twisted_kvs.service.env_file import read_env_file
 from twisted_kvs.service.env_values import unquoted
 from twisted_kvs.service.options import directory_name
-from twisted_kvs.slots import COUNTS, Share
+from twisted_kvs.slots import COUNTS, SlotRange
 from twisted_kvs.text import decode
 
 from .certificate_authority import (
@@ -84,7 +84,9 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def http_ports(self, node: Name) -> range:
         """Return the port in a node's name, and those of its groups."""
         _, port = split_name(node)
-        return range(port, port + 1 + Share(self.groups - 1, self.groups).port_offset)
+        return range(
+            port, port + 1 + SlotRange(self.groups - 1, self.groups).port_offset
+        )
 
     def redis_ports(self, first: int) -> range:
         """Return the Redis ports of a node, given its setting or 0."""

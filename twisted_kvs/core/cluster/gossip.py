@@ -49,7 +49,7 @@ def digest(
     return hashlib.blake2b(packed, digest_size=DIGEST_BYTES).digest()
 
 
-class Deck:
+class PeerShuffle:
     """All members in random order; shuffled anew when each was drawn once."""
 
     def __init__(self) -> None:

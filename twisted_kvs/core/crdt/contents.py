@@ -1,7 +1,7 @@
 """
 What a merging value shows.
 
-It is stored as ``MERGING``, a byte for its kind, and a MessagePack array of its items
+It is stored as ``CRDT``, a byte for its kind, and a MessagePack array of its items
 and its history.  A read decodes only the items.  A value that a client has sent whole
 has no history yet.
 """
@@ -14,7 +14,7 @@ from typing import TypeAlias
 import msgspec
 
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.values import MERGING, merges
+from twisted_kvs.core.values import CRDT, merges
 
 ONLY = b""
 """The name of the only item of a string."""
@@ -35,7 +35,7 @@ class ValueKind(enum.Enum):
     ZSET = b"z"
 
     def __init__(self, byte: bytes) -> None:
-        self.head = MERGING + byte
+        self.head = CRDT + byte
         self.type = "string" if byte == b"c" else self.name.lower()
         """As Redis names it: a counter is a string."""
         self.is_string = self.type == "string"

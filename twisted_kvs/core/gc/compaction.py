@@ -63,21 +63,21 @@ def stable(
 
 
 def forget_stable(
-    chain: Antichain, stable: VersionVector
+    siblings: Antichain, stable: VersionVector
 ) -> tuple[Antichain, VersionVector]:
     """
     Drop the pasts of stable versions, and stable seals (R9, R11).
 
-    :returns: the antichain that is left, ``chain`` itself if nothing changes; and the
-        vector that the floor must cover from now on.
+    :returns: the antichain that is left, ``siblings`` itself if nothing changes; and
+        the vector that the floor must cover from now on.
     """
     left: list[Version] = []
     floor: VersionVector = EMPTY
     # Passes find siblings that have emptied each other only by their pasts (R32).
-    awaited = len(chain) > 1 and _is_emptied(winner(chain))
+    awaited = len(siblings) > 1 and _is_emptied(winner(siblings))
     # Or by a tombstone, which may stay for months (R28).
-    awaited = awaited and all(v.value is not None or v.is_seal for v in chain)
-    for version in chain:
+    awaited = awaited and all(v.value is not None or v.is_seal for v in siblings)
+    for version in siblings:
         upto = version.upto
         if ((version.past and not awaited) or version.is_seal) and leq(upto, stable):
             floor = join(upto, floor) if floor else upto
@@ -85,7 +85,7 @@ def forget_stable(
                 continue
             version = msgspec.structs.replace(version, past={})
         left.append(version)
-    return (tuple(left), floor) if floor else (chain, EMPTY)
+    return (tuple(left), floor) if floor else (siblings, EMPTY)
 
 
 def loses_by_range(version: Version) -> bool:
@@ -105,7 +105,7 @@ def dropped_seals(before: Antichain, after: Antichain) -> list[Version]:
 
 
 def awaits_seal(
-    chain: Antichain,
+    siblings: Antichain,
     stable: VersionVector,
     *,
     passed_us: int = 0,
@@ -119,15 +119,15 @@ def awaits_seal(
     :param cuts: where writes were given up (R28).
     :param kept_from_us: merging values that were emptied since then stay (R34).
     """
-    if cuts and any(v.value is None and v.expires > passed_us for v in chain):
+    if cuts and any(v.value is None and v.expires > passed_us for v in siblings):
         # The tombstone may be stable only because what it replaces was given up.  That
         # returns under a new dot, and would win against a seal (hole H27).
         return False
-    won = winner(chain)
+    won = winner(siblings)
     return (
         won is not None
         and won.is_over(passed_us)
         and not won.is_seal
         and not (won.ts >= kept_from_us and _is_emptied(won))
-        and all(leq(version.upto, stable) for version in chain)
+        and all(leq(version.upto, stable) for version in siblings)
     )

@@ -328,7 +328,7 @@ class SubscriberCounts(PeerMessage, frozen=True, tag="SubscriberCounts"):
 NOT_SERVING = 421
 """The asking peer should try another node.  Not 503: the peer would take it for
 overload, and for the whole cluster if no other replica is left."""
-NOT_DECIDING = 409
+NOT_PRIMARY = 409
 """The same, for a request that needs the primary (R23)."""
 DAMAGED_VALUE = "has a damaged value"
 """Ends the message of a refusal whose status is also that of an internal error."""

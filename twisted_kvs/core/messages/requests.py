@@ -166,7 +166,7 @@ class ExpiryPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return expires > self.upto_us or self.done_us < expires <= self.below_us
 
 
-class Following(
+class WatchOptions(
     msgspec.Struct,
     frozen=True,
     kw_only=True,
@@ -193,7 +193,7 @@ class Following(
     """If set, pages have events in place of entries."""
 
 
-EVERYTHING = Following()
+EVERYTHING = WatchOptions()
 
 
 class Needs(enum.IntEnum):
@@ -254,7 +254,7 @@ class RequestOptions(
     decided a conditional one, and could not (R23)."""
     selection: Selection = ALL_KEYS
     """Which keys a KEYS lists."""
-    following: Following = EVERYTHING
+    following: WatchOptions = EVERYTHING
     """Of WATCH."""
     dot: Dot | None = None
     """Of VERSIONS: answer what became of this write, too."""

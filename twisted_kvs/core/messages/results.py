@@ -60,7 +60,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The number of the node that has taken the write."""
     siblings: Natural = 0
     hidden: tuple[Hidden, ...] = ()
-    """For ``Following.all``: the other versions, also if the key shows no value."""
+    """For ``WatchOptions.all``: the other versions, also if the key shows no value."""
     omitted: Natural = 0
     """How many of them are missing, because one message would not hold them."""
 
@@ -108,7 +108,7 @@ class KeyEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     name: EventName
 
 
-class Followed(
+class Watched(
     _Result, frozen=True, kw_only=True, eq=False, gc=True, weakref=True, tag="Followed"
 ):
     """A page of the feed (R26); readers at the same place share one object."""
@@ -122,7 +122,7 @@ class Followed(
     """Whether the copy is now what the node shows; otherwise more follows at once."""
     events: list[KeyEvent] = []
     place: ExpiryPlace | None = None
-    """``Following.events`` of the next page."""
+    """``WatchOptions.events`` of the next page."""
 
 
 class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
@@ -169,4 +169,4 @@ class Rejected(_Result, frozen=True, kw_only=True, tag="Rejected"):
         return error_of(self.code)(self.message, at=self.at)
 
 
-Result: TypeAlias = Read | Listed | Examined | Followed | Replied | Changed | Rejected
+Result: TypeAlias = Read | Listed | Examined | Watched | Replied | Changed | Rejected

@@ -30,7 +30,7 @@ from twisted_kvs.core.keys import NO_KEY
 from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.replica.cuts import below
 from twisted_kvs.core.replica.outcomes import Frontier
-from twisted_kvs.core.replica.pending import PendingChains
+from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.versions import Antichain, has_any_value, visible
 
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
@@ -72,13 +72,13 @@ class _Page:
         self.keys: dict[str, Antichain] = {}
         self._room = bytes_max
 
-    def add(self, key: str, chain: Antichain, *, values: bool) -> bool:
+    def add(self, key: str, siblings: Antichain, *, values: bool) -> bool:
         """Add a key, with or without values; return False if there is no room."""
-        size = answer_bytes(key, chain, values=values)
+        size = answer_bytes(key, siblings, values=values)
         if self.keys and size > self._room:
             return False
         self._room -= size
-        self.keys[key] = chain
+        self.keys[key] = siblings
         return True
 
 
@@ -163,11 +163,11 @@ class Feed:
         self._since = self._since._replace(done=vv, seen=vv)
         self._round = None
 
-    def read(self, chains: PendingChains, durable: Frontier) -> FeedPage:
+    def read(self, antichains: PendingSiblings, durable: Frontier) -> FeedPage:
         """
         Return the next page, read in this turn.  Ask only a replica that serves (R15).
 
-        :param chains: the keys of the replica.
+        :param antichains: the keys of the replica.
         :param durable: its durable vectors.
         """
         vv, since = durable.vv, self._since
@@ -184,10 +184,10 @@ class Feed:
             reset, since = False, since._replace(seen=vv)
         page = _Page(self._bytes_max)
         if since.after is None:
-            since = since._replace(done=self._report(chains, since.done, vv, page))
+            since = since._replace(done=self._report(antichains, since.done, vv, page))
             upto = join_upto(page.keys.values())
         else:
-            after, upto = self._list(chains, since.after, page)
+            after, upto = self._list(antichains, since.after, page)
             since = since._replace(after=after)
         live = since.after is None and leq(vv, since.done)
         if live:
@@ -197,33 +197,34 @@ class Feed:
         return FeedPage(reset, list(page.keys.items()), since, live, upto)
 
     def _list(
-        self, chains: PendingChains, after: str, page: _Page
+        self, antichains: PendingSiblings, after: str, page: _Page
     ) -> tuple[str | None, VersionVector]:
         """Add the next keys of the listing; return the last one and what was read."""
-        chains_read: list[Antichain] = []
-        for key, chain in self._following(chains, after):
-            if len(chains_read) == self._examined_max or (
+        antichains_read: list[Antichain] = []
+        for key, siblings in self._following(antichains, after):
+            if len(antichains_read) == self._examined_max or (
                 # The reader has no copy of a deleted key.
-                self._listed(chain) and not page.add(key, chain, values=self._values)
+                self._listed(siblings)
+                and not page.add(key, siblings, values=self._values)
             ):
-                return after, join_upto(chains_read)
-            chains_read.append(chain)
+                return after, join_upto(antichains_read)
+            antichains_read.append(siblings)
             after = key
-        return None, join_upto(chains_read)
+        return None, join_upto(antichains_read)
 
     def _following(
-        self, chains: PendingChains, after: str
+        self, antichains: PendingSiblings, after: str
     ) -> Iterator[tuple[str, Antichain]]:
-        listed = chains.lister(values=self._values)
+        listed = antichains.lister(values=self._values)
         for prefix in self.prefixes:
-            for key, chain in listed(max(prefix or self._least, after + "\0")):
+            for key, siblings in listed(max(prefix or self._least, after + "\0")):
                 if not key.startswith(prefix):
                     break
-                yield key, chain
+                yield key, siblings
 
     def _report(
         self,
-        chains: PendingChains,
+        antichains: PendingSiblings,
         done: VersionVector,
         vv: VersionVector,
         page: _Page,
@@ -233,14 +234,16 @@ class Feed:
             self._round = vv
         upto = self._round
         for _ in range(FRUITLESS_MAX):
-            changes, last = chains.changed(done, upto, examined_max=self._examined_max)
+            changes, last = antichains.changed(
+                done, upto, examined_max=self._examined_max
+            )
             before: Dot | None = None
             for dot, key in changes:
                 prefixes = self.prefixes if key >= self._least else self._marked
                 wanted = key.startswith(prefixes) and key not in page.keys
                 wanted = wanted and key != NO_KEY
                 # Values count even if the reader does not want them: they are read.
-                if wanted and not page.add(key, chains.durable(key), values=True):
+                if wanted and not page.add(key, antichains.durable(key), values=True):
                     return done if before is None else join(done, until(upto, before))
                 before = dot
             if last is None:

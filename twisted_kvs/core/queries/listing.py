@@ -18,7 +18,7 @@ from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys import KEY_CODE_POINTS_MAX
 from twisted_kvs.core.messages.requests import Selection
-from twisted_kvs.core.replica.pending import PendingChains
+from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.values import shown_bytes
 from twisted_kvs.core.versions import Antichain, visible
 
@@ -47,33 +47,33 @@ class KeyPage(NamedTuple):
     that are not shown."""
 
 
-def read_keys(chains: PendingChains, selection: Selection) -> KeyPage:
+def read_keys(antichains: PendingSiblings, selection: Selection) -> KeyPage:
     """
     Return the keys that a client has named, at one instant.
 
     :raises TooLarge: if they exceed ``PAGE_BYTES_MAX``.
     """
     found: list[tuple[str, Antichain]] = []
-    listed = chains.lister(values=False)
+    listed = antichains.lister(values=False)
     size = 0
     for key in selection.keys:
         if selection.values:
-            chain = chains.durable(key)
+            siblings = antichains.durable(key)
         else:
-            other, chain = next(listed(key), ("", ()))
-            chain = chain if other == key else ()
-        found.append((key, chain))
-        size += answer_bytes(key, chain, values=selection.values)
+            other, siblings = next(listed(key), ("", ()))
+            siblings = siblings if other == key else ()
+        found.append((key, siblings))
+        size += answer_bytes(key, siblings, values=selection.values)
         if len(found) > 1 and size > PAGE_BYTES_MAX:
             raise TooLarge(
                 f"these keys have more than {PAGE_BYTES_MAX} bytes together, so ask "
                 "for fewer keys, or with values=false"
             )
-    return KeyPage(found, [], None, join_upto([chain for _, chain in found]))
+    return KeyPage(found, [], None, join_upto([siblings for _, siblings in found]))
 
 
 def find_page(
-    chains: PendingChains,
+    antichains: PendingSiblings,
     selection: Selection,
     *,
     wall_us: int = 0,
@@ -90,20 +90,20 @@ def find_page(
     keys: list[tuple[str, Antichain]] = []
     folders: list[str] = []
     examined: list[Antichain] = []
-    listed = chains.lister(values=selection.values)
+    listed = antichains.lister(values=selection.values)
     room, read, last, deleted = bytes_max, 0, selection.after, ""
     first: str | None = _start(selection)
     while first is not None:
         found = listed(first)
         first = None
-        for key, chain in found:
+        for key, siblings in found:
             if not key.startswith(selection.prefix):
                 break
             if deleted and not key.startswith(deleted):
                 last = deleted  # Nothing else is in this folder.
             deleted = ""
             folder = _folder(key, selection)
-            value_bytes = _value_bytes(chain) if selection.values else 0
+            value_bytes = _value_bytes(siblings) if selection.values else 0
             size = _name_bytes(key) + (0 if folder else value_bytes)
             shown = len(keys) + len(folders)
             enough = len(examined) >= examined_max or read > READ_BYTES_MAX
@@ -113,9 +113,9 @@ def find_page(
                 or (last != selection.after and enough)
             ):
                 return KeyPage(keys, folders, last, join_upto(examined))
-            examined.append(chain)
+            examined.append(siblings)
             read += value_bytes
-            if visible(chain, wall_us=wall_us) is None:
+            if visible(siblings, wall_us=wall_us) is None:
                 if key == folder:
                     deleted = key  # As ``next`` it would skip the whole folder.
                 else:
@@ -126,7 +126,7 @@ def find_page(
                 folders.append(folder)
                 last, first = folder, folder + _LAST
                 break
-            keys.append((key, chain))
+            keys.append((key, siblings))
             last = key
     return KeyPage(keys, folders, None, join_upto(examined))
 
@@ -150,9 +150,9 @@ def _folder(key: str, selection: Selection) -> str:
     return folder
 
 
-def answer_bytes(key: str, chain: Antichain, *, values: bool) -> int:
+def answer_bytes(key: str, siblings: Antichain, *, values: bool) -> int:
     """Return the most bytes that a key takes in an answer."""
-    return _name_bytes(key) + (_value_bytes(chain) if values else 0)
+    return _name_bytes(key) + (_value_bytes(siblings) if values else 0)
 
 
 def _name_bytes(key: str) -> int:
@@ -160,16 +160,16 @@ def _name_bytes(key: str) -> int:
     return _STATE_BYTES + _CODE_POINT_BYTES * len(key)
 
 
-def _value_bytes(chain: Antichain) -> int:
-    return sum([shown_bytes(version.value) for version in chain])
+def _value_bytes(siblings: Antichain) -> int:
+    return sum([shown_bytes(version.value) for version in siblings])
 
 
 def join_upto(examined: Iterable[Antichain]) -> VersionVector:
     """Return the join of ``upto`` of all versions; most have forgotten their past."""
     dots: dict[Actor, int] = {}
     pasts = []
-    for chain in examined:
-        for version in chain:
+    for siblings in examined:
+        for version in siblings:
             if version.counter > dots.get(version.actor, 0):
                 dots[version.actor] = version.counter
             if version.past:

@@ -29,16 +29,16 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import WireVector
 
 from .commits import CommitCollector
-from .crdt_editor import Editor
+from .crdt_editor import CrdtEditor
 from .cuts import Cuts
 from .executed import ExecutedRequests
 from .graveyard import Graveyard
 from .membership import Membership
 from .outcomes import Frontier
-from .pending import PendingChains
+from .pending import PendingSiblings
 from .reader import VersionReader
 from .staging import Staging
-from .state import Burials, Commit, ReplicaState
+from .state import Commit, GraveyardChanges, ReplicaState
 from .writers import Writers
 
 
@@ -63,15 +63,15 @@ class AppliedState:
         """
         self.name = name
         self._reader = reader
-        self.chains = PendingChains(reader)
+        self.antichains = PendingSiblings(reader)
         self.writers = Writers(name, rng)
-        self._commits = CommitCollector(self.chains, self._close_commit)
+        self._commits = CommitCollector(self.antichains, self._close_commit)
         self.cuts = Cuts(self._commits.state_changed)
         self._graveyard = Graveyard(reader, graves_min=graves_min)
         self.staging = Staging(self._commits, rng)
         """Deltas in parts; ``finish_stage`` makes one visible."""
         self.executed = ExecutedRequests()
-        self.editor = Editor(lambda: self.actor)
+        self.editor = CrdtEditor(lambda: self.actor)
         self._load(stored)
         self.durable_commit = 0
 
@@ -175,7 +175,7 @@ class AppliedState:
         self._holds_all = False
         self.executed.keep(EMPTY)
         self.take_incarnation(rng)
-        self.chains.forget_all(self._commits.number)
+        self.antichains.forget_all(self._commits.number)
         self.staging.forget_all()
         self._graveyard.lose()
         return self._commits.close(forget_all=True)
@@ -193,7 +193,7 @@ class AppliedState:
         self.staging.committed(commit)
         self.durable = self._frontiers.pop(commit.number)
         self.membership.durable = commit.state.membership
-        self.chains.published(commit.number)
+        self.antichains.published(commit.number)
 
     def reload(self, stored: ReplicaState, rng: random.Random) -> None:
         """
@@ -202,14 +202,14 @@ class AppliedState:
         Takes a new incarnation if this one has minted anything.  Commits that were not
         taken yet are dropped; their numbers are not reused.
         """
-        self.chains.clear()
+        self.antichains.clear()
         self.durable_commit = self._commits.drop_all()
         self._load(stored)
         self.executed.keep(self._vv)
         if self.writers.used:
             self.take_incarnation(rng)
 
-    def _close_commit(self) -> tuple[ReplicaState, Burials | None]:
+    def _close_commit(self) -> tuple[ReplicaState, GraveyardChanges | None]:
         retired = self._retired
         burials = self._graveyard.close(self._floor, retired)
         clock = join(self._clock, self._vv)

@@ -12,9 +12,9 @@ from collections.abc import Callable
 
 from twisted_kvs.core.versions import Version
 
-from .pending import PendingChains
+from .pending import PendingSiblings
 from .stage_changes import StagePart, ValidateStage
-from .state import Burials, Commit, Pasts, ReplicaState
+from .state import Commit, GraveyardChanges, Pasts, ReplicaState
 
 
 class CommitCollector:
@@ -22,8 +22,8 @@ class CommitCollector:
 
     def __init__(
         self,
-        pending: PendingChains,
-        close: Callable[[], tuple[ReplicaState, Burials | None]],
+        pending: PendingSiblings,
+        close: Callable[[], tuple[ReplicaState, GraveyardChanges | None]],
     ) -> None:
         """
         Open commit 1.

@@ -43,7 +43,7 @@ class Forgettable(NamedTuple):
     writers_kept: int = Settings().writers_kept
 
 
-class Editor:
+class CrdtEditor:
     """Opens merging values for one process."""
 
     def __init__(self, actor: Callable[[], Actor]) -> None:
@@ -63,23 +63,25 @@ class Editor:
         """Note what may be forgotten from now on."""
         self._known = known
 
-    def inspect(self, chain: Antichain) -> None:
+    def inspect(self, siblings: Antichain) -> None:
         """Note the siblings of which a join may have ignored writes."""
-        self._doubted.update(dict.fromkeys(doubted(chain)))
+        self._doubted.update(dict.fromkeys(doubted(siblings)))
 
     def take_doubted(self) -> list[Dot]:
         """Return what ``inspect`` has noted since the last call."""
         found, self._doubted = list(self._doubted), {}
         return found
 
-    def begin(self, chain: Antichain, wall_us: int, *, replaces: bool = False) -> Draft:
+    def begin(
+        self, siblings: Antichain, wall_us: int, *, replaces: bool = False
+    ) -> Draft:
         """
         Begin to change a key.
 
         :param replaces: whether the caller will only replace the whole value.
         :raises ValueDamaged: if this node cannot read it.
         """
-        won = winner(chain)
+        won = winner(siblings)
         if won is None or won.is_seal:
             return self.resume(State.of(None), wall_us)
         if won.value == DAMAGED:
@@ -90,8 +92,8 @@ class Editor:
         if not (won.expires or merges(won.value)):
             # Most likely it never had a time to live, so a concurrent one holds.
             history.lifetime = Lifetime()
-        if len(chain) > 1:
-            self.inspect(chain)
+        if len(siblings) > 1:
+            self.inspect(siblings)
         elif history.sweep or history.removed or len(history.seen) > kept:
             self._sweep(state)
             self._plan_sweep(state, won.dot, won.ts)
@@ -114,11 +116,11 @@ class Editor:
         return self._stamp - 1
 
     def replacing(
-        self, chain: Antichain, value: bytes | None, expires: int, wall_us: int
+        self, siblings: Antichain, value: bytes | None, expires: int, wall_us: int
     ) -> tuple[bytes | None, int]:
         """Return a write of a whole value as one that says what it has removed."""
         try:
-            draft = self.begin(chain, wall_us, replaces=True)
+            draft = self.begin(siblings, wall_us, replaces=True)
             draft.replace(None if value is None else content_of(value), expires)
             return draft.close(), draft.state.expires
         except (TooLarge, ValueDamaged):

@@ -19,7 +19,7 @@ from twisted_kvs.core.gc.retired_actors import Retired
 from twisted_kvs.core.versions import Version
 
 from .reader import Change, VersionReader
-from .state import Burials, ReplicaState
+from .state import GraveyardChanges, ReplicaState
 
 GRAVES_SHARE = 10
 """The horizon rises above ``Settings.graves_min`` graves, if they are also more than a
@@ -69,7 +69,7 @@ class Graveyard:
         """Note that the open commit removes keys without a trace."""
         self._traceless = True
 
-    def close(self, floor: VersionVector, retired: Retired) -> Burials | None:
+    def close(self, floor: VersionVector, retired: Retired) -> GraveyardChanges | None:
         """
         Return what the open commit changes in the store; it may also raise the horizon.
 
@@ -88,4 +88,4 @@ class Graveyard:
             self.packed_horizon = retired.pack(floor, retired.head)
             self._outdated = True
             new = []
-        return Burials(emptied=emptied, graves=tuple(new))
+        return GraveyardChanges(emptied=emptied, graves=tuple(new))

@@ -23,19 +23,19 @@ from .outcomes import Minted
 from .replica import Replica
 
 
-def hidden_versions(chain: Antichain) -> tuple[list[Version], int]:
+def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
     """
     Return the versions that have lost against the winner, the greatest first.
 
     :returns: also how many were left out, because one message would not hold them.
     """
-    won = winner(chain)
-    if won is None or len(chain) == 1 or not has_any_value(chain):
+    won = winner(siblings)
+    if won is None or len(siblings) == 1 or not has_any_value(siblings):
         return [], 0
     # Renewals of a write (R31), and its copies (R28), count as one: the longest lived.
     alike = {
         (version.ts, version.value): version
-        for version in sorted(chain, key=lambda one: (not one.expires, one.expires))
+        for version in sorted(siblings, key=lambda one: (not one.expires, one.expires))
         if not version.is_seal
     }
     if merges(won.value):

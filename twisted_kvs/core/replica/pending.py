@@ -30,7 +30,7 @@ from typing import NamedTuple
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.gc.fence import Fence
-from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
 from .reader import Change, VersionReader
@@ -64,7 +64,7 @@ class Difference(NamedTuple):
     """Keys that got a version and have siblings now."""
 
 
-class PendingChains:
+class PendingSiblings:
     """The steps of every key that commits under way have changed."""
 
     def __init__(self, reader: VersionReader) -> None:
@@ -74,18 +74,18 @@ class PendingChains:
         self._validations: list[_Validation] = []
         self._forgotten: int | None = None
         """The commit under way that drops everything stored before it."""
-        self._recent: Recent[str, Antichain] = Recent(CACHE_BYTES_MAX, size=_size)
+        self._recent: LruCache[str, Antichain] = LruCache(CACHE_BYTES_MAX, size=_size)
 
     def __len__(self) -> int:
         """Return the number of keys with changes that are not durable."""
         return len(self._steps)
 
     def _stored(self, key: str) -> Antichain:
-        chain = self._recent.get(key)
-        if chain is None:
-            chain = self._reader.versions(key)
-            self._recent.put(key, chain)
-        return chain
+        siblings = self._recent.get(key)
+        if siblings is None:
+            siblings = self._reader.versions(key)
+            self._recent.put(key, siblings)
+        return siblings
 
     def prepare(self, keys: Iterable[str]) -> None:
         """Load keys into the cache with one query, unless their values are large."""
@@ -95,8 +95,8 @@ class PendingChains:
             if key not in self._steps and self._recent.get(key) is None
         ]
         if unread:
-            for key, chain in self._reader.versions_of(unread).items():
-                self._recent.put(key, chain)
+            for key, siblings in self._reader.versions_of(unread).items():
+                self._recent.put(key, siblings)
 
     def applied(self, key: str) -> Antichain:
         steps = self._steps.get(key)
@@ -104,10 +104,10 @@ class PendingChains:
             return steps[-1][1]
         if self._forgotten is not None:
             return ()
-        chain = self._stored(key)
+        siblings = self._stored(key)
         for validation in self._validations:
-            chain = self._with_staged(validation, key, chain)
-        return chain
+            siblings = self._with_staged(validation, key, siblings)
+        return siblings
 
     def durable(self, key: str) -> Antichain:
         steps = self._steps.get(key)
@@ -148,11 +148,11 @@ class PendingChains:
         return listed
 
     def _listed(self, first: str, *, values: bool) -> Iterator[tuple[str, Antichain]]:
-        for key, chain in self._reader.listed(first, values=values):
-            if not values and len(chain) > 1:
+        for key, siblings in self._reader.listed(first, values=values):
+            if not values and len(siblings) > 1:
                 # Only their values say what siblings show (R31, R32).
-                chain = self.durable(key)
-            yield key, chain
+                siblings = self.durable(key)
+            yield key, siblings
 
     def changed(
         self, done: VersionVector, upto: VersionVector, *, examined_max: int
@@ -179,13 +179,13 @@ class PendingChains:
     def change(
         self,
         key: str,
-        chain: Antichain,
+        siblings: Antichain,
         commit: int,
         *,
         before: Antichain | None = None,
     ) -> None:
         """
-        Record that ``commit``, the newest one, changes a key to ``chain``.
+        Record that ``commit``, the newest one, changes a key to ``siblings``.
 
         :param before: what ``applied`` returned in this turn; None: it is read again.
         """
@@ -194,9 +194,9 @@ class PendingChains:
             steps = self._steps[key] = self._steps_from(key, before)
         assert steps[-1][0] <= commit, "commits are applied in order"
         if steps[-1][0] == commit:
-            steps[-1] = (commit, chain)
+            steps[-1] = (commit, siblings)
         else:
-            steps.append((commit, chain))
+            steps.append((commit, siblings))
 
     def _steps_from(
         self, key: str, applied: Antichain | None
@@ -288,9 +288,9 @@ class PendingChains:
             self._recent.clear()
         left = {}
         for key, steps in self._steps.items():
-            last, chain = steps[-1]
+            last, siblings = steps[-1]
             if last <= commit:
-                self._recent.put(key, chain)
+                self._recent.put(key, siblings)
                 continue
             while steps[1][0] <= commit:
                 del steps[0]
@@ -305,11 +305,11 @@ class PendingChains:
         self._recent.clear()
 
     def _with_staged(
-        self, validation: _Validation, key: str, chain: Antichain
+        self, validation: _Validation, key: str, siblings: Antichain
     ) -> Antichain:
         fence = validation.fence
-        if fence is not None and any(fence.dooms(version.dot) for version in chain):
-            chain = tuple(v for v in chain if not fence.dooms(v.dot))
+        if fence is not None and any(fence.dooms(version.dot) for version in siblings):
+            siblings = tuple(v for v in siblings if not fence.dooms(v.dot))
         staged = [
             version
             for version in self._reader.staged(validation.stage, key)
@@ -318,14 +318,14 @@ class PendingChains:
             and (fence is None or not fence.dooms(version.dot))
         ]
         if not staged:
-            return chain
-        return maximal((*chain, *staged))
+            return siblings
+        return maximal((*siblings, *staged))
 
 
-def _size(key: str, chain: Antichain) -> int:
+def _size(key: str, siblings: Antichain) -> int:
     # A text with one character beyond ASCII may take four bytes for each.
     size = _KEY_BYTES + len(key) * (1 if key.isascii() else 4)
-    for version in chain:
+    for version in siblings:
         size += _VERSION_BYTES + _ACTOR_BYTES * len(version.past)
         size += len(version.value or b"")
     return size

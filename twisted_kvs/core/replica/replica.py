@@ -42,7 +42,7 @@ from twisted_kvs.core.versions import (
     Antichain,
     Version,
     count_siblings,
-    has_merging,
+    has_crdt,
     insert,
     shown_among,
     siblings_etag,
@@ -71,8 +71,8 @@ class Replica(AppliedState):
         :returns: the winner unless that is a tombstone or has expired, and a payload
             greater than the one that came.
         """
-        chain = self.chains.durable(key)
-        upto = [version.upto for version in chain]
+        siblings = self.antichains.durable(key)
+        upto = [version.upto for version in siblings]
         # The versions of the key count as known, too: so a client that reads back its
         # own write does not have to wait for what it did to other keys.
         fresh = leq(payload.vector, self.durable.vv) or leq(
@@ -80,38 +80,40 @@ class Replica(AppliedState):
         )
         self._lamport = max(self._lamport, payload.lamport) + 1
         vector = join(self.durable.floor, payload.vector, *upto)
-        version = visible(chain, wall_us=wall_us)
+        version = visible(siblings, wall_us=wall_us)
         return Read(
             version=version,
-            etag=siblings_etag(chain) if version else "",
-            siblings=count_siblings(chain),
+            etag=siblings_etag(siblings) if version else "",
+            siblings=count_siblings(siblings),
             payload=Payload(vector, self._lamport),
             fresh=fresh,
         )
 
     def has_value(self, key: str) -> bool:
         """Return whether a key has a value, durable or applied, expired or not."""
-        return any(map(visible, (self.chains.durable(key), self.chains.applied(key))))
+        return any(
+            map(visible, (self.antichains.durable(key), self.antichains.applied(key)))
+        )
 
     def lacks(self, key: str, vector: VersionVector) -> VersionVector:
         """Return the part of a payload that a read of ``key`` has to wait for."""
         if leq(vector, self.durable.vv):
             return EMPTY
-        chain = self.chains.durable(key)
-        known = join(self.durable.vv, *(version.upto for version in chain))
+        siblings = self.antichains.durable(key)
+        known = join(self.durable.vv, *(version.upto for version in siblings))
         return {a: n for a, n in vector.items() if known.get(a, 0) < n}
 
     def applied_lacks(self, key: str, vector: VersionVector) -> bool:
         """Return whether even the applied state does not cover a payload at ``key``."""
         if leq(vector, self._vv):
             return False
-        chain = self.chains.applied(key)
-        return not leq(vector, join(self._vv, *(version.upto for version in chain)))
+        siblings = self.antichains.applied(key)
+        return not leq(vector, join(self._vv, *(version.upto for version in siblings)))
 
     def etag(self, key: str, *, wall_us: int) -> str:
         """Return the ETag of a key in the applied state; empty if it has no value."""
-        chain = self.chains.applied(key)
-        return siblings_etag(chain) if visible(chain, wall_us=wall_us) else ""
+        siblings = self.antichains.applied(key)
+        return siblings_etag(siblings) if visible(siblings, wall_us=wall_us) else ""
 
     def seen(
         self, keys: Sequence[str], payload: Payload, *, repeated: bool = False
@@ -133,8 +135,8 @@ class Replica(AppliedState):
         if not self.durable.vv:
             return EMPTY
         if len(keys) > 1:
-            self.chains.prepare(keys)
-        upto = [v.upto for key in keys for v in self.chains.durable(key)]
+            self.antichains.prepare(keys)
+        upto = [v.upto for key in keys for v in self.antichains.durable(key)]
         return join(self.durable.floor, *upto)
 
     def put(
@@ -171,7 +173,7 @@ class Replica(AppliedState):
         derived = bool(renewed or edited)
         if derived and not leq(past, self._vv):
             # A missing write may be a delete or an increment: these must not be lost.
-            upto = [v.upto for key, *_ in writes for v in self.chains.applied(key)]
+            upto = [v.upto for key, *_ in writes for v in self.antichains.applied(key)]
             upto.append(payload.vector)
             past = join(self._floor, *[one for one in upto if leq(one, self._vv)])
         knew, keeps_siblings = past, derived and past is not self._vv
@@ -182,17 +184,19 @@ class Replica(AppliedState):
         minted, commit = [], self._commits.number
         for write in writes:
             key, value, expires = write
-            chain = self.chains.applied(key)
-            if (merges(value) or (chain and has_merging(chain))) and key not in edited:
-                write = key, *self.editor.replacing(chain, value, expires, ts)
+            siblings = self.antichains.applied(key)
+            if (
+                merges(value) or (siblings and has_crdt(siblings))
+            ) and key not in edited:
+                write = key, *self.editor.replacing(siblings, value, expires, ts)
             stamp = renewed.get(key, ts) if renewed else ts
             version = writer.mint(write, ts=stamp, past=past)
-            if keeps_siblings and not all(covers(past, old.dot) for old in chain):
-                staying = [old for old in chain if not covers(past, old.dot)]
+            if keeps_siblings and not all(covers(past, old.dot) for old in siblings):
+                staying = [old for old in siblings if not covers(past, old.dot)]
                 self.add_concurrent(version := shown_among(version, staying))
             else:
-                self._add(version, chain)
-            created = not chain or visible(chain, wall_us=wall_us) is None
+                self._add(version, siblings)
+            created = not siblings or visible(siblings, wall_us=wall_us) is None
             minted.append(
                 Minted(version=version, created=created, payload=payload, commit=commit)
             )
@@ -216,12 +220,14 @@ class Replica(AppliedState):
         if leq(self._clock, self._vv):
             return self._vv
         # VV may cover a write and lack what that comes after (hole H7).
-        upto = [v.upto for key in keys for v in self.chains.applied(key)]
+        upto = [v.upto for key in keys for v in self.antichains.applied(key)]
         return join(self._floor, *upto)
 
-    def _add(self, version: Version, chain: Antichain) -> None:
-        """Add an own write, which replaces ``chain``: all versions of its key."""
-        self.chains.change(version.key, (version,), self._commits.number, before=chain)
+    def _add(self, version: Version, siblings: Antichain) -> None:
+        """Add an own write, which replaces ``siblings``: all versions of its key."""
+        self.antichains.change(
+            version.key, (version,), self._commits.number, before=siblings
+        )
         self._commits.minted(version)
 
     def _advance(self, writer: Writer, knew: VersionVector) -> None:
@@ -266,11 +272,11 @@ class Replica(AppliedState):
         """
         taken, gap, vv, last = 0, False, dict(self._vv), dict[Actor, Version]()
         if self._holds_all and len(versions) > 1:
-            self.chains.prepare([version.key for version in versions])
+            self.antichains.prepare([version.key for version in versions])
         for version in versions if self._holds_all else ():
             actor, counter = dot = version.dot
             if vv.get(actor, 0) == counter - 1 and not self.cuts.above(dot):
-                self._merge(version, self.chains.applied(version.key))
+                self._merge(version, self.antichains.applied(version.key))
                 vv[actor], last[actor] = counter, version
                 taken += 1
             elif vv.get(actor, 0) < counter:
@@ -326,7 +332,7 @@ class Replica(AppliedState):
             self._commits.close()
         covered = self._vv
         self.hear_lamport(stage.lamport)
-        self.chains.validate(
+        self.antichains.validate(
             stage.number, covered, commit=self._commits.number, fence=stage.fence
         )
         self._clock = join(self._clock, stage.upto)
@@ -345,7 +351,7 @@ class Replica(AppliedState):
     @property
     def compactable(self) -> bool:
         """Whether this is a replica at which no stage is becoming valid right now."""
-        return self._holds_all and not self.chains.validating
+        return self._holds_all and not self.antichains.validating
 
     @property
     def may_seal(self) -> bool:
@@ -378,15 +384,15 @@ class Replica(AppliedState):
         assert self.compactable, "staged versions may need the pasts"
         seal = seal and self.may_seal
         changed = seals = 0
-        self.chains.prepare(keys)
+        self.antichains.prepare(keys)
         for key in keys:
-            before = self.chains.applied(key)
-            chain, floor = compaction.forget_stable(before, stable)
-            if chain is not before:
+            before = self.antichains.applied(key)
+            siblings, floor = compaction.forget_stable(before, stable)
+            if siblings is not before:
                 self.editor.inspect(before)
-                self._change(key, chain, before)
-                if len(chain) < len(before):
-                    self._graveyard.bury(compaction.dropped_seals(before, chain))
+                self._change(key, siblings, before)
+                if len(siblings) < len(before):
+                    self._graveyard.bury(compaction.dropped_seals(before, siblings))
                 self._floor = join(self._floor, floor)
             sealed = seal and compaction.awaits_seal(
                 before,
@@ -401,7 +407,7 @@ class Replica(AppliedState):
                 self._add(version, before)
                 self._advance(writer, version.past)
                 seals += 1
-            changed += sealed or chain is not before
+            changed += sealed or siblings is not before
         return Compacted(commit=self.last_commit, changed=changed, seals=seals)
 
     def forget_pasts(self, pasts: Pasts) -> None:
@@ -438,15 +444,15 @@ class Replica(AppliedState):
         self._know(self._vv, upto)
 
     def _accept(self, version: Version) -> None:
-        self._merge(version, self.chains.applied(version.key))
+        self._merge(version, self.antichains.applied(version.key))
         self._clock = join(self._clock, version.upto)
 
-    def _merge(self, version: Version, chain: Antichain) -> None:
+    def _merge(self, version: Version, siblings: Antichain) -> None:
         self._commits.state_changed()
-        joined = insert(chain, version)
-        if joined is not chain:
-            self._change(version.key, joined, chain)
+        joined = insert(siblings, version)
+        if joined is not siblings:
+            self._change(version.key, joined, siblings)
 
-    def _change(self, key: str, chain: Antichain, before: Antichain) -> None:
-        self.chains.change(key, chain, self._commits.number, before=before)
+    def _change(self, key: str, siblings: Antichain, before: Antichain) -> None:
+        self.antichains.change(key, siblings, self._commits.number, before=before)
         self._commits.touch(key)

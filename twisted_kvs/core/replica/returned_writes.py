@@ -18,7 +18,7 @@ from .replica import Replica
 from .writers import Writer, Writers
 
 
-class Returned:
+class ReturnedWrites:
     """Writes versions again, each with its value, timestamp and expiry."""
 
     def __init__(self, replica: Replica, rng: random.Random) -> None:
@@ -46,12 +46,12 @@ class Returned:
         :returns: the new ones.
         """
         replica, copies = self._replica, list[Version]()
-        chain, past = replica.chains.applied(key), replica.replaced([key])
-        if not any(replica.cuts.above(version.dot) for version in chain):
+        siblings, past = replica.antichains.applied(key), replica.replaced([key])
+        if not any(replica.cuts.above(version.dot) for version in siblings):
             return copies
         # Or all later copies would replace the missing writes that one past names (R3).
         whole = leq(past, replica.applied.vv)
-        for place, version in enumerate(chain):
+        for place, version in enumerate(siblings):
             # The writes of an actor come after each other, so each version has its own.
             if (whole, place) not in self._writers:
                 self._writers[whole, place] = self._draw()

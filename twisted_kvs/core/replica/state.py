@@ -41,7 +41,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Burials:
+class GraveyardChanges:
     """What a commit changes in the graveyard (R26)."""
 
     emptied: bool
@@ -97,7 +97,7 @@ class Commit:
     dominated within their key, turn the others into ordinary versions."""
     forget_all: bool = False
     """Drop every version, stage and grave first (a demoted replica, R15)."""
-    burials: Burials | None = None
+    burials: GraveyardChanges | None = None
     conflicts: int = 0
     """Number of keys at which a new version has siblings, so that timestamps decide
     which one is shown.  For metrics; the store ignores it."""

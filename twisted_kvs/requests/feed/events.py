@@ -23,8 +23,8 @@ from twisted_kvs.core.messages.requests import ExpiryPlace
 from twisted_kvs.core.messages.results import EventName, KeyEvent
 from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.versions import Antichain, Version, has_merging, visible, winner
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible, winner
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
 EXPIRY_S = 0.1
@@ -90,8 +90,8 @@ def _is_same_write(one: Version, other: Version) -> bool:
 class KeyEvents:
     """The events at one replica."""
 
-    def __init__(self, runtime: Runtime, group: Group) -> None:
-        self._runtime, self._group = runtime, group
+    def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
+        self._runtime, self._replica_set = runtime, replica_set
         self._commits: deque[tuple[VersionVector, list[KeyChange]]] = deque()
         """The VV after each of the last commits, and its changes."""
         self._size_bytes = 0
@@ -109,7 +109,10 @@ class KeyEvents:
                 self._size_bytes -= _size(self._commits.popleft()[1])
 
     def _changes(self, commit: Commit) -> list[KeyChange]:
-        durable, wall_us = self._group.replica.chains.durable, self._runtime.wall_us()
+        durable, wall_us = (
+            self._replica_set.replica.antichains.durable,
+            self._runtime.wall_us(),
+        )
         removed: defaultdict[str, list[Version]] = defaultdict(list)
         for version in commit.removed:
             removed[version.key].append(version)
@@ -180,15 +183,15 @@ class KeyEvents:
             after = ExpiryPlace(place.upto_us, place.upto_us)
         else:
             after = ExpiryPlace(place.done_us, place.upto_us, *found[-1][0])
-        chains = self._group.replica.chains
+        antichains = self._replica_set.replica.antichains
         expired: dict[str, None] = {}
         for position, key in reversed(found):
-            shown = visible(chains.durable(key))
+            shown = visible(antichains.durable(key))
             if shown and shown.expires == position.expires:
                 expired[key] = None
         # The index may already lack what a commit that is under way removes.
-        for key in chains.pending_keys():
-            shown = visible(chains.durable(key))
+        for key in antichains.pending_keys():
+            shown = visible(antichains.durable(key))
             ends = shown.expires if shown else 0
             if place.is_ahead(ends) and not after.is_ahead(ends):
                 expired[key] = None
@@ -196,11 +199,11 @@ class KeyEvents:
 
     def _settled_us(self, place: ExpiryPlace, upto_us: int) -> int:
         """Return a time up to which no commit under way changes an expiry."""
-        chains = self._group.replica.chains
-        for key in chains.pending_keys():
-            shown = visible(chains.durable(key))
+        antichains = self._replica_set.replica.antichains
+        for key in antichains.pending_keys():
+            shown = visible(antichains.durable(key))
             if shown and place.upto_us < shown.expires <= upto_us:
-                applied = visible(chains.applied(key))
+                applied = visible(antichains.applied(key))
                 if applied is None or applied.expires != shown.expires:
                     upto_us = shown.expires - 1
         return upto_us
@@ -209,7 +212,7 @@ class KeyEvents:
         below, found = Expiry(place.below_us, Cursor(place.below_row)), []
         # Mostly nothing is due, and the index may be full of earlier times.
         for most in (1, EXAMINED_MAX):
-            found = self._group.storage.expiring(below, versions_max=most)
+            found = self._replica_set.storage.expiring(below, versions_max=most)
             found = [one for one in found if one[0].expires > place.done_us]
             if not found:
                 break
@@ -219,13 +222,13 @@ class KeyEvents:
 def _guess(page: FeedPage, is_unknown: Callable[[Dot], bool]) -> list[KeyChange]:
     """Describe changes that are not remembered, such as those of a delta in parts."""
     changes = []
-    for _, chain in page.keys:
-        won = winner(chain)
+    for _, siblings in page.keys:
+        won = winner(siblings)
         if won is None:
             continue
-        parts = chain if has_merging(chain) else (won,)
+        parts = siblings if has_crdt(siblings) else (won,)
         if any(is_unknown(one.dot) and not one.is_seal for one in parts):
-            change = describe(won.dot, (), chain, 0)
+            change = describe(won.dot, (), siblings, 0)
             names = tuple([name for name in change.names if name != "new"])
             changes.append(change._replace(names=names))
     return changes

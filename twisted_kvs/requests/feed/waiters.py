@@ -24,7 +24,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.databases import ranges_of
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.requests.page_throttle import Pace
+from twisted_kvs.requests.page_throttle import PageThrottle
 
 WAKE_S = 0.005
 """Readers are woken at most this often."""
@@ -39,12 +39,14 @@ KEYS_MAX = 10_000
 """If more keys change at once, all readers look for themselves."""
 
 
-class Live:
+class FeedWaiters:
     """The readers of one node that wait for changes, or for their turn."""
 
     _log = Logger()
 
-    def __init__(self, clock: IReactorTime, replica: Replica, pace: Pace) -> None:
+    def __init__(
+        self, clock: IReactorTime, replica: Replica, throttle: PageThrottle
+    ) -> None:
         self._clock = clock
         self._replica = replica
         self._waiting: dict[Deferred[None], tuple[str | None, Feed | None]] = {}
@@ -52,7 +54,7 @@ class Live:
         self._keys: set[str] | None = set()
         """What has changed since readers were last woken; None: maybe any key."""
         self._turns: deque[Deferred[None]] = deque()
-        self._pace = pace
+        self._throttle = throttle
         self._due = False
         """Whether any reader may have something to receive."""
         self._woken_at = self._took_s = 0.0
@@ -122,7 +124,7 @@ class Live:
             if self._due and rest_s <= 0:
                 self._wake()
             elif self._turns:
-                await self._pace.turn()
+                await self._throttle.turn()
                 self._give_turns()
             else:
                 await deferLater(clock, rest_s)
@@ -135,7 +137,7 @@ class Live:
                 turn.callback(None)
         took_s = self._clock.seconds() - began
         self._took_s += took_s
-        self._pace.took(took_s)
+        self._throttle.took(took_s)
 
     def _wake(self) -> None:
         self._woken_at, self._took_s, self._due = self._clock.seconds(), 0.0, False

@@ -21,28 +21,28 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, join, leq
 from twisted_kvs.core.errors import NotServing, Overloaded, ValueDamaged
-from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import (
     NOW,
     ExpiryPlace,
-    Following,
     Operation,
     RequestOptions,
+    WatchOptions,
 )
-from twisted_kvs.core.messages.results import Entry, Followed, Rejected
+from twisted_kvs.core.messages.results import Entry, Rejected, Watched
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
 from twisted_kvs.core.queries.feed import Feed, FeedPage, Place, from_reader
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.causal_fetch import CausalFetch
 from twisted_kvs.requests.lookups import Lookups
-from twisted_kvs.requests.page_throttle import Pace
+from twisted_kvs.requests.page_throttle import PageThrottle
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.requests.tokens import ClientTokens
 
 from .events import EXPIRY_S, KeyEvents
-from .waiters import Live
+from .waiters import FeedWaiters
 
 PIECE_BYTES = 64 * 1024
 CHECKPOINT_S = 10.0
@@ -69,7 +69,7 @@ class SharedPage(NamedTuple):
     begin: Place
     """Keeps the vectors whose identity names the place."""
     end: Place
-    page: Followed
+    page: Watched
     until: float
 
 
@@ -81,19 +81,19 @@ class Watches:
     def __init__(
         self,
         runtime: Runtime,
-        group: Group,
+        replica_set: ReplicaSet,
         *,
         standing: OwnStanding,
         forwarder: Forwarder,
         fetch: CausalFetch,
         tokens: ClientTokens,
         lookups: Lookups,
-        pace: Pace,
+        throttle: PageThrottle,
     ) -> None:
         self.runtime = runtime
-        self.group = group
-        self.live = Live(runtime.clock, group.replica, pace)
-        self.events = KeyEvents(runtime, group)
+        self.replica_set = replica_set
+        self.waiters = FeedWaiters(runtime.clock, replica_set.replica, throttle)
+        self.events = KeyEvents(runtime, replica_set)
         self._standing = standing
         self._forwarder = forwarder
         self._fetch = fetch
@@ -105,13 +105,13 @@ class Watches:
         self.readers: set[Watch] = set()
         self.lines = self.resets = 0
         """How many lines were sent, and how many resets among them."""
-        self._pages: Recent[object, SharedPage] = Recent(
+        self._pages: LruCache[object, SharedPage] = LruCache(
             PAGES_BYTES_MAX, size=lambda _, shared: PAGE_BYTES + 2 * _size(shared.page)
         )
         """By where they begin."""
 
     async def open(
-        self, following: Following, payload: Payload, *, ends: bool
+        self, options: WatchOptions, payload: Payload, *, ends: bool
     ) -> Watch:
         """
         :param ends: whether the stream ends when the reader has received everything.
@@ -119,15 +119,15 @@ class Watches:
         :raises BadCheckpoint: if it cannot continue there.
         :raises BadRequest: as ``ask`` does.
         """
-        if following.since not in {"", NOW}:
-            self._tokens.read_checkpoint(following.since, prefix=following.prefix)
-        payload = self.group.replica.durable.expand(payload)
+        if options.since not in {"", NOW}:
+            self._tokens.read_checkpoint(options.since, prefix=options.prefix)
+        payload = self.replica_set.replica.durable.expand(payload)
         await self._forwarder.ready()
-        if self.serves and self.group.replica.lacks("", payload.vector):
+        if self.serves and self.replica_set.replica.lacks("", payload.vector):
             deadline = self.runtime.now() + self.runtime.settings.request_s
             await self._fetch.for_read("", payload.vector, deadline)
-            payload = self.group.replica.durable.expand(payload)
-        watch = Watch(self, following, payload, ends=ends)
+            payload = self.replica_set.replica.durable.expand(payload)
+        watch = Watch(self, options, payload, ends=ends)
         if not await watch.begin():
             raise NotServing("no replica has what this reader has received; try again")
         self.readers.add(watch)
@@ -140,29 +140,29 @@ class Watches:
 
     # Pages of this node.
 
-    def begin(self, following: Following) -> Feed:
+    def begin(self, options: WatchOptions) -> Feed:
         """Return the feed of a reader, from where it continues."""
         since: Checkpoint | None = None
-        if following.since == NOW:
-            vv = self.group.replica.durable.vv
-            since = Checkpoint(following.prefix, vv, vv)
-        elif following.since:
-            token, prefix = following.since, following.prefix
+        if options.since == NOW:
+            vv = self.replica_set.replica.durable.vv
+            since = Checkpoint(options.prefix, vv, vv)
+        elif options.since:
+            token, prefix = options.since, options.prefix
             since = self._tokens.read_checkpoint(token, prefix=prefix)
-            since = from_reader(since, self.group.replica.durable)
+            since = from_reader(since, self.replica_set.replica.durable)
         return Feed(
-            following.prefix,
+            options.prefix,
             since,
-            values=following.values,
-            hidden=_wants_hidden(following),
-            lists=following.events is None,
-            everywhere=following.all or following.events is not None,
+            values=options.values,
+            hidden=_wants_hidden(options),
+            lists=options.events is None,
+            everywhere=options.all or options.events is not None,
             bytes_max=PIECE_BYTES,
         )
 
     async def catch_up(self, feed: Feed, until: float) -> bool:
         """Pull what a reader has received; return whether this node has it then."""
-        replica, now = self.group.replica, self.runtime.now
+        replica, now = self.replica_set.replica, self.runtime.now
         while feed.lacks(replica.durable.vv):
             if now() >= until:
                 return False
@@ -172,13 +172,13 @@ class Watches:
                 await deferLater(self.runtime.clock, RETRY_S)
         return True
 
-    def read(self, feed: Feed, payload: Payload, following: Following) -> Followed:
+    def read(self, feed: Feed, payload: Payload, options: WatchOptions) -> Watched:
         """Return the next page, which readers at the same place share."""
-        if following.events is not None:
-            return self._read_events(feed, following.events)
-        now, begin, hidden = self.runtime.now(), feed.place, following.hidden
-        key = feed.prefix, following.values, following.all, hidden, _identity(begin)
-        replica, shared = self.group.replica, self._pages.get(key)
+        if options.events is not None:
+            return self._read_events(feed, options.events)
+        now, begin, hidden = self.runtime.now(), feed.place, options.hidden
+        key = feed.prefix, options.values, options.all, hidden, _identity(begin)
+        replica, shared = self.replica_set.replica, self._pages.get(key)
         if (
             shared is not None
             and now <= shared.until
@@ -189,8 +189,8 @@ class Watches:
             if not shared.page.live or (since and leq(vv, since.done)):
                 feed.go_on(shared.end)
                 return shared.page
-        found = feed.read(replica.chains, replica.durable)
-        page = self._finish(found, payload, following)
+        found = feed.read(replica.antichains, replica.durable)
+        page = self._finish(found, payload, options)
         end = feed.place
         if (
             # Without progress, a reader would get the same page again.
@@ -202,13 +202,13 @@ class Watches:
             self._pages.put(key, SharedPage(begin, end, page, now + SHARED_S))
         return page
 
-    def _read_events(self, feed: Feed, place: ExpiryPlace) -> Followed:
-        replica, since = self.group.replica, feed.checkpoint
-        page = feed.read(replica.chains, replica.durable)
+    def _read_events(self, feed: Feed, place: ExpiryPlace) -> Watched:
+        replica, since = self.replica_set.replica, feed.checkpoint
+        page = feed.read(replica.antichains, replica.durable)
         events, place = self.events.read(page, (since or page.checkpoint).done, place)
         # Not the clock: Redis clients would wait for writes that no node has.
         vector = join(replica.durable.closed, page.upto)
-        return Followed(
+        return Watched(
             reset=False,
             entries=[],
             events=events,
@@ -220,22 +220,26 @@ class Watches:
 
     def lag_s(self) -> float:
         """Return how long ago the slowest reader had received everything."""
-        now, vv = self.runtime.now(), self.group.replica.durable.vv
+        now, vv = self.runtime.now(), self.replica_set.replica.durable.vv
         return max((reader.lag_s(vv, now) for reader in self.readers), default=0.0)
 
     def _finish(
-        self, page: FeedPage, payload: Payload, following: Following
-    ) -> Followed:
+        self, page: FeedPage, payload: Payload, options: WatchOptions
+    ) -> Watched:
         """Return a page for a reader that has sent ``payload``."""
-        replica, lookups = self.group.replica, self._lookups
-        if _wants_hidden(following):
-            entries = [lookups.whole_entry(key, chain) for key, chain in page.keys]
+        replica, lookups = self.replica_set.replica, self._lookups
+        if _wants_hidden(options):
+            entries = [
+                lookups.whole_entry(key, siblings) for key, siblings in page.keys
+            ]
         else:
-            entry, values = lookups.entry, following.values
-            entries = [entry(key, chain, values=values) for key, chain in page.keys]
+            entry, values = lookups.entry, options.values
+            entries = [
+                entry(key, siblings, values=values) for key, siblings in page.keys
+            ]
         # The clock is closed, and covers everything that was ever reported here.
         vector = join(replica.durable.clock, payload.vector)
-        return Followed(
+        return Watched(
             reset=page.reset,
             entries=entries,
             checkpoint=self._tokens.checkpoint(page.checkpoint),
@@ -244,35 +248,35 @@ class Watches:
             fresh=not replica.lacks("", vector),
         )
 
-    async def page(self, request: KeyRequest) -> Followed | Rejected:
+    async def page(self, request: KeyRequest) -> Watched | Rejected:
         """Answer another node with one page; this node serves."""
-        following = request.options.following
-        feed, vv = self.begin(following), self.group.replica.durable.vv
+        options = request.options.following
+        feed, vv = self.begin(options), self.replica_set.replica.durable.vv
         until = request.deadline - self.runtime.settings.answer_reserve_s
-        if not await self.catch_up(feed, until) and not following.may_reset:
+        if not await self.catch_up(feed, until) and not options.may_reset:
             return Rejected.of(
                 NotServing("this node lacks what the reader has received")
             )
-        if following.wait_s and feed.is_live(vv):
-            await self.live.wait(following.prefix, feed, following.wait_s)
-        return self.read(feed, request.payload, following)
+        if options.wait_s and feed.is_live(vv):
+            await self.waiters.wait(options.prefix, feed, options.wait_s)
+        return self.read(feed, request.payload, options)
 
     # Pages of other nodes.
 
-    async def ask(self, following: Following, payload: Payload) -> Followed | None:
+    async def ask(self, options: WatchOptions, payload: Payload) -> Watched | None:
         """
         Return a page that another node has read; None if it lacks writes for that.
 
         :raises NotServing: if this node reaches no replica that serves.
         """
         targets = self._forwarder.targets()
-        if following.events is not None:
+        if options.events is not None:
             # Only a replica that has readers remembers its changes.
             targets.sort()
         request = KeyRequest(
             operation=Operation.WATCH,
             writes=(),
-            options=RequestOptions(following=following),
+            options=RequestOptions(following=options),
             payload=payload,
             deadline=self.runtime.now() + self.runtime.settings.request_s,
         )
@@ -282,11 +286,11 @@ class Watches:
             answer = None
         if answer is None:
             raise NotServing("this node reaches no replica that serves: ask another")
-        return answer if isinstance(answer, Followed) else None
+        return answer if isinstance(answer, Watched) else None
 
     def wait_for_others(self, prefix: str, limit_s: float) -> Deferred[None]:
         """Wait until another node reports a change, or time is up."""
-        waiting = self.live.wait(prefix, None, limit_s)
+        waiting = self.waiters.wait(prefix, None, limit_s)
         if not self._relaying:
             self._relaying = True
             ensureDeferred(self._relay()).addErrback(
@@ -298,45 +302,45 @@ class Watches:
         """Ask which keys have changed, as long as readers wait for that."""
         since = NOW
         try:
-            while len(self.live) and not self.serves:
-                following = Following(
+            while len(self.waiters) and not self.serves:
+                options = WatchOptions(
                     since=since, values=False, all=True, wait_s=RELAY_WAIT_S
                 )
                 try:
-                    found = await self.ask(following, EMPTY_PAYLOAD)
+                    found = await self.ask(options, EMPTY_PAYLOAD)
                 except NotServing:
                     found = None
                 if found is None:
-                    self.live.changed(None)
+                    self.waiters.changed(None)
                     await deferLater(self.runtime.clock, RETRY_S)
                     continue
                 self.heard = join_payloads([self.heard, found.payload])
                 if found.reset or found.entries or since == NOW:
                     # Readers may have missed what has changed before the first page.
                     keys = [entry.key for entry in found.entries]
-                    self.live.changed(None if since == NOW or found.reset else keys)
+                    self.waiters.changed(None if since == NOW or found.reset else keys)
                 since = found.checkpoint
         finally:
             self._relaying = False
-            self.live.changed(None)
+            self.waiters.changed(None)
 
 
 class Watch:
     """One reader."""
 
     def __init__(
-        self, owner: Watches, following: Following, payload: Payload, *, ends: bool
+        self, owner: Watches, options: WatchOptions, payload: Payload, *, ends: bool
     ) -> None:
         """
         :param ends: whether the stream ends when the reader has received everything.
         """
         self._owner = owner
         self._ends = ends
-        self._following = following
+        self._options = options
         self._payload = payload
         self._feed: Feed | None = None
         """Its place, while this node serves."""
-        self._first: Followed | None = None
+        self._first: Watched | None = None
         self._is_live = self._ended = False
         self._told_at = -math.inf
         self._live_at = owner.runtime.now()
@@ -348,7 +352,7 @@ class Watch:
         self._first = await self.next()
         return self._first is not None
 
-    async def next(self) -> Followed | None:
+    async def next(self) -> Watched | None:
         """Return the next page; None at the end.  Ask for one at a time."""
         piece, self._first = self._first, None
         while piece is None and not self._ended:
@@ -371,22 +375,22 @@ class Watch:
     def _idle_s(self) -> float:
         """Return how long the reader may wait for a write."""
         left_s = self._told_at + CHECKPOINT_S - self._owner.runtime.now()
-        return left_s if self._following.events is None else min(left_s, EXPIRY_S)
+        return left_s if self._options.events is None else min(left_s, EXPIRY_S)
 
-    async def _read_here(self) -> Followed | None:
+    async def _read_here(self) -> Watched | None:
         owner = self._owner
         if self._feed is None:
-            self._feed = owner.begin(self._following)
+            self._feed = owner.begin(self._options)
         feed = self._feed
         if self._is_live:
-            await owner.live.wait(self._following.prefix, feed, self._idle_s())
+            await owner.waiters.wait(self._options.prefix, feed, self._idle_s())
         else:
-            await owner.live.turn()
+            await owner.waiters.turn()
         await owner.catch_up(feed, owner.runtime.now() + CATCH_UP_S)
         if not owner.serves:
             return None
         try:
-            page = owner.read(feed, self._payload, self._following)
+            page = owner.read(feed, self._payload, self._options)
         except ValueDamaged as damaged:
             try:
                 return await self._read_elsewhere()
@@ -394,33 +398,33 @@ class Watch:
                 raise damaged from None
         return self._told(page)
 
-    async def _read_elsewhere(self) -> Followed | None:
-        owner, following, now = self._owner, self._following, self._owner.runtime.now
+    async def _read_elsewhere(self) -> Watched | None:
+        owner, options, now = self._owner, self._options, self._owner.runtime.now
         self._feed = None
         if self._is_live and (left_s := self._idle_s()) > 0:
-            await owner.wait_for_others(following.prefix, left_s)
-        found = await owner.ask(following, join_payloads([self._payload, owner.heard]))
+            await owner.wait_for_others(options.prefix, left_s)
+        found = await owner.ask(options, join_payloads([self._payload, owner.heard]))
         if found is None:
             if self._behind_until is None:
                 self._behind_until = now() + CATCH_UP_S
             elif now() >= self._behind_until:
-                if following.may_reset:
+                if options.may_reset:
                     self._ended = True
-                self._following = msgspec.structs.replace(following, may_reset=True)
+                self._options = msgspec.structs.replace(options, may_reset=True)
             await deferLater(owner.runtime.clock, RETRY_S)
             return None
         self._behind_until = None
         return self._told(found)
 
-    def _told(self, page: Followed) -> Followed | None:
+    def _told(self, page: Watched) -> Watched | None:
         """Return a page for the reader, unless it says nothing new."""
         now = self._owner.runtime.now()
         lines = page.reset + len(page.entries) + len(page.events)
-        self._following = msgspec.structs.replace(
-            self._following,
+        self._options = msgspec.structs.replace(
+            self._options,
             since=page.checkpoint,
             may_reset=False,
-            events=page.place or self._following.events,
+            events=page.place or self._options.events,
         )
         due = now >= self._told_at + CHECKPOINT_S
         if self._is_live and page.live and not lines and not due:
@@ -434,8 +438,8 @@ class Watch:
         return page
 
 
-def _wants_hidden(following: Following) -> bool:
-    return following.all and following.values and following.hidden
+def _wants_hidden(options: WatchOptions) -> bool:
+    return options.all and options.values and options.hidden
 
 
 def _identity(place: Place) -> object:
@@ -451,7 +455,7 @@ def _covers(given: Payload, wanted: Payload) -> bool:
     return leq(wanted.vector, given.vector) and wanted.lamport < given.lamport
 
 
-def _size(page: Followed) -> int:
+def _size(page: Watched) -> int:
     """Return about how many bytes the entries take; the same again as a port's text."""
     return sum(map(_entry_size, page.entries))
 

@@ -29,7 +29,7 @@ from twisted_kvs.core.messages.forwards import (
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 
 from .forwarding import Forwarder
@@ -41,14 +41,14 @@ _Found: TypeAlias = tuple[Name, list[Result | None]]
 
 
 @dataclass(eq=False, repr=False)
-class SharedGets:
+class BatchedGets:
     """Forwards the GETs of each turn of the reactor together."""
 
     runtime: Runtime
     replica: Replica
     _: KW_ONLY
     forwarder: Forwarder
-    running: Running
+    in_flight: InFlight
     alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, Result]]
     """Answers one GET through the given replicas, or else at this node."""
 
@@ -67,7 +67,7 @@ class SharedGets:
         """Answer a GET; it is forwarded at the end of this turn."""
         if not 0 < len(self._waiting) < GETS_MAX:
             self._waiting = []
-            self.running.run(self._answer_all(self._waiting))
+            self.in_flight.run(self._answer_all(self._waiting))
         answered: Deferred[Result] = Deferred()
         self._waiting.append((request, answered))
         return answered
@@ -87,7 +87,7 @@ class SharedGets:
             return
         for (request, answered), got in zip(gets, answers, strict=True):
             if got is None:
-                self.running.run(self.alone(request, targets)).chainDeferred(answered)
+                self.in_flight.run(self.alone(request, targets)).chainDeferred(answered)
             else:
                 answered.callback(got)
 

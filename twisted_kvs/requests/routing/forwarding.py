@@ -38,7 +38,7 @@ from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.protocol import REPEATS_PROTOCOL
 from twisted_kvs.core.replica.executed import forwarding_id
 from twisted_kvs.replication.messenger import Messenger
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.request import KeyRequest
 
@@ -63,7 +63,7 @@ class Forwarder:
         self,
         runtime: Runtime,
         members: Members,
-        group: Group,
+        replica_set: ReplicaSet,
         *,
         standing: OwnStanding,
         messenger: Messenger,
@@ -72,7 +72,7 @@ class Forwarder:
         self._keepalive = keepalive
         self.runtime = runtime
         self._members = members
-        self._group = group
+        self._replica_set = replica_set
         self._standing = standing
         self._messenger = messenger
         self._turn = runtime.rng.randrange(2**16)
@@ -110,7 +110,7 @@ class Forwarder:
         able = (
             self._members.is_replica
             and standing is not Standing.LAGGING
-            and not (writing and self._group.committer.full)
+            and not (writing and self._replica_set.committer.full)
         )
         spread = standing is Standing.SERVING and self.runtime.settings.spread
         if able and (stays or not spread):
@@ -137,7 +137,7 @@ class Forwarder:
         serving = [
             name
             for name in able
-            if name == me or self._group.of(name).standing is Standing.SERVING
+            if name == me or self._replica_set.of(name).standing is Standing.SERVING
         ]
         others = [n for n in able if n not in serving]
         if serving:
@@ -291,7 +291,7 @@ class Forwarder:
 
         :raises PeerError: as ``send``.
         """
-        replica, limit_s = self._group.replica, max(limit_s, 0.001)
+        replica, limit_s = self._replica_set.replica, max(limit_s, 0.001)
         if request.unanswered_at is not None:
             since_s = self.runtime.now() - request.unanswered_at
             request = request.with_options(repeats_after_s=since_s)

@@ -28,14 +28,14 @@ from twisted_kvs.core.errors import (
     Unanswered,
     ValueDamaged,
 )
-from twisted_kvs.core.messages.peer import DAMAGED_VALUE, NOT_DECIDING, Refused
+from twisted_kvs.core.messages.peer import DAMAGED_VALUE, NOT_PRIMARY, Refused
 from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.replication.primary import Deciders
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.probes import Probes
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.takeover import Takeover
-from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 
 from .forwarding import Forwarder, unanswered
@@ -48,18 +48,18 @@ NO_PRIMARY = "this node reaches no primary, so nothing was written; try again"
 
 
 @dataclass(eq=False, repr=False)
-class Deciding:
+class PrimaryRouter:
     """Routes requests to the primary."""
 
     runtime: Runtime
     members: Members
-    group: Group
+    replica_set: ReplicaSet
     _: KW_ONLY
-    deciders: Deciders
+    primary_order: PrimaryOrder
     takeover: Takeover
     probes: Probes
     forwarder: Forwarder
-    running: Running
+    in_flight: InFlight
 
     async def ask(self, request: KeyRequest) -> Result | KeyRequest:
         """
@@ -114,13 +114,13 @@ class Deciding:
             if not request.conditional:
                 is_silent = primary is not None and self.members.peer(primary).silent
                 return await self._leave_order(request, primary if is_silent else None)
-            if self.group.committer.full:
+            if self.replica_set.committer.full:
                 return request  # It gets the error of the disk.
         raise request.worded(error)
 
     def _after_all_seen(self, request: KeyRequest) -> KeyRequest:
         """What a client has seen here is fresh there, too, even without a payload."""
-        replica = self.group.replica
+        replica = self.replica_set.replica
         here = replica.durable.closed
         if not request.operation.reads and not (here and request.options.steps):
             # This loads the values, so steps do without it if they can.
@@ -130,11 +130,11 @@ class Deciding:
 
     def _find_primary(self) -> Name | None:
         """Return the primary, or a member that reaches it; None if there is neither."""
-        deciders, me = self.deciders, self.members.me
+        primary_order, me = self.primary_order, self.members.me
         self.takeover.advance()
-        if deciders.leads:
+        if primary_order.is_primary:
             return me
-        queue = deciders.queue()
+        queue = primary_order.queue()
         if queue and queue[0] != me:
             return queue[0]
         if not queue:
@@ -142,7 +142,7 @@ class Deciding:
             for name in self.members.replicas():
                 if name != me:
                     self.probes.start(name)
-        return self.takeover.objector if queue and deciders.unreachable() else None
+        return self.takeover.objector if queue and primary_order.unreachable() else None
 
     def _may_send(self, primary: Name, request: KeyRequest) -> bool:
         """Return whether to send a request now; else probe the primary."""
@@ -161,7 +161,7 @@ class Deciding:
         :raises KVSError: if it was not.
         """
         # A replica passes it on if it still reaches one of these.
-        result = await self._try(name, request, self.deciders.unreachable())
+        result = await self._try(name, request, self.primary_order.unreachable())
         await self._receive(request, result)
         return result
 
@@ -200,7 +200,7 @@ class Deciding:
                 peer.silent = True
             if peer.silent and not request.conditional:
                 return False
-        elif self.group.committer.full and not self.deciders.queue():
+        elif self.replica_set.committer.full and not self.primary_order.queue():
             return False
         if request.conditional:
             wait_s, spare_s = settings.failover_s, settings.busy_wait_s
@@ -212,7 +212,7 @@ class Deciding:
                 settings.read_try_s if request.options.tried else settings.read_hedge_s
             )
         waited_s = max(now - began, self.takeover.vacant_s)
-        return waited_s < wait_s and left_s > spare_s and not self.running.stopping
+        return waited_s < wait_s and left_s > spare_s and not self.in_flight.stopping
 
     async def _leave_order(
         self, request: KeyRequest, failed: Name | None
@@ -226,10 +226,10 @@ class Deciding:
         :returns: the request, if that replica is this node or does not answer either.
         """
         members, forwarder = self.members, self.forwarder
-        queue = self.deciders.queue()
+        queue = self.primary_order.queue()
         skipped = [n for n in queue if n == failed or members.peer(n).silent]
         request = self.forwarder.with_time(request).with_options(
-            ordered=False, skipped=(*skipped, *self.deciders.unreachable())
+            ordered=False, skipped=(*skipped, *self.primary_order.unreachable())
         )
         left_out = (*skipped, *request.options.tried)
         name = next((name for name in queue if name not in left_out), members.me)
@@ -257,11 +257,11 @@ class Deciding:
         elif primary not in (None, self.members.me):
             assert primary is not None
             self.probes.start(primary)
-        return Refused(NOT_DECIDING, f"{self.members.me} is not the primary")
+        return Refused(NOT_PRIMARY, f"{self.members.me} is not the primary")
 
     async def _receive(self, request: KeyRequest, answer: Result) -> None:
         """Wait until this node has the write, so that its next reader finds it."""
-        runtime, replica = self.runtime, self.group.replica
+        runtime, replica = self.runtime, self.replica_set.replica
         until = runtime.now() + runtime.settings.push_ack_s
         while (
             isinstance(answer, Changed)

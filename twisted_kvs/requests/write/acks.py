@@ -20,8 +20,8 @@ from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.errors import DiskFull, KVSError, SlowDisk, StorageFull
 from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.replication.pushes import Pushes
-from twisted_kvs.replication.replica_set import Group
-from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 
 SLOW_DISK = (
@@ -46,15 +46,15 @@ class _Waiting(Struct):
 
 
 @dataclass(eq=False, repr=False)
-class Confirmations:
+class PendingAcks:
     """Writes that were minted and are not answered yet, by their commit."""
 
     runtime: Runtime
     members: Members
-    group: Group
+    replica_set: ReplicaSet
     _: KW_ONLY
     pushes: Pushes
-    running: Running
+    in_flight: InFlight
 
     def __post_init__(self) -> None:
         self._waiting: dict[int, list[_Waiting]] = {}
@@ -84,7 +84,7 @@ class Confirmations:
             together.append(waiting)
         else:
             self._waiting[last.commit] = [waiting]
-            self.running.run(self._wait(last.commit))
+            self.in_flight.run(self._wait(last.commit))
         return copies
 
     def _expire_at(self, until: float) -> None:
@@ -113,7 +113,7 @@ class Confirmations:
 
     async def _wait(self, commit: int) -> None:
         try:
-            await self.group.committer.durable(commit, with_others=True)
+            await self.replica_set.committer.durable(commit, with_others=True)
         except DiskFull as full:
             _fail(self._waiting.pop(commit), StorageFull(str(full)))
             return
@@ -123,10 +123,10 @@ class Confirmations:
         durable_at = clock.seconds()
         if not self.members.alone:
             await self.pushes.acknowledged(writes[-1].last.version.dot)
-        self.group.committer.answered(after_s=clock.seconds() - durable_at)
+        self.replica_set.committer.answered(after_s=clock.seconds() - durable_at)
         # A replica that has the last write of an actor has the others, too.
         last = {write.last.version.actor: write.last.version.dot for write in writes}
-        copies = {actor: self.group.copies(dot) for actor, dot in last.items()}
+        copies = {actor: self.replica_set.copies(dot) for actor, dot in last.items()}
         for write in writes:
             write.copies.callback(copies[write.last.version.actor])
 
@@ -141,10 +141,12 @@ class Confirmations:
         runtime, wait_s, wanted = self.runtime, LOOK_S, request.options.copies
         if wanted == 1:
             # It has one.  A node that has only forwarded it may not know of it yet.
-            return self.group.copies(dot)
+            return self.replica_set.copies(dot)
         wanted = min(wanted, self.members.replicas_wanted)
         until = request.deadline - runtime.settings.answer_reserve_s
-        while (copies := self.group.copies(dot)) < wanted and runtime.now() < until:
+        while (
+            copies := self.replica_set.copies(dot)
+        ) < wanted and runtime.now() < until:
             await deferLater(runtime.clock, wait_s)
             wait_s = min(2 * wait_s, LOOK_MAX_S)
         return copies

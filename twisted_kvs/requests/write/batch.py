@@ -30,12 +30,12 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.hidden_siblings import put_hidden
 from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.core.versions import Antichain
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
-from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 
-from .acks import Confirmations
+from .acks import PendingAcks
 
 SHARED_BYTES_MAX = 256 * 1024
 """No request joins a batch that has so much: a push never ends within a batch."""
@@ -112,22 +112,22 @@ OnMinted: TypeAlias = Callable[[OpenBatch, Mapping[str, Antichain]], None]
 
 
 @dataclass(eq=False, repr=False)
-class Minting:
+class BatchWriter:
     """Turns accepted requests into versions, and these into results."""
 
-    group: Group
+    replica_set: ReplicaSet
     _: KW_ONLY
     standing: OwnStanding
-    confirmations: Confirmations
-    running: Running
+    pending_acks: PendingAcks
+    in_flight: InFlight
     on_minted: OnMinted | None = None
 
     def mint(self, batch: OpenBatch) -> None:
         """Mint the writes of at least one request."""
-        replica, committer = self.group.replica, self.group.committer
+        replica, committer = self.replica_set.replica, self.replica_set.committer
         first = batch.accepted[0].request
         watched = batch.values if self.on_minted else ()
-        before = {key: replica.chains.applied(key) for key, _, _ in watched}
+        before = {key: replica.antichains.applied(key) for key, _, _ in watched}
         written = replica.put_together(
             batch.values,
             Payload(join(batch.vector, first.upto), batch.lamport),
@@ -153,7 +153,7 @@ class Minting:
         if first.options.steps and not leq(batch.vector, last.payload.vector):
             # It names missing writes, which these must not replace.
             batch.unread = join(batch.unread, batch.vector)
-        self.confirmations.confirmed(last, waits=first.waits).addCallbacks(
+        self.pending_acks.confirmed(last, waits=first.waits).addCallbacks(
             self._answer, fail_all, (batch, done, last), errbackArgs=(batch,)
         )
 
@@ -171,14 +171,14 @@ class Minting:
                 replies=accepted.replies or [],
             )
             if accepted.request.options.copies > copies:
-                self.running.run(self._answer_later(accepted, changed, last))
+                self.in_flight.run(self._answer_later(accepted, changed, last))
             else:
                 accepted.result.callback(changed)
 
     async def _answer_later(
         self, accepted: Accepted, changed: Changed, last: Minted
     ) -> None:
-        copies = await self.confirmations.copies(accepted.request, last.version.dot)
+        copies = await self.pending_acks.copies(accepted.request, last.version.dot)
         fresh = changed.fresh and self.standing.serves
         accepted.result.callback(replace(changed, copies=copies, fresh=fresh))
 

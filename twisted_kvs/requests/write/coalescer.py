@@ -21,7 +21,7 @@ from twisted_kvs.core.messages.results import Result
 from twisted_kvs.requests.request import TOO_BUSY, ClientLeft, KeyRequest
 from twisted_kvs.storage.committer import Committer
 
-from .executor import Arrived, Execution
+from .executor import Arrived, WriteExecutor
 
 LONG_WAIT_S = 0.1
 """After a longer wait the process may have been suspended, and clients have left."""
@@ -29,14 +29,14 @@ EXPIRY_CHECK_S = 0.05
 """How often a node that is behind looks for requests that cannot start in time."""
 
 
-class Gathering:
+class WriteCoalescer:
     """The requests that wait for the end of this turn, or for a later turn."""
 
     def __init__(
         self,
         runtime: Runtime,
         committer: Committer,
-        execution: Execution,
+        executor: WriteExecutor,
         *,
         on_executed: Callable[[], None],
     ) -> None:
@@ -44,7 +44,7 @@ class Gathering:
         self._on_executed = on_executed
         self._now, self._clock, self._turn = runtime.now, runtime.clock, runtime.turn
         self._committer = committer
-        self._execution = execution
+        self._executor = executor
         self._arrived: deque[Arrived] = deque()
         self._since = 0.0
         """When the queue was last empty."""
@@ -78,7 +78,7 @@ class Gathering:
         self._executing, self._writes = True, 0
         try:
             while self._arrived and (self._finishing or self._turn.has_time()):
-                rest = self._execution.execute(self._take_piece())
+                rest = self._executor.execute(self._take_piece())
                 self._arrived.extendleft(reversed(rest))
                 self._on_executed()
         finally:

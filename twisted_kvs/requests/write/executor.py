@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.keyspace import Lua, Stock
+from twisted_kvs.commands.keyspace import Lua, StoreView
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.core.causality import (
     EMPTY,
@@ -43,7 +43,7 @@ from twisted_kvs.core.errors import (
     Unanswered,
 )
 from twisted_kvs.core.gc.retired_actors import has_marker
-from twisted_kvs.core.lru_cache import Recent
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import (
     WRITES_MAX,
     Executed,
@@ -55,14 +55,14 @@ from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
 from twisted_kvs.core.versions import Antichain, Version, visible
-from twisted_kvs.replication.primary import Deciders
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest
 
-from .acks import SLOW_DISK, Confirmations
-from .batch import Accepted, Minting, OpenBatch, fail_all, with_rest
+from .acks import SLOW_DISK, PendingAcks
+from .batch import Accepted, BatchWriter, OpenBatch, fail_all, with_rest
 
 Arrived: TypeAlias = tuple[KeyRequest, Deferred[Result]]
 _Verdict: TypeAlias = tuple[Executed | KVSError | None, list[bytes]]
@@ -74,41 +74,43 @@ _VERDICT_BYTES, _REPLY_BYTES = 500, 50
 """About what these take in memory, beside the text of replies."""
 
 
-class Execution:
+class WriteExecutor:
     """Writes to the replica of this node."""
 
     def __init__(
         self,
         runtime: Runtime,
         members: Members,
-        group: Group,
+        replica_set: ReplicaSet,
         *,
         standing: OwnStanding,
-        deciders: Deciders,
+        primary_order: PrimaryOrder,
         reads: ReadRequests,
-        confirmations: Confirmations,
-        minting: Minting,
+        pending_acks: PendingAcks,
+        batch_writer: BatchWriter,
         lua: Lua,
     ) -> None:
         self._lua = lua
-        self._deciders = deciders
+        self._primary_order = primary_order
         self._began_at = runtime.now()
         self._runtime = runtime
         self._members = members
-        self._group = group
+        self._replica_set = replica_set
         self._standing = standing
         self._reads = reads
-        self._confirmations = confirmations
-        self._minting = minting
+        self._pending_acks = pending_acks
+        self._batch_writer = batch_writer
         self._open: OpenBatch | None = None
         """What the next request may join; None outside of ``execute``."""
-        self._unwritten: Recent[str, _Verdict] = Recent(UNWRITTEN_BYTES_MAX, size=_size)
+        self._unwritten: LruCache[str, _Verdict] = LruCache(
+            UNWRITTEN_BYTES_MAX, size=_size
+        )
         """Forwarded requests that wrote nothing, by id.  A copy must not write: the
         client may have got the first answer (R22)."""
 
     def lacks(self, request: KeyRequest) -> bool:
         """Whether writes are missing that the result of a request depends on."""
-        replica, vector = self._group.replica, request.payload.vector
+        replica, vector = self._replica_set.replica, request.payload.vector
         if leq(vector, replica.durable.vv):
             return False
         if request.judges:
@@ -118,7 +120,7 @@ class Execution:
     def find(self, request: KeyRequest) -> Executed | None:
         """Return an earlier execution of the same request, if this node knows of it."""
         name = request.options.id
-        return self._group.replica.executed.find(name) if name else None
+        return self._replica_set.replica.executed.find(name) if name else None
 
     def execute(self, arrived: Sequence[Arrived]) -> Sequence[Arrived]:
         """
@@ -128,7 +130,7 @@ class Execution:
         """
         keys = [w.key for request, _ in arrived for w in request.writes[:WRITES_MAX]]
         if len(keys) > 1:
-            self._group.replica.chains.prepare(keys)
+            self._replica_set.replica.antichains.prepare(keys)
         done = 0
         for request, result in arrived:
             if done and not self._runtime.turn.has_time():
@@ -148,7 +150,7 @@ class Execution:
             # this node executed the write, too, it could overwrite a newer one.
             raise Overloaded("the sender no longer waits for this write")
         shares = not (options.steps or options.hidden) and (
-            self._group.replica.has_all(request.payload.vector, request.upto)
+            self._replica_set.replica.has_all(request.payload.vector, request.upto)
         )
         if request.read_first is not None:
             self._close()
@@ -168,7 +170,7 @@ class Execution:
             )
         elif found is None and request.needs_primary:
             # With a full disk it writes nothing, and the client hears of the disk.
-            if not (self._deciders.leads or self._group.committer.full):
+            if not (self._primary_order.is_primary or self._replica_set.committer.full):
                 raise NotPrimary(f"{self._members.me} is not the primary any more")
             if request.conditional:
                 found = self._check_repeat(request) or self._check_conditions(request)
@@ -204,7 +206,7 @@ class Execution:
         return None if is_known else Unanswered(MAYBE_EXECUTED)
 
     def _begin(self, request: KeyRequest) -> OpenBatch:
-        if prevented := self._group.committer.prevented:
+        if prevented := self._replica_set.committer.prevented:
             raise StorageFull(f"{prevented.means} and no other replica can be reached")
         return OpenBatch(*self._split(request.payload), wall_us=self._runtime.wall_us())
 
@@ -218,7 +220,7 @@ class Execution:
             if holds is not None and not holds(key):
                 raise BadRequest(f"{in_words(key)} does not belong to this node")
             size += len(value or b"")
-        self._group.committer.reserve(size, writes=len(accepted.values))
+        self._replica_set.committer.reserve(size, writes=len(accepted.values))
         batch.add(accepted, size)
         self._open = batch
         return True
@@ -228,7 +230,7 @@ class Execution:
         if batch is None:
             return
         try:
-            self._minting.mint(batch)
+            self._batch_writer.mint(batch)
         except Exception:
             fail_all(Failure(), batch)
 
@@ -239,7 +241,7 @@ class Execution:
         The client gets the rest back along with its new payload.
         """
         if has_marker(payload.vector):
-            payload = self._group.replica.durable.expand(payload)
+            payload = self._replica_set.replica.durable.expand(payload)
             if has_marker(payload.vector):
                 # This node does not know the marker, so it lost its disk or was just
                 # added, and reaches no member.  With the marker the past would not be
@@ -273,7 +275,7 @@ class Execution:
         wall_us = self._runtime.wall_us()
         for at, write in enumerate(request.writes):
             if write.expects is not None:
-                etag = self._group.replica.etag(write.key, wall_us=wall_us)
+                etag = self._replica_set.replica.etag(write.key, wall_us=wall_us)
                 if not meets(etag, write.expects):
                     yield at, etag
 
@@ -298,10 +300,10 @@ class Execution:
         """Run steps on the applied state; return whether they write anything."""
         request = accepted.request
         batch = self._begin(request)
-        replica, rng = self._group.replica, self._runtime.rng
-        chain, editor = replica.chains.applied, replica.editor
-        stock = Stock(
-            chain,
+        replica, rng = self._replica_set.replica, self._runtime.rng
+        siblings, editor = replica.antichains.applied, replica.editor
+        store_view = StoreView(
+            siblings,
             batch.wall_us,
             rng,
             self._lua,
@@ -312,12 +314,12 @@ class Execution:
             is_repeat=request.unanswered_at is not None,
         )
         goes_on = self._runtime.turn.piece()
-        accepted.replies, edits = run_steps(request.options.steps, stock, goes_on)
+        accepted.replies, edits = run_steps(request.options.steps, store_view, goes_on)
         accepted.values = [
             (key, *edit.held) if edit.held else (key, None, 0)
             for key, edit in edits.items()
             # As in ``_must_delete``; the answer waits for a delete that is under way.
-            if edit.changes or visible(stock.chain(key)) or self.lacks(request)
+            if edit.changes or visible(store_view.siblings(key)) or self.lacks(request)
         ]
         batch.renewed = {
             k: e.renewed_ts for k, e in edits.items() if e.renewed_ts is not None
@@ -326,7 +328,9 @@ class Execution:
         return self._accept(batch, accepted)
 
     def _listed(self, first: str) -> Iterator[tuple[str, Antichain]]:
-        return self._group.replica.chains.lister(values=False, applied=True)(first)
+        return self._replica_set.replica.antichains.lister(values=False, applied=True)(
+            first
+        )
 
     def _may_renew(self, version: Version) -> bool:
         """
@@ -338,14 +342,14 @@ class Execution:
         return (
             self._standing.serves
             or self._members.me in self._members.first
-            or self._group.replica.writers.is_unsent(version)
+            or self._replica_set.replica.writers.is_unsent(version)
         )
 
     def _must_delete(self, write: Write, request: KeyRequest) -> bool:
         """Whether a write has to make a tombstone (R9)."""
         # Also if the value has expired here: other nodes may still show it (R27).
         return not write.checks_only and (
-            self._group.replica.has_value(write.key)
+            self._replica_set.replica.has_value(write.key)
             or self.lacks(request)
             or write.key in (request.options.hidden or ())
         )
@@ -368,7 +372,7 @@ class Execution:
         """
         if request.operation is Operation.DELETE and found is None:
             return succeed(self._reads.show(request.key, request.payload))
-        replica, keys = self._group.replica, request.keys
+        replica, keys = self._replica_set.replica, request.keys
         payload, unread = self._split(request.payload)
 
         async def settle() -> Result:
@@ -382,7 +386,7 @@ class Execution:
                 return Rejected.of(found, seen, read.etag)
             repeated = found is not None
             copies = (
-                await self._confirmations.copies(request, found.first) if found else 0
+                await self._pending_acks.copies(request, found.first) if found else 0
             )
             seen = replica.seen(keys, payload, repeated=repeated)
             if request.options.steps:
@@ -400,7 +404,7 @@ class Execution:
                 replies=replies,
             )
 
-        durable = self._group.committer.durable(replica.last_commit)
+        durable = self._replica_set.committer.durable(replica.last_commit)
         settled: Deferred[Result] = durable.addCallbacks(
             lambda _: ensureDeferred(settle()), self._rolled_back
         )
@@ -413,8 +417,8 @@ class Execution:
         """Whether a serving replica has executed a request, or has its writes."""
         if actor_name(found.first[0]) != self._members.me:
             return True
-        holders = self._group.holders(found.first)
-        return any(name in holders for name in self._group.serving_peers())
+        holders = self._replica_set.holders(found.first)
+        return any(name in holders for name in self._replica_set.serving_peers())
 
     def _rolled_back(self, failure: Failure) -> Failure:
         failure.trap(DiskFull)

@@ -27,18 +27,18 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.replication.primary import Deciders
-from twisted_kvs.replication.replica_set import Group
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.catching_up import CatchingUp, Postponed
 from twisted_kvs.requests.causal_fetch import CausalFetch
-from twisted_kvs.requests.in_flight import Running
+from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
-from twisted_kvs.requests.routing.to_primary import Deciding
-from twisted_kvs.requests.staleness import Recency
+from twisted_kvs.requests.routing.to_primary import PrimaryRouter
+from twisted_kvs.requests.staleness import StalenessBound
 
-from .coalescer import Gathering
-from .executor import Execution, too_slow
+from .coalescer import WriteCoalescer
+from .executor import WriteExecutor, too_slow
 
 
 class WriteRequests:
@@ -47,30 +47,30 @@ class WriteRequests:
     def __init__(
         self,
         runtime: Runtime,
-        group: Group,
+        replica_set: ReplicaSet,
         *,
         forwarder: Forwarder,
-        deciders: Deciders,
-        deciding: Deciding,
+        primary_order: PrimaryOrder,
+        primary_router: PrimaryRouter,
         fetch: CausalFetch,
-        recency: Recency,
-        execution: Execution,
-        running: Running,
+        staleness_bound: StalenessBound,
+        executor: WriteExecutor,
+        in_flight: InFlight,
         catching_up: CatchingUp,
         on_executed: Callable[[], None],
     ) -> None:
         self._runtime = runtime
-        self._group = group
+        self._replica_set = replica_set
         self._forwarder = forwarder
-        self._deciders = deciders
-        self._deciding = deciding
+        self._primary_order = primary_order
+        self._primary_router = primary_router
         self._fetch = fetch
-        self._recency = recency
-        self._execution = execution
-        self.gathering = Gathering(
-            runtime, group.committer, execution, on_executed=on_executed
+        self._staleness_bound = staleness_bound
+        self._executor = executor
+        self.coalescer = WriteCoalescer(
+            runtime, replica_set.committer, executor, on_executed=on_executed
         )
-        self._running = running
+        self._in_flight = in_flight
         self._catching_up = catching_up
         self._under_way: dict[str, list[Deferred[None]]] = {}
         """Requests that have an id of their client and are not answered yet, each with
@@ -100,28 +100,28 @@ class WriteRequests:
             Redis clients do.
         :param client_left: returns whether the client may have given up.
         """
-        self._running.check()
+        self._in_flight.check()
         now, settings = self._runtime.now(), self._runtime.settings
         request = KeyRequest(
             operation=operation,
             writes=writes,
             options=options,
-            payload=self._group.replica.durable.expand(payload),
+            payload=self._replica_set.replica.durable.expand(payload),
             deadline=deadline or now + settings.request_s,
             waits_until=now + settings.redis_wait_s if waits else 0.0,
             client_left=client_left,
         )
         if (
             self._forwarder.answers_alone
-            and self._group.committer.prevented is None
+            and self._replica_set.committer.prevented is None
             and (deadline is None or waits or self._has_just_begun(deadline))
             and options.id not in self._under_way
             and options.max_staleness_s is None
-            and not self._execution.lacks(request)
+            and not self._executor.lacks(request)
             and not (request.needs_primary and self._must_ask(request))
         ):
-            return self.gathering.execute(request).addErrback(self._reroute, request)
-        return self._running.run(self._answer_once(request))
+            return self.coalescer.execute(request).addErrback(self._reroute, request)
+        return self._in_flight.run(self._answer_once(request))
 
     def _has_just_begun(self, deadline: float) -> bool:
         """Whether a write may wait for the disk as long as a new request does."""
@@ -130,12 +130,14 @@ class WriteRequests:
 
     def _must_ask(self, request: KeyRequest) -> bool:
         """Whether other nodes are asked before this one acts as the primary (R23)."""
-        return not self._deciders.leads or self._execution.names_unknown(request)
+        return not self._primary_order.is_primary or self._executor.names_unknown(
+            request
+        )
 
     def _reroute(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
         """Forward a write that has found the disk full, or this node stepped down."""
         failure.trap(StorageFull, NotPrimary)
-        return self._running.run(self._answer_once(request))
+        return self._in_flight.run(self._answer_once(request))
 
     async def _answer_once(self, request: KeyRequest) -> Result:
         """Answer a request when an earlier one with the same id was answered."""
@@ -147,7 +149,7 @@ class WriteRequests:
             self._under_way[name].append(earlier)
             await earlier
             late = self._runtime.now() >= request.deadline
-            if late and self._execution.find(request) is None:
+            if late and self._executor.find(request) is None:
                 raise Unanswered("an earlier request with this id was not answered")
         self._under_way[name] = []
         try:
@@ -167,12 +169,12 @@ class WriteRequests:
             raise request.worded(error) from None
         # A replica that answers too late may still push the write that it executed.
         request = self._forwarder.with_id(request)
-        if self._execution.find(request) is None:
+        if self._executor.find(request) is None:
             answer = await self._ask_others(request)
             if not isinstance(answer, KeyRequest):
                 return answer
             request = answer
-        was_full = self._group.committer.full
+        was_full = self._replica_set.committer.full
         try:
             return await self.execute(request)
         except Postponed:
@@ -187,7 +189,7 @@ class WriteRequests:
     async def _ask_others(self, request: KeyRequest) -> Result | KeyRequest:
         """Return the result of another replica; the request if this node must act."""
         if request.needs_primary:
-            answer = await self._deciding.ask(request)
+            answer = await self._primary_router.ask(request)
             if not isinstance(answer, KeyRequest) or answer.needs_primary:
                 return answer
             request = answer
@@ -196,17 +198,19 @@ class WriteRequests:
 
     async def execute(self, request: KeyRequest) -> Result:
         """Execute a request here, after waiting for what its payload names."""
-        if self._execution.find(request) is None:
+        if self._executor.find(request) is None:
             self._catching_up.check(request)
-            request, _ = await self._recency.prepare(request)
-            if self._execution.lacks(request):
+            request, _ = await self._staleness_bound.prepare(request)
+            if self._executor.lacks(request):
                 wait = self._fetch.for_read if request.judges else self._fetch.for_write
                 await wait(request.key, request.payload.vector, request.deadline)
-                payload = self._group.replica.durable.expand(request.payload)
+                payload = self._replica_set.replica.durable.expand(request.payload)
                 request = replace(request, payload=payload)
-            if request.conditional and self._execution.names_unknown(request):
-                await self._recency.pull_from(self._group.serving_peers(), request)
-        executing = self.gathering.execute(request)
+            if request.conditional and self._executor.names_unknown(request):
+                await self._staleness_bound.pull_from(
+                    self._replica_set.serving_peers(), request
+                )
+        executing = self.coalescer.execute(request)
         # The request has waited before, or its sender does not wait as long.
         left_s = max(request.limit - self._runtime.now(), 0)
         limit_s = left_s + self._runtime.settings.push_ack_s

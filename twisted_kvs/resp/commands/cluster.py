@@ -17,7 +17,7 @@ from twisted_kvs.commands.replies import OK, RedisError, Reply, Verbatim
 from twisted_kvs.core.causality import Name
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.shards import Shard
-from twisted_kvs.slots import SLOTS, WHOLE, Share, slot_of
+from twisted_kvs.slots import SLOTS, WHOLE, SlotRange, slot_of
 
 _PROBING = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch
 """Libraries that ask every server whether it is a cluster.  If it is, they refuse
@@ -43,22 +43,22 @@ class DescribedShard(NamedTuple):
     """The master first."""
 
 
-def _id_of(name: Name, share: Share) -> bytes:
+def _id_of(name: Name, slot_range: SlotRange) -> bytes:
     """Return 40 hexadecimal digits that stay the same when the node restarts."""
-    text = name if share == WHOLE else f"{name} {share.label}"
+    text = name if slot_range == WHOLE else f"{name} {slot_range.label}"
     return blake2b(text.encode(), digest_size=20).hexdigest().encode()
 
 
 def _own_id(client: RedisClient) -> bytes:
-    return _id_of(client.shared.node.me, client.shared.shards.share)
+    return _id_of(client.shared.node.me, client.shared.shards.slot_range)
 
 
-def _describe(share: Share, shard: Shard) -> DescribedShard:
+def _describe(slot_range: SlotRange, shard: Shard) -> DescribedShard:
     nodes = [
-        ShardNode(host.encode(), port, _id_of(name, share))
+        ShardNode(host.encode(), port, _id_of(name, slot_range))
         for name, (host, port) in shard.items()
     ]
-    return DescribedShard(share.slots[0], share.slots[-1], nodes)
+    return DescribedShard(slot_range.slots[0], slot_range.slots[-1], nodes)
 
 
 def _slots(client: RedisClient, shards: list[DescribedShard]) -> Reply:
@@ -132,7 +132,7 @@ _DESCRIPTIONS: dict[bytes, Callable[[RedisClient, list[DescribedShard]], Reply]]
 
 async def cluster(client: RedisClient, args: Args) -> Reply:
     """Answer as a node of Redis Cluster."""
-    shared, groups = client.shared, client.shared.shards.share.groups
+    shared, groups = client.shared, client.shared.shards.slot_range.groups
     if groups == 1 and _PROBING(client.library.get(b"lib-name", b"")):
         raise RedisError("ERR This instance has cluster support disabled")
     match args.take().upper(), args.rest():
@@ -144,7 +144,7 @@ async def cluster(client: RedisClient, args: Args) -> Reply:
             if obstacle := shared.master.obstacle():
                 raise RedisError(f"CLUSTERDOWN {obstacle}; ask another node")
             shards = await shared.shards.describe(client.own_address)
-            described = list(map(_describe, Share.all_of(groups), shards))
+            described = list(map(_describe, SlotRange.all_of(groups), shards))
             return _DESCRIPTIONS[word](client, described)
     raise RedisError(
         "ERR this form of CLUSTER is not supported: expected SLOTS, SHARDS, NODES, "

@@ -67,7 +67,7 @@ async def _page(
             limit=limit - len(entries),
             values=values,
         )
-        page = await client.shared.session.page(selection, client.way(Needs.READS))
+        page = await client.shared.session.page(selection, client.routing(Needs.READS))
         entries += page.entries
         if page.next is not None:
             return entries, page.next

@@ -32,7 +32,7 @@ def check_message(client: RedisClient, words: Sequence[bytes]) -> None:
             f"the message has {len(text)} bytes; the limit is "
             f"{node.settings.value_bytes_max}, as for values"
         )
-    node.publishing.check()
+    node.pubsub.check()
 
 
 async def publish(client: RedisClient, args: Args) -> Reply:

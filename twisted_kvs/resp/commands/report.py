@@ -71,15 +71,15 @@ def _memory(client: RedisClient) -> Fields:
 
 
 def _persistence(client: RedisClient) -> Fields:
-    group = client.shared.node.group
+    replica_set = client.shared.node.replica_set
     return {
         "loading": 0,
         "async_loading": 0,
         "rdb_bgsave_in_progress": 0,
         "aof_enabled": 1,
         "aof_rewrite_in_progress": 0,
-        "aof_last_write_status": "err" if group.committer.full else "ok",
-        "aof_current_size": group.storage.size_bytes,
+        "aof_last_write_status": "err" if replica_set.committer.full else "ok",
+        "aof_current_size": replica_set.storage.size_bytes,
     }
 
 
@@ -119,7 +119,7 @@ async def _keyspace(client: RedisClient) -> Fields:
     if token is not None and not token.reads_all:
         return {}
     shared = client.shared
-    counts = await shared.node.census.databases(shared.session.past, rest=REST)
+    counts = await shared.node.key_counter.databases(shared.session.past, rest=REST)
     return {
         f"db{number}": f"keys={one.keys},expires={one.expiring},"
         f"avg_ttl={one.left_ms // max(one.expiring, 1)}"

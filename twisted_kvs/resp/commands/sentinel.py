@@ -51,7 +51,7 @@ async def _master(client: RedisClient) -> Reply:
 
 async def sentinel(client: RedisClient, args: Args) -> Reply:
     """Answer as a Sentinel."""
-    master, groups = client.shared.master, client.shared.shards.share.groups
+    master, groups = client.shared.master, client.shared.shards.slot_range.groups
     if groups > 1:
         raise RedisError(
             f"ERR SENTINEL is not supported: the keys are divided among {groups} "

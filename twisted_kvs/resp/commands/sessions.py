@@ -33,7 +33,9 @@ async def wait(client: RedisClient, args: Args) -> Reply:
     vector = join(own, client.shared.session.written)
     while True:
         replicas = node.members.replicas()
-        behind = [name for name in replicas if not leq(vector, node.group.vv_of(name))]
+        behind = [
+            name for name in replicas if not leq(vector, node.replica_set.vv_of(name))
+        ]
         have = max(len(replicas) - len(behind) - 1, 0)
         has_left = client.number not in client.shared.clients
         if have >= wanted or now() >= until or has_left:

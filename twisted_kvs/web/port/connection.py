@@ -133,7 +133,7 @@ class Connection(Protocol):
     def _enter(self, stage: Activity) -> None:
         self.stage = stage
         self._since = self._heard = self.site.reactor.seconds()
-        self.site.state.seats.idles(self, stage is _IDLE)
+        self.site.state.connection_limit.idles(self, stage is _IDLE)
 
     def asker(self) -> str:
         return str(getattr(self.transport.getPeer(), "host", "unknown address"))
@@ -341,14 +341,14 @@ class Connection(Protocol):
             request.keeps
             and not (site.closing or self._outlived_pause)
             and (of_peer or not state.draining)
-            and self not in state.seats.surplus
+            and self not in state.connection_limit.surplus
         )
         self._count(request, answer.status)
         head = head_of(answer, lines=site.lines(request), keeps=keeps)
         self._put(head, body, counted=0 if of_peer else len(body))
         if keeps and self.stage is _IDLE:
             # Other connections have been idle for longer now.
-            state.seats.idles(self, True)
+            state.connection_limit.idles(self, True)
         else:
             self._finish(keeps=keeps)
 
@@ -389,7 +389,7 @@ class Connection(Protocol):
     def _send(self) -> None:
         self.outbox.send()
         if self.outbox.full:
-            self.site.state.seats.idles(self, False)
+            self.site.state.connection_limit.idles(self, False)
 
     def pauseProducing(self) -> None:
         """Send and read no more for now: the client does not take its answers."""
@@ -400,7 +400,7 @@ class Connection(Protocol):
         """Release the answers and read on; Twisted calls this when all are sent."""
         self.outbox.full = False
         self.outbox.forget()
-        self.site.state.seats.idles(self, self.stage is _IDLE)
+        self.site.state.connection_limit.idles(self, self.stage is _IDLE)
         self.transport.resumeProducing()
         self.end_turn()
 
@@ -415,7 +415,7 @@ class Connection(Protocol):
         try:
             if state.draining or site.closing:
                 raise NotServing(_STOPPING)
-            state.seats.check(self)
+            state.connection_limit.check(self)
             state.streams.take(1)
         except KVSError as error:
             stream.pieces.close()
@@ -518,7 +518,7 @@ class Connection(Protocol):
         age = now - self._since
         if self.outbox.is_overdue():
             self.transport.abortConnection()
-        elif self in self.site.state.seats.surplus and age >= SURPLUS_S:
+        elif self in self.site.state.connection_limit.surplus and age >= SURPLUS_S:
             self.turn_away()
         elif self.stage is _IDLE:
             if age >= IDLE_S:

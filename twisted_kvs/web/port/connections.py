@@ -10,7 +10,7 @@ from twisted.web.http import datetimeToString
 
 from twisted_kvs.core.errors import BadPeerMessage, TooLarge
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.limits.connection_limit import Seated
+from twisted_kvs.limits.connection_limit import CountedConnection
 from twisted_kvs.limits.port import Port
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.envelope import PEER_HEADER
@@ -75,7 +75,9 @@ class Connections(Port):
             line=line,
         )
 
-    def admit(self, request: HttpRequest, connection: Seated, *, unread: bool) -> None:
+    def admit(
+        self, request: HttpRequest, connection: CountedConnection, *, unread: bool
+    ) -> None:
         """
         Find the route of a request, and the lane that counts it.
 
@@ -86,8 +88,8 @@ class Connections(Port):
         request.route = route = self.match(request)
         if route.right is _PEER:
             self._verify(request, connection)
-            request.lane = state.peers
-            request.lane.check(length or 0)
+            request.budget = state.peers
+            request.budget.check(length or 0)
             return
         if self.client_gate is not None:
             self.client_gate.check(request)
@@ -96,10 +98,10 @@ class Connections(Port):
         # Many at once must not get around the limits.
         if route.right is _NONE and length == 0 and not unread:
             return
-        request.lane = state.loads if route.in_pieces else state.clients
-        state.admit(connection, request.lane, length or 0)
+        request.budget = state.loads if route.in_pieces else state.clients
+        state.admit(connection, request.budget, length or 0)
 
-    def _verify(self, request: HttpRequest, connection: Seated) -> None:
+    def _verify(self, request: HttpRequest, connection: CountedConnection) -> None:
         header = request.headers.get(_PEER_HEADER)
         headers = [] if header is None else [header]
         try:
@@ -109,7 +111,7 @@ class Connections(Port):
             self.gate.complain(request.connection.asker(), error)
             raise
         request.gate = self.gate
-        self.state.seats.seat_peer(connection)
+        self.state.connection_limit.count_as_peer(connection)
 
     def check_length(self, request: HttpRequest, length: int) -> None:
         """Raise ``TooLarge`` if the body of a client exceeds its limit."""

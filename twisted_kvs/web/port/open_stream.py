@@ -5,7 +5,7 @@ An operation returns a ``Stream`` instead of an ``Answer``.  ``Connection`` star
 ends it, and applies the limits; ``OpenStream`` asks for one piece after another.
 
 Invariants: a stream has at most one piece that its client has not taken.  Its
-``Pieces`` are closed once, whether the stream was complete, was ended by the node, or
+``Chunks`` are closed once, whether the stream was complete, was ended by the node, or
 lost its client.
 """
 

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred
 from twisted.web.http_headers import Headers
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
-from twisted_kvs.limits.admission import Lane
+from twisted_kvs.limits.admission import RequestBudget
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import Envelope
 from twisted_kvs.peers.gate import PeerGate
@@ -121,7 +121,7 @@ class HttpRequest(Struct, eq=False):
     """Verified; None for peers, and if clients need none."""
     gate: PeerGate | None = None
     """Has verified the envelope, and signs the answer."""
-    lane: Lane | None = None
+    budget: RequestBudget | None = None
     """Counts the request until it is answered or its stream begins; None: no lane."""
     counted: int | None = None
     """Bytes of the body that the lane counts; None: it does not count the request."""
@@ -148,17 +148,17 @@ class HttpRequest(Struct, eq=False):
         return b"%b?%b" % (self.path, self.query) if self.query else self.path
 
     def enter(self) -> None:
-        if self.lane is not None and self.counted is None:
+        if self.budget is not None and self.counted is None:
             self.counted = self.length or 0
-            self.lane.enter(self.counted)
+            self.budget.enter(self.counted)
 
     def count(self, more: int) -> None:
         """Count more of a body without a length, or raise ``Overloaded``."""
-        assert self.lane is not None and self.counted is not None
-        self.lane.body_bytes.take(more)
+        assert self.budget is not None and self.counted is not None
+        self.budget.body_bytes.take(more)
         self.counted += more
 
     def leave(self) -> None:
-        if self.lane is not None and self.counted is not None:
-            self.lane.leave(self.counted)
+        if self.budget is not None and self.counted is not None:
+            self.budget.leave(self.counted)
             self.counted = None
