@@ -31,8 +31,8 @@ from twisted_kvs.core.versions import (
     rank,
     winner,
 )
-from twisted_kvs.simulation.cluster import Client
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.world.cluster import Client
 
 A, B, C = (make_actor(parse_name(f"10.0.0.{n}:80"), n) for n in (1, 2, 3))
 

@@ -12,8 +12,8 @@ from tests.core.replica_case import ReplicaCase, Station
 from twisted_kvs.core.causality import join
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.versions import maximal
-from twisted_kvs.simulation.cluster import SimulatedCluster
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 
 class DeleteCase(ReplicaCase):

@@ -15,12 +15,12 @@ from twisted_kvs.core.keys import NO_KEY
 from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.versions import Version
-from twisted_kvs.simulation.cluster import Client
-from twisted_kvs.simulation.disk import SimulatedDisk
-from twisted_kvs.simulation.faults import Op
+from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import ORDINARY
-from twisted_kvs.simulation.looking import still_kept
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.world.cluster import Client
+from twisted_kvs.simulation.world.disk import SimulatedDisk
+from twisted_kvs.simulation.world.inspection import still_kept
 
 AFTER_S = 5.0
 HEALED_S = 15.0

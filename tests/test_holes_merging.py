@@ -11,9 +11,9 @@ from twisted.logger import capturedLogs, formatEvent
 from tests.resp.redis_case import RedisCase
 from tests.simulation.seeds import some_seed_shows
 from twisted_kvs.core.versions import visible
-from twisted_kvs.simulation.faults import Op
+from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import ORDINARY, SETTINGS
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
 from twisted_kvs.simulation.violation import Violation
 
 REMOVED_S = 45.0

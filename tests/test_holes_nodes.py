@@ -20,8 +20,8 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.writers import Writer
 from twisted_kvs.core.versions import Version, insert
-from twisted_kvs.simulation.cluster import Client
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.web.answers import Answers
 
 

@@ -19,8 +19,8 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import WriteAges
 from twisted_kvs.requests.write import executor
 from twisted_kvs.resp.port import RedisPort
-from twisted_kvs.simulation.cluster import SimulatedCluster
-from twisted_kvs.simulation.redis_client import RedisLine, RefusedCommand
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 

@@ -11,8 +11,8 @@ from tests import strategies as kvs
 from twisted_kvs.core.causality import Actor, VersionVector, covers, join, make_actor
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.versions import Version, maximal, winner
-from twisted_kvs.simulation.invariants import minted
-from twisted_kvs.simulation.oracle import Oracle, Write, after, joined
+from twisted_kvs.simulation.checks.invariants import minted
+from twisted_kvs.simulation.model.oracle import Oracle, Write, after, joined
 
 A, B, C = (make_actor(parse_name(f"10.0.0.{n}:80"), n) for n in (9, 10, 11))
 

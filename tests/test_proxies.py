@@ -25,8 +25,8 @@ from twisted_kvs.core.values import JSON, OCTETS, TEXT, Binary, from_stored, pac
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
 from twisted_kvs.resp.port import RedisPort
-from twisted_kvs.simulation.cluster import SimulatedCluster
-from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+from twisted_kvs.simulation.world.redis_client import RedisLine
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 

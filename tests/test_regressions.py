@@ -21,10 +21,10 @@ from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.executed import forwarding_id
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.simulation.cluster import SimulatedCluster
-from twisted_kvs.simulation.faults import Op
+from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import SETTINGS
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.web.answers import Answers
 

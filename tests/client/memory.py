@@ -26,7 +26,7 @@ from twisted_kvs.client.session import Resolve
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.simulation.cluster import SimulatedCluster
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.port.request import Match
 from twisted_kvs.web.port.site import Site
 

@@ -22,8 +22,8 @@ from twisted_kvs.core.replica.outcomes import Minted, Stage, Taken
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.core.versions import Version
-from twisted_kvs.simulation.invariants import Invariants, minted
-from twisted_kvs.simulation.oracle import Oracle
+from twisted_kvs.simulation.checks.invariants import Invariants, minted
+from twisted_kvs.simulation.model.oracle import Oracle
 from twisted_kvs.storage.api import START
 from twisted_kvs.storage.memory import MemoryStorage
 

@@ -14,7 +14,7 @@ from twisted_kvs.core.payload import Checkpoint, PayloadCodec
 from twisted_kvs.core.queries.feed import Feed, FeedPage
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version, visible, winner
-from twisted_kvs.simulation.oracle import after
+from twisted_kvs.simulation.model.oracle import after
 
 from .replica_case import ReplicaCase, Station
 

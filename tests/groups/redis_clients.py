@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from twisted_kvs.node import Node
-from twisted_kvs.simulation.redis_client import (
+from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     encode_command,
     read_reply,

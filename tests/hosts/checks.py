@@ -2,8 +2,8 @@
 The checkers: what a history of real hosts shows of the promises.
 
 They know of faults only whether a node could be reached at all, and when all was well.
-The rules are those of ``twisted_kvs.simulation.oracle``, fed from answers.  ``python -m
-tests.hosts.checks FILE`` checks a file again.
+The rules are those of ``twisted_kvs.simulation.model.oracle``, fed from answers.
+``python -m tests.hosts.checks FILE`` checks a file again.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tests.process.yardstick import late_s
 from twisted_kvs.core.causality import Actor, leq
 from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.payload import before
-from twisted_kvs.simulation.oracle import Write
+from twisted_kvs.simulation.model.oracle import Write
 
 from .history import (
     Agreed,

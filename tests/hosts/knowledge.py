@@ -17,7 +17,7 @@ from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, PayloadCodec
-from twisted_kvs.simulation.oracle import Oracle, Write, after, covered
+from twisted_kvs.simulation.model.oracle import Oracle, Write, after, covered
 
 from .history import Answered, Asked, Generations, Record, Unanswered
 

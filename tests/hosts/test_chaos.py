@@ -23,7 +23,7 @@ from tempfile import gettempdir
 
 from tests.process.harness import POLL_S
 from tests.process.yardstick import Stall
-from twisted_kvs.simulation.oracle import joined
+from twisted_kvs.simulation.model.oracle import joined
 from twisted_kvs.storage.schema import read_meta
 
 from .checks import SETTLES_S, Figures, check_file

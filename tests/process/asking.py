@@ -12,7 +12,7 @@ from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from twisted_kvs.simulation.redis_client import encode_command, read_reply
+from twisted_kvs.simulation.world.redis_client import encode_command, read_reply
 
 from .timing import limit_s
 

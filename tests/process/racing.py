@@ -18,14 +18,14 @@ from dataclasses import dataclass
 from itertools import chain, count
 from random import Random
 
-from twisted_kvs.simulation.one_redis import RaceCall, demand_order
-from twisted_kvs.simulation.racing import PIPELINES, POLLS
-from twisted_kvs.simulation.redis_client import (
+from twisted_kvs.simulation.model.linearizability import RaceCall, demand_order
+from twisted_kvs.simulation.workloads.redis_races import PIPELINES, POLLS
+from twisted_kvs.simulation.world.redis_calls import Racer, Scripts
+from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     encode_command,
     read_reply,
 )
-from twisted_kvs.simulation.scripts import Racer, Scripts
 
 from .asking import ask, status
 from .harness import wait_until

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from twisted_kvs.simulation.redis_client import encode_command
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .harness import TWISTD, ProcessCase, start_all, wait_serving, wait_until
 

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from queue import Empty, SimpleQueue
 
-from twisted_kvs.simulation.redis_client import encode_command
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .asking import status
 from .cutting import CuttableCase

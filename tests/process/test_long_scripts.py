@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import time
 
-from twisted_kvs.simulation.redis_client import encode_command
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .harness import free_names
 from .redis_servers import REPLY_S, RedisServersCase

@@ -16,7 +16,7 @@ from contextlib import ExitStack, closing
 from random import Random
 from typing import Any
 
-from twisted_kvs.simulation.redis_client import encode_command
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .harness import free_names
 from .redis_commands import APART_S, FAR_S, Commands, Words

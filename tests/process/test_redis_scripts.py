@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
-from twisted_kvs.simulation.redis_client import encode_command
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .harness import free_names
 from .redis_servers import REPLY_S, SEED, RedisServersCase

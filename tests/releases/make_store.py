@@ -28,7 +28,7 @@ from urllib.parse import quote
 from tests.process.asking import ask, ask_redis, status, update_view
 from tests.process.harness import NodeProcess, start_all, wait_serving, wait_until
 from tests.process.machines import wait_ready
-from twisted_kvs.simulation.redis_client import RefusedCommand
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 ANSWERS = "answers.json"
 NAMES = [f"127.0.0.1:{port}" for port in range(21_001, 21_005)]

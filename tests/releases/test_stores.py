@@ -20,8 +20,8 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.options import directory_name
-from twisted_kvs.simulation.cluster import EPOCH_US, SimulatedCluster
-from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.world.cluster import EPOCH_US, SimulatedCluster
+from twisted_kvs.simulation.world.redis_client import RedisLine
 from twisted_kvs.storage.api import STORE_FORMAT
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread

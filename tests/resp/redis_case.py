@@ -8,8 +8,8 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
 from twisted_kvs.resp.port import RedisPort
-from twisted_kvs.simulation.redis_client import RedisLine, RefusedCommand
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
 
 
 class RedisCase(ClusterCase):

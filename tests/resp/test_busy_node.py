@@ -13,7 +13,7 @@ from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.simulation.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
 
 from .redis_case import RedisCase
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted_kvs.resp import channels, connection
 from twisted_kvs.resp.channels import CHANNELS_MAX
-from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import RedisLine
 
 from .redis_case import RedisCase
 

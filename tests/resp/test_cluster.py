@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.resp.master import PROBE_KEPT_S
-from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import RedisLine
 
 from .redis_case import OneNodeCase
 from .test_master import MasterCase, announced, default

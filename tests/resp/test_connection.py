@@ -7,7 +7,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import SURPLUS_MAX
 from twisted_kvs.resp.connection import COMMAND_S, RedisConnection
 from twisted_kvs.resp.overload_wait import PATIENCE_S
-from twisted_kvs.simulation.redis_client import (
+from twisted_kvs.simulation.world.redis_client import (
     RedisLine,
     RefusedCommand,
     encode_command,

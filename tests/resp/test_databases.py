@@ -12,7 +12,7 @@ from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation, WatchOptions
 from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import RedisLine
 
 ODD = (b"", b"\0", b"\xac\xed\0\x05t", b"\x01a", b"update_view", b"x" * 4096)
 NAMES = st.binary(max_size=6) | st.text(max_size=4).map(str.encode)

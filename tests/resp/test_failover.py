@@ -12,8 +12,8 @@ from tests.resp.test_order import NODES, OrderCase
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.requests.catching_up import Postponed
 from twisted_kvs.requests.request import KeyRequest
-from twisted_kvs.simulation.cluster import STOPPED_S, Process
-from twisted_kvs.simulation.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.cluster import STOPPED_S, Process
+from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
 
 
 class FailoverCase(OrderCase):

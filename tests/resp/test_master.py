@@ -11,7 +11,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
-from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import RedisLine
 
 from .redis_case import RedisCase
 

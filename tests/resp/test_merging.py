@@ -7,7 +7,7 @@ import re
 from tests.pages import PROJECT
 from tests.resp.redis_case import OneNodeCase, RedisCase
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
-from twisted_kvs.simulation.redis_client import (
+from twisted_kvs.simulation.world.redis_client import (
     RedisLine,
     RefusedCommand,
     encode_command,

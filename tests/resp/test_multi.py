@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
-from twisted_kvs.simulation.redis_client import RedisLine, RefusedCommand
+from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
 
 from .redis_case import OneNodeCase, RedisCase
 

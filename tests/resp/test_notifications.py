@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from twisted_kvs.requests.feed import events
-from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import RedisLine
 
 from .redis_case import OneNodeCase, RedisCase
 

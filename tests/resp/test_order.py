@@ -9,8 +9,8 @@ from tests.resp.redis_case import RedisCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
-from twisted_kvs.simulation.cluster import SimulatedCluster
-from twisted_kvs.simulation.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
 
 NODES = range(4)
 

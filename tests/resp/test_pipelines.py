@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import product
 
 from twisted_kvs.resp.fast_path import FEW_WRITES
-from twisted_kvs.simulation.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
 
 from .redis_case import RedisCase
 

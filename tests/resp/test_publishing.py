@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp import channels
-from twisted_kvs.simulation.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
 
 from .redis_case import RedisCase
 

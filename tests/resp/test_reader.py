@@ -14,7 +14,7 @@ from twisted_kvs.resp.reader import (
     ProtocolFault,
     split_line,
 )
-from twisted_kvs.simulation.redis_client import encode_command
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 BYTES_MAX = 1000
 PIECES = st.sampled_from([b"\r", b"\n", b"\r\n", b"$1", b"$0", b"*1", b"x", b"y" * 20])

@@ -6,7 +6,7 @@ import hashlib
 from functools import partial
 
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
-from twisted_kvs.simulation.redis_client import encode_command
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .redis_case import OneNodeCase, RedisCase
 from .test_order import NODES, OrderCase

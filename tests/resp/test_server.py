@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from twisted_kvs.requests import key_counts
-from twisted_kvs.simulation.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import RedisLine
 
 from .redis_case import OneNodeCase, RedisCase
 

@@ -9,8 +9,8 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
 from twisted_kvs.requests.view import ViewResult
-from twisted_kvs.simulation.cluster import Client
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.web.api import Answer
 
 

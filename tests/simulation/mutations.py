@@ -29,7 +29,7 @@ from tests.simulation.broken_rules import RULES
 from tests.simulation.broken_steps import STEPS
 from tests.simulation.mutation import Mutation
 from tests.simulation.rare import history_for
-from twisted_kvs.simulation.cluster import Died
+from twisted_kvs.simulation.world.cluster import Died
 
 MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"

@@ -10,7 +10,7 @@ from __future__ import annotations
 from ast import literal_eval
 
 from tests.simulation.mutation import Mutation
-from twisted_kvs.simulation.faults import Op
+from twisted_kvs.simulation.fault_kinds import Op
 
 STORIES = {
     "whisper": "(H17)",

@@ -26,8 +26,8 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.simulation.invariants import Invariants, minted
-from twisted_kvs.simulation.oracle import Oracle, joined
+from twisted_kvs.simulation.checks.invariants import Invariants, minted
+from twisted_kvs.simulation.model.oracle import Oracle, joined
 from twisted_kvs.storage.api import START
 from twisted_kvs.storage.memory import MemoryStorage
 

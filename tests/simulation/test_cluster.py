@@ -16,7 +16,7 @@ from twisted_kvs.core.messages.peer import PeerRequest
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
 from twisted_kvs.web.answers import Answers
 
 FRESH = parse_name("10.0.0.99:8080")

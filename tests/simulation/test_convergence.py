@@ -19,7 +19,7 @@ from tests.simulation import histories as kvs
 from tests.simulation.histories import Op, Ops, histories, seeded, shrunk
 from tests.simulation.replicas import ReplicaWorld
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
 
 Shape = dict[str, int]
 TUNED = Settings(delta_part_versions_max=1, fold_versions=1, demotion_s=3.5)

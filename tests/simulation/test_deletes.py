@@ -12,7 +12,7 @@ from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import HelloAnswer
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.simulation.cluster import Client
+from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.storage.api import Cursor
 from twisted_kvs.web.status_api import describe
 

@@ -18,11 +18,11 @@ from twisted_kvs.core.replica import replica
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.simulation.checks.crdts import COUNTER, HASH
+from twisted_kvs.simulation.checks.stability import Stability
 from twisted_kvs.simulation.histories import SMALL
-from twisted_kvs.simulation.ledger import WRITTEN
-from twisted_kvs.simulation.merges import COUNTER, HASH
-from twisted_kvs.simulation.stability import Stability
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.model.crdt_spec import WRITTEN
+from twisted_kvs.simulation.simulation import Storm
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.storage.memory import MemoryStorage
 

@@ -10,16 +10,16 @@ from twisted_kvs.cli.main import main
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.simulation.cluster import SimulatedCluster
-from twisted_kvs.simulation.faults import Op
+from twisted_kvs.simulation.fault_kinds import Op
+from twisted_kvs.simulation.faults.group_splits import MOMENTS
 from twisted_kvs.simulation.group_histories import LEADS_TO, draw_groups
 from twisted_kvs.simulation.histories import BRISK, ORDINARY, SMALL
-from twisted_kvs.simulation.placement import Placement
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order
-from twisted_kvs.simulation.splitting import MOMENTS
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
 from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+from twisted_kvs.simulation.world.placement import Placement
 
 
 class SplitTests(ExcuseCase):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.simulation.cluster import SimulatedCluster
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 
 class ReadyTests(ClusterCase):

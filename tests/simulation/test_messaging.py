@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.simulation.crowd import Crowd
-from twisted_kvs.simulation.deliveries import Message, demand_once_in_order
+from twisted_kvs.simulation.checks.deliveries import Message, demand_once_in_order
 from twisted_kvs.simulation.histories import LOCAL, ORDINARY
-from twisted_kvs.simulation.one_redis import RaceCall
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.model.linearizability import RaceCall
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.workloads.concurrent_clients import Crowd
 
 
 class HealthyTests(SynchronousTestCase):

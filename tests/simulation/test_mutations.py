@@ -10,7 +10,7 @@ from tests.simulation.mutation import Mutation
 from tests.simulation.mutations import MUTATIONS, check, patched
 from tests.simulation.rare import STORIES, WRITTEN, history_for
 from twisted_kvs.simulation.histories import CLIENTS
-from twisted_kvs.simulation.scene import OPERATIONS
+from twisted_kvs.simulation.testbed import OPERATIONS
 
 CHECKERS = {
     "R13": "unseen",

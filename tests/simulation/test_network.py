@@ -21,8 +21,8 @@ from twisted_kvs.core.messages.peer import NextPart, PeerAnswer, PeerRequest, Re
 from twisted_kvs.core.replica.membership import fresh_state
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.simulation.disk import SimulatedDisk
-from twisted_kvs.simulation.network import PROGRESS_S, Network
+from twisted_kvs.simulation.world.disk import SimulatedDisk
+from twisted_kvs.simulation.world.network import PROGRESS_S, Network
 
 ME, PEER, OTHER = kvs.NAMES[:3]
 QUESTION = NextPart(session=1, index=2)

@@ -8,8 +8,12 @@ from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.simulation.histories import SMALL, SPREAD
-from twisted_kvs.simulation.one_redis import SUMS_FROM, RaceCall, demand_order
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.model.linearizability import (
+    SUMS_FROM,
+    RaceCall,
+    demand_order,
+)
+from twisted_kvs.simulation.simulation import Storm
 
 RACES = 5
 """In each cluster; the checks of a storm get slower with every write."""

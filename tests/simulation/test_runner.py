@@ -18,13 +18,13 @@ from twisted_kvs.cli.main import main
 from twisted_kvs.core.messages import peer
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation import histories, runner
-from twisted_kvs.simulation.faults import FAULTS, MESSAGES, Op
+from twisted_kvs.simulation.checks.queues import check_queues
+from twisted_kvs.simulation.fault_kinds import FAULTS, MESSAGES, Op
 from twisted_kvs.simulation.histories import Plan, draw, run, shrink, shrunk
-from twisted_kvs.simulation.queues import check_queues
 from twisted_kvs.simulation.report import command, violation
 from twisted_kvs.simulation.runner import Broken, Order, explain, run_all
-from twisted_kvs.simulation.scene import spell
-from twisted_kvs.simulation.storm import FaultMissing, Storm
+from twisted_kvs.simulation.simulation import FaultMissing, Storm
+from twisted_kvs.simulation.testbed import spell
 from twisted_kvs.simulation.violation import Violation
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))

@@ -16,9 +16,9 @@ from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.routing.to_primary import PrimaryRouter
 from twisted_kvs.requests.write.writes import WriteRequests
-from twisted_kvs.simulation.checkers import CHECKERS
-from twisted_kvs.simulation.excuses import Event
-from twisted_kvs.simulation.merges import COUNTER
+from twisted_kvs.simulation.checks.crdts import COUNTER
+from twisted_kvs.simulation.checks.monitor import CHECKERS
+from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.report import too_lenient, verdict_lines
 from twisted_kvs.simulation.runner import Totals
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.simulation.cluster import Client
+from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.web.answers import Answers
 
 HEARD_S = 2.0

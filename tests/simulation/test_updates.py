@@ -6,8 +6,8 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
-from twisted_kvs.simulation.cluster import SimulatedCluster
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 FRESH = parse_name("10.0.0.99:8080")
 NAMES = [parse_name(f"10.0.0.{number}:8080") for number in range(1, 6)]

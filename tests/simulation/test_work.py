@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.simulation.cluster import SimulatedCluster
-from twisted_kvs.simulation.one_redis import LUA, SUMS_FROM
-from twisted_kvs.simulation.redis_client import RedisLine
-from twisted_kvs.simulation.scene import Scene
-from twisted_kvs.simulation.storm import Storm
+from twisted_kvs.simulation.model.linearizability import LUA, SUMS_FROM
+from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.testbed import Scene
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+from twisted_kvs.simulation.world.redis_client import RedisLine
 
 
 class WorkTests(SynchronousTestCase):

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from random import Random
 
-from .faults import DRAW, FAULTS, GAPS_MS, GROUP_FAULTS, NODE, Op, Ops
+from .fault_kinds import DRAW, FAULTS, GAPS_MS, GROUP_FAULTS, NODE, Op, Ops
 from .histories import (
     CLIENT,
     CLIENTS,

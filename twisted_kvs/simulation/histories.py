@@ -20,9 +20,9 @@ from zope.interface import implementer
 
 from twisted_kvs.core.settings import Settings
 
-from .faults import DRAW, FAULTS, GROUP_FAULTS, KEY, NODE, YES_NO, Op, Ops
-from .scene import OPERATIONS, spell
-from .storm import Storm
+from .fault_kinds import DRAW, FAULTS, GROUP_FAULTS, KEY, NODE, YES_NO, Op, Ops
+from .simulation import Storm
+from .testbed import OPERATIONS, spell
 from .violation import Violation
 
 CLIENT = range(3)

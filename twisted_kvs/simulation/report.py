@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Sequence
 from operator import itemgetter
 
-from .checkers import CHECKERS
-from .excuses import Event
-from .faults import FAULTS, GROUP_FAULTS
+from .checks.monitor import CHECKERS
+from .excuses.events import Event
+from .fault_kinds import FAULTS, GROUP_FAULTS
 from .runner import Broken, Order, Result, Totals
 
 TRACE_SHOWN = 40
@@ -104,8 +104,8 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
         f"end of its trace{f' ({left_out} lines before)' if left_out > 0 else ''}:",
         *trace[-TRACE_SHOWN:],
         "",
-        "to run this history again, import Storm from twisted_kvs.simulation.storm and",
-        "SETTINGS from twisted_kvs.simulation.histories:",
+        "to run this history again, import SETTINGS from twisted_kvs.simulation.histories",
+        "and Storm from twisted_kvs.simulation.simulation:",
         broken.plan.code(),
         f"to run the original history again: {command(order, broken.plan.seed)}",
     ]

@@ -26,11 +26,11 @@ from typing import TypeAlias
 
 from twisted.logger import globalLogBeginner
 
-from .excuses import Event
-from .faults import FAULTS, GROUP_FAULTS, Op
+from .excuses.events import Event
+from .fault_kinds import FAULTS, GROUP_FAULTS, Op
 from .group_histories import draw_groups
 from .histories import Plan, checker_of, draw, draw_merging, run, shrink
-from .storm import Storm
+from .simulation import Storm
 from .violation import Violation
 
 BATCH = 5

@@ -16,7 +16,7 @@ import click
 
 from twisted_kvs.cli.client_options import one_line_errors
 from twisted_kvs.client.nodes import DEMO_NODES, DEMO_PORT
-from twisted_kvs.simulation.faults import FAULTS
+from twisted_kvs.simulation.fault_kinds import FAULTS
 
 DEMO_REPLICAS = 3
 NODES_MAX = 16

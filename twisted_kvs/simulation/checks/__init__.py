@@ -1,0 +1,1 @@
+"""The checkers of the guarantees; ``monitor.py`` lists them and calls them."""

@@ -1,0 +1,434 @@
+"""
+Checks of values that merge (R32 to R34), against the specification in
+``model/crdt_spec.py``.
+
+Whenever a node changes, each value must show exactly the effects of the writes that its
+VV covers, and have the TTL that ``model/crdt_ttl.py`` allows.  ``bounds`` has the
+exceptions, each for single effects; ``docs/guide/guarantees.md`` names each of them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from twisted_kvs.core.causality import (
+    Actor,
+    Dot,
+    Name,
+    VersionVector,
+    actor_name,
+    both_actors,
+)
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.simulation.excuses.events import Event, Verdicts
+from twisted_kvs.simulation.excuses.outdated_copies import Outdated
+from twisted_kvs.simulation.model.crdt_spec import (
+    NO_TTL,
+    TIE_US,
+    Booking,
+    Bounds,
+    Effect,
+    Ttl,
+    ends_whole,
+    is_plain,
+    numbers_of,
+)
+from twisted_kvs.simulation.model.crdt_ttl import (
+    Before,
+    allowed_ttls,
+    has_expired,
+    joined_siblings,
+    plain_ttl,
+    ttls_after,
+)
+from twisted_kvs.simulation.model.linearizability import Words
+from twisted_kvs.simulation.model.oracle import (
+    Oracle,
+    Write,
+    above,
+    after,
+    covered,
+    joined,
+)
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
+from twisted_kvs.simulation.world.redis_calls import renews
+
+KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
+"""The keys whose commands the ledger knows."""
+RACED_KEYS = "m.r0", "m.r1"
+"""
+Those that racing clients increment; ``model/linearizability.py`` knows their commands.
+"""
+RACED_SETS = "m.s0", "m.s1"
+"""The same for sets, which they also combine and move."""
+
+
+class Merges:
+    """Sees the commands that nodes execute, and judges what the nodes show."""
+
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        oracle: Oracle,
+        events: Counter[str],
+        verdicts: Verdicts,
+    ) -> None:
+        self._cluster, self._oracle, self._events = cluster, oracle, events
+        self._verdicts = verdicts
+        self._excused: dict[Effect, Event] = {}
+        """Why each effect was first allowed to be missing, or to come back."""
+        oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
+        self._entries: dict[Dot, Booking] = {}
+        self._stable: dict[Process, VersionVector] = {}
+        self._settled: set[Booking] = set()
+        """The entries that have been stable at any node."""
+        self._had: dict[Name, set[Booking]] = {}
+        """The entries that any process of a node has covered, and may have reported."""
+        self.outdated = Outdated(cluster)
+        self._ahead: set[Actor] = set()
+        """Processes whose stamps a value may have raised to another clock (R34)."""
+        self._judged: set[tuple[object, ...]] = set()
+        self.executions: dict[Words, list[tuple[Process, Write]]] = {}
+        """The versions that each command has gone into."""
+
+    def made(
+        self, process: Process, dot: Dot, siblings: Antichain, run: list[Words]
+    ) -> None:
+        """Record a version that commands have made of a chain, and check its TTL."""
+        write = self._oracle.writes[dot]
+        now, stamps = self._cluster.wall_us(process.name), [old.ts for old in siblings]
+        kept = any(map(renews, run)) and write.ts in stamps
+        raised = is_plain(write) and write.ts - 1 in stamps
+        assert kept or raised or write.ts == now, f"{write} was made at {now}"
+        if self._has_many_writers(self._oracle.by_key[write.key]):
+            self._ahead.update(both_actors(write.actor))
+        if write.key not in KEYS:
+            return
+        entry = Booking(write, latest_us=self._cluster.latest_us[process.name])
+        entry.started_at = self.outdated.started_at[process]
+        entry.is_behind = now < self._oracle.latest_us() - TIE_US
+        if write.actor in self._ahead:
+            entry.latest_us = self._oracle.latest_us()
+        for old in siblings:
+            entry.take(self._entry(old.dot))
+        replica, had = process.node.replica, set(entry.added)
+        known = self._known(write.key, replica.applied.vv, but=write)
+        bounds = self.bounds(known, replica.cuts.known, siblings)
+        entry.unsure |= (had & bounds.may) - bounds.must
+        ttls = self._demand_ttl(siblings, known, bounds)
+        if has_expired(ttls, now):
+            entry.remove()
+            bounds = Bounds(set(), set())
+        for words in run:
+            entry.run(words)
+            self.executions.setdefault(words, []).append((process, write))
+        if ends_whole(run):
+            # It also replaces what its client knows and its node lacks.
+            for other in self._known(write.key, write.past, but=write):
+                if other not in known:
+                    entry.unsure |= self._excuse(other.added - had, Event.PARTITION)
+                    entry.undone |= other.removed - entry.removed
+        joined = joined_siblings([self._entry(old.dot) for old in siblings])
+        if all(is_plain(one.write) for one in joined):
+            # A plain value does not record whether it ever had a TTL.
+            ttls = {ttl if ttl.expires else NO_TTL for ttl in ttls}
+        entry.ttls_seen = entry.ttls_seen.union(*[one.ttls_seen for one in joined])
+        self._take_ttl(entry, ttls_after(run, Before(ttls, bounds), write, now))
+        self._add(entry)
+        self._events["merged"] += len(siblings) > 1
+
+    def _take_ttl(self, entry: Booking, allowed: set[Ttl]) -> None:
+        """Check the TTL of a new version, and record it."""
+        write = entry.write
+        if write.value is None or not numbers_of(write.value):
+            return
+        entry.ttls = {ttl for ttl in allowed if ttl.expires == write.expires}
+        assert entry.ttls, f"{write} must have a TTL of {allowed}"
+        if is_plain(write):
+            entry.ttls, entry.ttls_seen = {plain_ttl(write)}, set()
+        if len(entry.ttls) == 1:
+            entry.ttls_seen |= entry.ttls
+
+    def _demand_ttl(
+        self, siblings: Antichain, known: Sequence[Booking], bounds: Bounds
+    ) -> set[Ttl]:
+        """Check the TTL that a node shows; return the changes that it may stem from."""
+        shown, allowed = visible(siblings), self._allowed_ttls(siblings, known, bounds)
+        if shown is None:
+            return {NO_TTL}
+        if any(one.expires > EMPTIED for one in siblings if one.value is not None):
+            excuse = self._excuse_of(bounds) or Event.PARTITION
+            is_open = len({ttl.expires for ttl in allowed}) > 1
+            self._verdicts.judges("merging: TTL", excuse if is_open else None)
+        found = {ttl for ttl in allowed if ttl.expires == shown.expires}
+        assert found, (
+            f"{shown.key} expires at {shown.expires}, but {[v.dot for v in siblings]} "
+            f"must have a TTL of {allowed}"
+        )
+        return found
+
+    def _allowed_ttls(
+        self,
+        siblings: Sequence[Version | Write],
+        known: Sequence[Booking],
+        bounds: Bounds,
+    ) -> set[Ttl]:
+        joins = known if len(siblings) > 1 else ()
+        ignored = {one.write for one in joins if self._may_be_ignored(one, known)}
+        return allowed_ttls([self._entry(v.dot) for v in siblings], bounds, ignored)
+
+    def _excuse(self, effects: set[Effect], event: Event) -> set[Effect]:
+        """Note why effects may be missing or come back, and return them."""
+        for effect in effects:
+            self._excused.setdefault(effect, event)
+        return effects
+
+    def _excuse_of(self, bounds: Bounds) -> Event | None:
+        return min(
+            map(self._excused.__getitem__, bounds.may - bounds.must), default=None
+        )
+
+    def _has_many_writers(self, writes: Iterable[Write]) -> bool:
+        """Return whether a value with these writes does not keep all writers apart."""
+        writers: set[object] = set()
+        for write in writes:
+            if is_plain(write):
+                # All plain values count as one writer, and so does each expiry (R32).
+                writers.update(["plain", write.expires])
+            elif write.ts >= 0:
+                writers.add(both_actors(write.actor))
+        return len(writers) > self._cluster.settings.writers_kept
+
+    def _add(self, entry: Booking) -> None:
+        entry.made_at = self._cluster.clock.seconds()
+        entry.passed_us = self._oracle.latest_us()
+        entry.missed |= {e for e in self._settled if e.write.key == entry.write.key}
+        self._entries[entry.write.dot] = entry
+
+    def _entry(self, dot: Dot) -> Booking:
+        """Return the entry of a version; no command has made a seal or a copy (R28)."""
+        if dot not in self._entries:
+            write = self._oracle.writes[dot]
+            entry, writes = Booking(write), self._oracle.by_key[write.key]
+            for old in writes[: writes.index(write)]:
+                same = (old.value, old.ts) == (write.value, write.ts)
+                if same and write.ts >= 0 and covered(old, write.past):
+                    entry.take(first := self._entry(old.dot))
+                    entry.ttls, entry.ttls_seen = first.ttls, first.ttls_seen
+            if write.ts < 0:
+                expired = self._expired_under(write)
+                entry.unsure |= self._excuse(expired, Event.PARTITION)
+            elif is_plain(write) and write.value is not None:
+                entry.ttls = entry.ttls_seen = {plain_ttl(write)}
+            self._add(entry)
+        return self._entries[dot]
+
+    def _expired_under(self, seal: Write) -> set[Effect]:
+        """Return what a seal replaces because it has expired."""
+        oracle, found = self._oracle, set[Effect]()
+        # The node of the seal may still count writes that others have given up.
+        with_all = oracle.live_under(seal.key, seal.past, [{}])
+        known = self._known(seal.key, seal.past, but=seal)
+        for live in (oracle.live(seal.key, seal.past), *with_all):
+            sealed = [one for one in live if one is not seal]
+            ttls = self._allowed_ttls(sealed, known, self.bounds(known, {}, sealed))
+            is_over = has_expired(ttls, oracle.latest_us())
+            for entry in [self._entry(one.dot) for one in sealed]:
+                if is_over or has_expired(entry.ttls, oracle.latest_us()):
+                    found |= entry.live
+        return found
+
+    def _known(
+        self, key: str, vector: VersionVector, *, but: Write | None = None
+    ) -> list[Booking]:
+        writes = self._oracle.by_key.get(key, ())
+        return [
+            self._entry(w.dot) for w in writes if covered(w, vector) and w is not but
+        ]
+
+    def bounds(
+        self,
+        known: Sequence[Booking],
+        cuts: VersionVector,
+        siblings: Sequence[Version | Write] = (),
+    ) -> Bounds:
+        """Return what a node must and may show that covers these entries."""
+        kept = [entry for entry in known if not above(entry.write.dot, cuts)]
+        live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
+        for entry in known:
+            unsure |= entry.unsure
+            if entry in kept:
+                live |= entry.added
+                removed |= entry.removed
+            elif entry.write.ts < 0:
+                # A seal that was given up takes effect with a full join (R28).
+                for sealed in self._known(entry.write.key, entry.write.past):
+                    unsure |= self._excuse(sealed.added, Event.LOST_WRITE)
+            elif any(s.write.ts < 0 and after(s.write, entry.write) for s in kept):
+                # A removal that was compacted on its side returns without a copy.
+                unsure |= self._excuse(entry.removed, Event.LOST_WRITE)
+        # A version may come after a compacted removal that has not arrived yet.
+        past = joined(*[entry.write.past for entry in kept])
+        named = self._known(kept[0].write.key, past) if kept else []
+        missing = [other for other in named if other not in known]
+        for other in missing:
+            unsure |= self._excuse(other.removed | other.unsure, Event.PARTITION)
+        for event, (lost, back) in (
+            (Event.CLOCK_ERROR, self._outranked(kept)),
+            (Event.STALE_NODE, self._too_late(kept, [*known, *missing])),
+            (Event.PARTITION, (self._ended(siblings), self._undone(kept, siblings))),
+        ):
+            unsure |= self._excuse(lost | back, event)
+            removed -= back
+        return Bounds(live - removed - unsure, live - removed)
+
+    def _ended(self, siblings: Sequence[Version | Write]) -> set[Effect]:
+        """Return all of the siblings that had expired when another one was made."""
+        entries = [self._entry(one.dot) for one in siblings]
+        return {
+            effect
+            for one in entries
+            if any(has_expired(one.ttls, e.passed_us) for e in entries if e is not one)
+            for effect in one.live
+        }
+
+    def _undone(
+        self, known: Sequence[Booking], siblings: Sequence[Version | Write]
+    ) -> set[Effect]:
+        """Return what a sibling contains, and only a replaced version had removed."""
+        undone = {effect for entry in known for effect in entry.undone}
+        if not undone:
+            return undone
+        entries = [self._entry(one.dot) for one in siblings]
+        contained = {effect for entry in entries for effect in entry.live}
+        return (undone & contained).difference(*[entry.removed for entry in entries])
+
+    def _outranked(self, known: Sequence[Booking]) -> tuple[set[Effect], set[Effect]]:
+        """Return the plain values that timestamps may hide, and may show again (R5)."""
+        lost, back = set[Effect](), set[Effect]()
+        plain = [entry for entry in known if is_plain(entry.write)]
+        # A copy (R28) may be all that is left of a plain value.
+        values = {e for entry in known for e in entry.added if is_plain(e.origin)}
+        for entry in plain:
+            for effect in values - entry.live:
+                if effect.origin.ts <= entry.write.ts:
+                    lost.add(effect)
+                elif effect in entry.removed and any(
+                    effect in other.live
+                    and other.write is not effect.origin
+                    and not after(entry.write, other.write)
+                    for other in known
+                ):
+                    back.add(effect)
+        return lost, back
+
+    def _too_late(
+        self, known: Sequence[Booking], named: Sequence[Booking]
+    ) -> tuple[set[Effect], set[Effect]]:
+        """
+        Return what may be ignored, and come back, when history was dropped (R34).
+
+        :param named: these, those in their pasts, and what was given up; its writers
+            are in its copies (R28).
+        """
+        lost, back = set[Effect](), set[Effect]()
+        # It takes a seal or another write to drop history.
+        last = max([entry.made_at for entry in known], default=0.0)
+        revivable = {e for e, at in self.outdated.revivable.items() if at <= last}
+        for entry in known:
+            for other in entry.missed.intersection(named) if revivable else ():
+                back |= entry.live & other.removed & revivable
+            if self._may_be_ignored(entry, named):
+                # A copy (R28) also stands for the writes that were given up.
+                others = {one.write for one in known if one is not entry}
+                lost |= {e for e in entry.added if e.origin not in others}
+                missed = entry.missed.intersection(known)
+                back |= {e for o in missed for e in o.live & entry.removed}
+        return lost, back
+
+    def _may_be_ignored(self, entry: Booking, named: Sequence[Booking]) -> bool:
+        """Return whether a write may be behind the horizon of its value (R34)."""
+        name, strayed = actor_name(entry.write.actor), self.outdated.has_strayed
+        is_set_back = entry.is_behind and name in self._cluster.set_back
+        if not (is_set_back or strayed(name)):
+            return False
+        before = [other.write for other in entry.missed.intersection(named)]
+        return self._has_many_writers(before) and (
+            is_set_back
+            or strayed(name, since=entry.started_at)
+            # A later process of the node has not caught up.
+            or not all(covered(other, entry.write.past) for other in before)
+        )
+
+    def look(self, changed: Iterable[Replica]) -> None:
+        """Check the replicas that have changed in this step."""
+        self.outdated.look()
+        if not self._entries:
+            return
+        for process in self._cluster.processes:
+            stable = process.node.replica.editor.stable
+            if stable != self._stable.get(process):
+                self._stable[process] = stable
+                self._settle(process, stable)
+        for process in self._cluster.processes:
+            if self.outdated.concerns(process.name):
+                self._note_copies(process)
+        with checking("merging"):
+            for replica in changed:
+                for key in KEYS:
+                    self._judge(replica, key)
+
+    def _settle(self, process: Process, stable: VersionVector) -> None:
+        """Note which writes a node lacks when it may drop the history of others."""
+        state = process.node.replica.applied
+        for key in KEYS if stable else ():
+            settled = self._known(key, stable)
+            self._settled.update(settled)
+            for write in self._oracle.by_key.get(key, ()):
+                if not covered(write, state.vv) or above(write.dot, state.cuts):
+                    self._entry(write.dot).missed.update(settled)
+
+    def _note_copies(self, process: Process) -> None:
+        """Note which writes a node lacks that the others may not wait for."""
+        state = process.node.replica.applied
+        # The report of an earlier process may still make a write stable.
+        due = self._settled.union(self._had.get(process.name, ()))
+        for key in KEYS:
+            held = self._known(key, state.vv)
+            lacked = [e for e in due.difference(held) if e.write.key == key]
+            if held and lacked:
+                self.outdated.note(process.name, held, lacked)
+
+    def _judge(self, replica: Replica, key: str) -> None:
+        state, siblings = replica.applied, replica.antichains.applied(key)
+        known = self._known(key, state.vv)
+        self._had.setdefault(replica.name, set()).update(known)
+        seen = (*[v.dot for v in siblings], frozenset(state.cuts.items()), *known)
+        if not known or seen in self._judged:
+            return
+        self._judged.add(seen)
+        shown, bounds = visible(siblings), self.bounds(known, state.cuts, siblings)
+        # The bounds hold also if they leave some effects open.
+        self._verdicts.judges("merging", self._excuse_of(bounds))
+        try:
+            bounds.demand(numbers_of(shown.value if shown else None))
+            self._demand_ttl(siblings, known, bounds)
+        except AssertionError as error:
+            raise AssertionError(f"{key} at {replica.name}: {error}") from None
+        self._events["joins judged"] += len(siblings) > 1
+
+    def hidden_by(
+        self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
+    ) -> list[Dot]:
+        """Return the writes that must still be shown, of those that a seal replaces."""
+        if seal.key not in KEYS:
+            return []
+        known = self._known(seal.key, seal.past)
+        bounds = self.bounds(known, cuts, live)
+        if has_expired(self._allowed_ttls(live, known, bounds), passed_us):
+            return []
+        return sorted(effect.origin.dot for effect in bounds.must)

@@ -1,0 +1,78 @@
+"""
+Checks what subscribers get against ``docs/reference/pubsub.md`` (R36).
+
+Every message has another text.  No event excuses a message that comes twice, out of the
+order of its node, or although its command has failed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import combinations
+
+from twisted_kvs.simulation.model.linearizability import RaceCall
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
+
+
+@dataclass(slots=True)
+class Message:
+    """One message, and the call that publishes it."""
+
+    text: str
+    call: RaceCall
+    origin: int
+    """The boot id of the process at which it is published."""
+    client: int
+    place: int
+    """Among the messages of its client."""
+    note: str | None = None
+    """A key to which its client has written the text before."""
+    is_awaited: bool = False
+    """Whether its reply promises that all subscribers have it."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether its call has got an error, or its transaction nil."""
+        reply = self.call.reply
+        is_nil = reply is None and self.call.answered < float("inf")
+        return is_nil or isinstance(reply, RefusedCommand)
+
+    @property
+    def count(self) -> object:
+        """The reply to its PUBLISH, which is the last command of the call."""
+        reply = self.call.reply
+        return reply[-1] if isinstance(reply, list) else reply
+
+    def is_before(self, other: Message) -> bool:
+        """Return whether no subscriber may get the other one first."""
+        if self.client == other.client:
+            return self.place < other.place
+        is_ordered = self.is_awaited or self.origin == other.origin
+        return is_ordered and self.call.answered < other.call.sent
+
+
+def demand_once_in_order(
+    messages: Mapping[str, Message], heard: Iterable[Sequence[str]]
+) -> None:
+    """
+    Check all that the subscribers have got.
+
+    :param heard: the texts that each subscription has got.
+    :raises AssertionError: if one is wrong, repeated, or out of order.
+    """
+    pairs: set[tuple[str, str]] = set()
+    for texts in heard:
+        for text in texts:
+            assert text in messages, f"{text!r} was never published"
+            assert texts.count(text) == 1, f"{text!r} came twice: {texts}"
+            assert not messages[text].has_failed, f"came from {messages[text].call}"
+        for first, second in combinations([messages[text] for text in texts], 2):
+            assert not second.is_before(first), (
+                f"{first.text!r} has overtaken {second.text!r}: {texts}"
+            )
+            if first.origin == second.origin:
+                assert (second.text, first.text) not in pairs, (
+                    f"subscribers got {first.text!r} and {second.text!r} in both orders"
+                )
+                pairs.add((first.text, second.text))

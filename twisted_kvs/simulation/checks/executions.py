@@ -1,0 +1,83 @@
+"""Tells the checkers which commands have made a version; it does not name them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from twisted_kvs.commands.replies import unpack_reply
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.versions import Antichain, Version
+from twisted_kvs.requests.write.batch import Accepted, OpenBatch
+from twisted_kvs.simulation.model.linearizability import Words
+from twisted_kvs.simulation.violation import Violation, checking
+from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
+
+from .crdts import KEYS, RACED_KEYS, Merges
+from .invariants import minted
+from .renewals import Renewals
+
+
+class Executions:
+    """Sees each batch that a node mints."""
+
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        mint: Callable[[Version], None],
+        *,
+        merges: Merges,
+        renewals: Renewals,
+    ) -> None:
+        """:param mint: tells the oracle of a version."""
+        self._cluster, self._mint = cluster, mint
+        self._merges, self._renewals = merges, renewals
+
+    def minted(
+        self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
+    ) -> None:
+        """:param before: the versions that the keys of the batch had."""
+        written = [
+            (key, one)
+            for one in batch.accepted
+            for key, _, _ in one.values
+            if one.request.options.steps or key in KEYS or key in RACED_KEYS
+        ]
+        # The timers of a killed process still fire, but nothing leaves it.
+        if not written or self._cluster.process(process.node) is None:
+            return
+        try:
+            for version in process.node.replica.uncommitted():
+                self._mint(version)
+            for key, accepted in written:
+                self._check(process, key, before[key], _commands(accepted, key))
+        except Violation as violation:
+            # Not raised here: the node would answer its client with it.
+            self._cluster.deaths.append(violation)
+
+    def _check(
+        self, process: Process, key: str, before: Antichain, run: list[Words]
+    ) -> None:
+        siblings = process.node.replica.antichains.applied(key)
+        [write] = [minted(v) for v in siblings if all(v.dot != o.dot for o in before)]
+        with checking("renewals"):
+            now = self._cluster.wall_us(process.name)
+            self._renewals.executed(write, run, siblings, wall_us=now)
+        if key in KEYS or key in RACED_KEYS:
+            with checking("merging"):
+                self._merges.made(process, write.dot, before, run)
+
+
+def _commands(accepted: Accepted, key: str) -> list[Words]:
+    """Return the commands that have run and name a key; an HTTP write counts as one."""
+    request = accepted.request
+    if accepted.replies is None:
+        value = next(write.value for write in request.writes if write.key == key)
+        return [("SET", key, value.strip(b'"').decode()) if value else ("DEL", key)]
+    outcomes = map(unpack_reply, accepted.replies)
+    return [
+        (name.decode().upper(), *[word.decode("latin-1") for word in words])
+        for step, outcome in zip(request.options.steps, outcomes, strict=False)
+        if isinstance(outcome, list)
+        for (name, words, *_), reply in zip(step.commands, outcome, strict=False)
+        if key.encode() in words and not isinstance(reply, KVSError)
+    ]

@@ -1,0 +1,23 @@
+"""What the checkers of one cluster share."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+
+from twisted_kvs.simulation.excuses.events import Timeline, Verdicts
+from twisted_kvs.simulation.excuses.late_writes import LateWrites
+from twisted_kvs.simulation.model.oracle import Oracle
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Facts:
+    """A cluster, its writes, what was done to it, and what was judged."""
+
+    cluster: SimulatedCluster
+    oracle: Oracle
+    timeline: Timeline
+    late: LateWrites
+    events: Counter[str]
+    verdicts: Verdicts

@@ -1,0 +1,175 @@
+"""
+Whether each request was executed once (R22): no node executes one that it has heard of.
+
+A node has heard of a request if it has the request's versions, and got them before any
+node started with them on its disk: what a node knows of requests is not on its disk.
+VV also covers writes that were
+given up (R28), which the node may never have had.  All values that the clients of a
+storm send are different, so one that was written twice belongs to a repeated request.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from twisted_kvs.core.causality import EMPTY, Dot, VersionVector, covers, meet
+from twisted_kvs.core.messages.requests import Write
+from twisted_kvs.core.replica.executed import CLIENTS_S, FORWARDED_S
+from twisted_kvs.core.versions import Version
+from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.excuses.promises import SETTLED_S, STALE
+from twisted_kvs.simulation.world.cluster import Process
+
+from .facts import Facts
+
+BEAT_S = 1.0
+"""Requests are forgotten up to two rounds of gossip earlier or later."""
+
+
+class _Execution(NamedTuple):
+    dot: Dot
+    at: float
+
+
+class Repeats:
+    """Watches which requests the nodes of one cluster execute."""
+
+    def __init__(self, facts: Facts) -> None:
+        self._renewals = facts.oracle.renewals
+        """These write a value again, but execute no request again."""
+        self._cluster, self._timeline = facts.cluster, facts.timeline
+        self._events, self._verdicts = facts.events, facts.verdicts
+        self._ids: dict[bytes, str] = {}
+        """The id of the request that writes a value; empty if its client gave none."""
+        self._blind: set[bytes] = set()
+        """Values of requests without an id that a client has repeated."""
+        self._first: dict[str | bytes, _Execution] = {}
+        """The first execution of each request, by value and by id."""
+        self._stamps: dict[bytes, set[int]] = {}
+        """The timestamps with which each value was written."""
+        self._minted: dict[int, list[Version]] = {}
+        """What each process has written in this step, by boot id."""
+        self._known: dict[int, VersionVector] = {}
+        """VV of each process at the end of the last step, by boot id."""
+        self._grown: dict[int, list[tuple[float, VersionVector]]] = {}
+        """By boot id: each VV that the process has had, and from when on."""
+
+    def sent(self, writes: tuple[Write, ...], name: str) -> None:
+        """Note that a client sends a request, maybe again."""
+        for write in writes:
+            if write.value is None:
+                continue
+            if write.value in self._ids and not name:
+                self._blind.add(write.value)
+            self._ids[write.value] = name
+
+    def sent_command(self, words: Sequence[str]) -> None:
+        """The same for a Redis client."""
+        if words[0] in {"SET", "MSET"}:
+            texts = words[2::2] if words[0] == "MSET" else words[2:3]
+            self.sent(tuple(Write("", f'"{text}"'.encode()) for text in texts), "")
+
+    def minted(self, process: Process, version: Version) -> None:
+        """Note a new write; its commit may have begun before the step ends."""
+        self._minted.setdefault(process.boot_id, []).append(version)
+
+    def known(self, process: Process) -> VersionVector:
+        """Return the VV that a process had at the end of the last step."""
+        return self._known.get(process.boot_id, EMPTY)
+
+    def look(self, process: Process) -> None:
+        """Check what a process has executed in this step."""
+        now, replica = self._cluster.clock.seconds(), process.node.replica
+        versions = self._minted.pop(process.boot_id, ())
+        grown = self._grown.setdefault(process.boot_id, [])
+        if not grown or grown[-1][1] is not replica.applied.vv:
+            grown.append((now, replica.applied.vv))
+        if not versions:
+            self._known[process.boot_id] = replica.applied.vv
+            return
+        for request in replica.executed.of(versions):
+            execution = _Execution(request.first, now)
+            self._first.setdefault(request.id, execution)
+        # A full disk may have undone what was heard.
+        heard = meet(self.known(process), replica.applied.vv)
+        for version in versions:
+            value = version.value
+            if value is None or value not in self._ids or value in self._blind:
+                continue
+            execution = _Execution(version.dot, now)
+            first = self._first.setdefault(value, execution)
+            stamps = self._stamps.setdefault(value, set())
+            # With the same timestamp it is a copy (R28) or a renewal (R31).
+            renews = version.dot in self._renewals
+            is_new = version.ts not in stamps and not renews
+            if stamps and is_new:
+                self._events["executed twice"] += 1
+                knew = covers(heard, first.dot) and self._remembers(
+                    process, self._ids[value], first
+                )
+                assert self._may_repeat(self._ids[value], first), (
+                    f"{value!r} is written as {first.dot} and as {version.dot}, and "
+                    "nothing has repeated its request"
+                )
+                assert not self._judges(knew), (
+                    f"{process.name} has written {value!r} as {version.dot}, and had "
+                    f"heard of {first.dot}"
+                )
+            stamps.add(version.ts)
+        self._known[process.boot_id] = replica.applied.vv
+
+    def _may_repeat(self, name: str, first: _Execution) -> bool:
+        """Return whether a client, a proxy or the network had a reason to retry."""
+        causes = (*STALE, Cause.DUPLICATE)
+        return bool(name or self._timeline.find(causes, since=first.at - SETTLED_S))
+
+    def _judges(self, remembered: bool) -> bool:
+        excuse = None if remembered else Event.REPEATED_REQUEST
+        return self._verdicts.judges("repeats", excuse)
+
+    def _remembers(self, process: Process, name: str, first: _Execution) -> bool:
+        """Return whether a process must know that a request was executed."""
+        age_s = self._cluster.clock.seconds() - first.at
+        if age_s >= (CLIENTS_S if name else FORWARDED_S) - BEAT_S:
+            return False
+        got_at = math.inf
+        for at, vv in reversed(self._grown.get(process.boot_id, ())):
+            if not covers(vv, first.dot):
+                break
+            got_at = at
+        # Its source may be a process that has the write only from its disk.
+        starts = (grown[0] for grown in self._grown.values())
+        forgetful = any(at <= got_at and covers(vv, first.dot) for at, vv in starts)
+        given_up = process.node.replica.cuts.above(first.dot)
+        return got_at < math.inf and not forgetful and not given_up
+
+    def not_executed_again(self, process: Process, name: str) -> None:
+        """Count a repeated request that got its first answer."""
+        if first := self._first.get(name):
+            self._judges(
+                self._remembers(process, name, first) or self._all_remember(name, first)
+            )
+
+    def _all_remember(self, name: str, first: _Execution) -> bool:
+        return all(
+            covers(self.known(process), first.dot)
+            and self._remembers(process, name, first)
+            for process in self._cluster.processes
+            if process.node.members.is_replica
+        )
+
+    def check_nothing_deleted(self, name: str) -> None:
+        """Check that a request to delete has not deleted, if its answer is 404."""
+        first = self._first.get(name)
+        if first is None:
+            return
+        # A second copy of the message may have found a value that came later.
+        packed = msgspec.msgpack.encode(name)
+        doubled = any(packed in message for message in self._cluster.network.doubled)
+        assert not self._judges(not doubled and self._all_remember(name, first)), (
+            f"{name} is answered with 404, and has deleted something: {first.dot}"
+        )

@@ -1,0 +1,195 @@
+"""
+What always holds at a replica and its storage (R3, R6); checked after every step.
+
+* Closed: a vector that covers a write covers its past.
+* Closure: a write that VV covers is live here, or dominated by a live version, or was
+  reaped: the history of its key ended in a seal below the floor.  Or it is above a cut.
+* Nothing early: VV covers every live version.
+* Antichain: the live versions of a key are pairwise concurrent.
+* Equal VVs and cuts mean equal live versions, seals aside, at any two nodes and times.
+* No version is above a cut (R28).
+* The past of a version is as it was minted, or it was forgotten and the floor covers
+  it.
+
+Each is checked for the applied state, which includes commits under way, and for the
+durable state, which clients and peers see.  After a split it holds for the keys of the
+replica's group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted_kvs.core.causality import Dot, VersionVector, leq
+from twisted_kvs.core.replica.outcomes import Frontier
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.versions import Antichain, Version
+from twisted_kvs.simulation.model.oracle import (
+    Oracle,
+    Write,
+    after,
+    covered,
+    joined,
+    reaped,
+)
+
+ReadKey = Callable[[str], Antichain]
+NO_KEYS = frozenset[str]()
+
+
+def minted(version: Version) -> Write:
+    """Return a version in the form of the oracle."""
+    return Write(
+        actor=version.actor,
+        counter=version.counter,
+        key=version.key,
+        value=version.value,
+        ts=version.ts,
+        past=dict(version.past),
+        expires=version.expires,
+    )
+
+
+class Invariants:
+    """Checks the replicas of one cluster, which share a history."""
+
+    def __init__(self, oracle: Oracle) -> None:
+        """
+        Check against the writes that ``oracle`` has seen.
+
+        :param oracle: must be told of every write in the step that mints it.
+        """
+        self.oracle = oracle
+        self.checks = 0
+        """How often a replica had changed and was checked."""
+        self._last: dict[
+            Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
+        ] = {}
+        """The state in which each replica was last checked."""
+        self._shown: dict[tuple[object, ...], frozenset[Dot]] = {}
+        """Results of checked keys: the live versions, by all that the check depends
+        on."""
+        self._seen: dict[tuple[object, ...], frozenset[Dot]] = {}
+        """By VV, cuts and foreign keys: the live versions of a replica with these."""
+        self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
+        self._forgotten_among: dict[Dot, set[Dot]] = {}
+        """For each version that has lost its past: the siblings at that moment."""
+
+    def forgot_apart(self, siblings: Antichain) -> bool:
+        """Return whether each sibling lost its past before all of them had met."""
+        dots = {version.dot for version in siblings}
+        return not any(
+            version.past
+            or version.value is None
+            or dots <= self._forgotten_among.get(version.dot, dots)
+            for version in siblings
+        )
+
+    def check(self, replica: Replica, foreign: frozenset[str] = NO_KEYS) -> bool:
+        """
+        Check one replica, if it has changed; return whether it has.
+
+        :param foreign: the keys of other groups.
+        :raises AssertionError: if an invariant does not hold.
+        """
+        # Identity tells whether something has changed: vectors and frontiers are
+        # replaced, never modified, and live versions change only together with VV or
+        # with a commit.
+        last = self._last.get(replica)
+        if last is not None:
+            vv, clock, floor, durable = last
+            if (
+                durable is replica.durable
+                and vv is replica._vv
+                and clock is replica._clock
+                and floor is replica._floor
+            ):
+                return False
+        self._last[replica] = (
+            replica._vv,
+            replica._clock,
+            replica._floor,
+            replica.durable,
+        )
+        self.checks += 1
+        pending = replica.antichains
+        self._check_state(replica.applied, pending.applied, foreign)
+        self._check_state(replica.durable, pending.durable, foreign)
+        self.demand_closed(joined(replica.applied.clock, replica.applied.vv), foreign)
+        self.demand_closed(replica.durable.clock, foreign)
+        for actor, counter in replica.durable.vv.items():
+            assert replica.applied.vv.get(actor, 0) >= counter or not replica.idle
+        return True
+
+    def demand_closed(
+        self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS
+    ) -> None:
+        """Check that a vector which was handed out or stored is closed."""
+        frozen = frozenset(vector.items()), foreign
+        if frozen not in self._closed:
+            # No need to check it again later: it cannot cover a write that is minted
+            # later.
+            self.oracle.demand_closed(vector, foreign)
+            self._closed.add(frozen)
+
+    def _check_state(
+        self, state: Frontier, read: ReadKey, foreign: frozenset[str]
+    ) -> None:
+        assert leq(state.floor, state.vv), f"the floor is above VV: {state}"
+        for dot in state.vv.items():
+            assert dot not in self.oracle.unfinished, f"half a batch: {dot} (R21)"
+        self.demand_closed(state.floor, foreign)
+        floor, get = frozenset(state.floor.items()), state.vv.get
+        cuts = frozenset(state.cuts.items())
+        live: set[Dot] = set()
+        for key, writes in self.oracle.by_key.items():
+            if key in foreign:
+                continue
+            siblings = read(key)
+            # All that the check of a key depends on.  Most keys are in a state that was
+            # checked before, here or at another replica.
+            there = [get(write.actor, 0) >= write.counter for write in writes]
+            looked_at = (key, siblings, floor, cuts, *there)
+            shown = self._shown.get(looked_at)
+            if shown is None:
+                shown = self._shown[looked_at] = self._check_key(key, siblings, state)
+            live |= shown
+        seen = frozenset(state.vv.items()), cuts, foreign
+        known = self._seen.setdefault(seen, frozenset(live))
+        assert known == live, f"equal VV {state.vv}, but different live versions"
+
+    def _check_key(
+        self, key: str, versions: Antichain, state: Frontier
+    ) -> frozenset[Dot]:
+        """Check the live versions of a key, and return them without seals."""
+        vv, writes = state.vv, self.oracle.by_key[key]
+        siblings = [self._as_minted(version, state.floor) for version in versions]
+        for write in siblings:
+            assert write.key == key
+            assert covered(write, vv), f"{write} is live, but VV {vv} does not cover it"
+            assert not any(after(x, write) for x in siblings), (
+                f"not concurrent: {siblings}"
+            )
+        dots = {write.dot for write in siblings}
+        assert len(dots) == len(siblings), f"duplicate versions: {siblings}"
+        for version, write in zip(versions, siblings, strict=True):
+            if write.past and not version.past:
+                self._forgotten_among.setdefault(write.dot, dots)
+        for write in writes:
+            if write.counter > state.cuts.get(write.actor, write.counter):
+                assert write.dot not in dots, f"{write} is above a cut: {state.cuts}"
+            elif covered(write, vv) and write.dot not in dots:
+                gone = any(after(x, write) for x in siblings)
+                assert gone or reaped(write, writes, state.floor), (
+                    f"VV {vv} covers {write}, which is missing"
+                )
+        return frozenset(write.dot for write in siblings if write.ts >= 0)
+
+    def _as_minted(self, version: Version, floor: VersionVector) -> Write:
+        write = self.oracle.writes[version.dot]
+        same = (version.value, version.ts) == (write.value, write.ts)
+        forgotten = not version.past and leq({**write.past, **dict([write.dot])}, floor)
+        assert same and (forgotten or dict(version.past) == dict(write.past)), (
+            f"{version} differs from what was minted: {write}"
+        )
+        return write

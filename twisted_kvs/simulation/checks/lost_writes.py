@@ -1,0 +1,199 @@
+"""
+Which writes nodes have given up, and which of these have returned (R28).
+
+* No node gives up a write that a member had when it was last asked.  Later, only a
+  node that was no member, or an old disk, can have brought it.
+* A write that was given up and not lost returns with its node: ``Storm`` checks that at
+  the end, when all nodes are members again.
+* A delete that was made while the write was missing is not sealed for 90 days.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Actor,
+    Dot,
+    Name,
+    VersionVector,
+    actor_name,
+)
+from twisted_kvs.core.versions import Version
+from twisted_kvs.node import Node
+from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.model.oracle import Write, above, after, covered
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.disk import SimulatedDisk
+
+from .facts import Facts
+
+KEPT_US = 90 * 86_400 * 1_000_000
+"""For so long a delete hides the missing writes that it has replaced."""
+
+
+class GivenUp:
+    """Follows the cuts of all nodes of one cluster."""
+
+    def __init__(self, facts: Facts) -> None:
+        """Know all writes from the oracle, and tell it which ones count no longer."""
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._events, self._late = facts.events, facts.late
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
+        self._known: dict[int, tuple[VersionVector, VersionVector]] = {}
+        """By boot id: VV and cuts at the end of the last step."""
+        self._copied: dict[Dot, list[Dot]] = {}
+        """Writes that a node has made again, or had replaced, with the last write that
+        it made then.  A disk that has that one has the copies, too."""
+        self._cuts: dict[Dot, VersionVector] = {}
+        """What the node of each write knew; not of copies."""
+        self._missing: dict[Dot, list[Write]] = {}
+        """For each write, those that it replaces and that its node lacked."""
+        self._cuts_seen: dict[frozenset[Dot], float] = {}
+        """When a process was last seen with these cuts."""
+        self._grown_at: dict[tuple[Name, Actor], float] = {}
+        """When a node's VV last grew for an actor."""
+        self.last_at = -math.inf
+        """When a write was last given up that no node had given up before."""
+
+    def minted(self, node: Node, version: Version) -> None:
+        """Record what the node of a new write knows."""
+        self._cuts[version.dot] = node.replica.cuts.known
+        self._missing[version.dot] = [
+            write
+            for write in self._oracle.by_key.get(version.key, ())
+            if covered(write, version.past)
+            and not covered(write, node.replica.applied.vv)
+        ]
+
+    def cuts_at(self, process: Process) -> list[VersionVector]:
+        """Return the cuts of a process before this step, and now."""
+        cuts = process.node.replica.cuts.known
+        knew = self._known.get(process.boot_id, (EMPTY, cuts))[1]
+        return [cuts] if knew == cuts else [knew, cuts]
+
+    def cuts_since(self, moment: float) -> list[VersionVector]:
+        """Return all cuts that the durable state of a process has had since then."""
+        self._see_cuts()
+        return [dict(cuts) for cuts, at in self._cuts_seen.items() if at >= moment]
+
+    def _see_cuts(self) -> None:
+        now = self._cluster.clock.seconds()
+        for process in self._cluster.processes:
+            self._cuts_seen[frozenset(process.node.replica.durable.cuts.items())] = now
+
+    def hides(
+        self, delete: Write, cuts: VersionVector, *, passed_us: int
+    ) -> list[Write]:
+        """
+        Return the writes above the cuts that a delete must hide if they return.
+
+        :param passed_us: a time that the wall clocks of all members have passed.
+        """
+        if delete.value is not None or delete.ts + KEPT_US <= passed_us:
+            return []
+        return [w for w in self._missing.get(delete.dot, ()) if above(w.dot, cuts)]
+
+    def is_copy(self, version: Version) -> bool:
+        """Return whether a node writes something again that was given up."""
+        return bool(self._cuts.get(version.dot, True)) and any(
+            (write.value, write.ts, write.expires)
+            == (version.value, version.ts, version.expires)
+            and write.dot != version.dot
+            and covered(write, version.past)
+            for write in self._oracle.by_key.get(version.key, ())
+        )
+
+    def look(self) -> None:
+        """Record what nodes have given up in this step, or have written again."""
+        self._see_cuts()
+        covered_now = []
+        for process in self._cluster.processes:
+            replica = process.node.replica
+            vv, cuts = replica.applied.vv, replica.cuts.known
+            had, knew = self._known.get(process.boot_id, (EMPTY, cuts))
+            self._known[process.boot_id] = vv, cuts
+            for actor in vv if vv is not had else ():
+                if vv[actor] > had.get(actor, 0):
+                    self._grown_at[process.name, actor] = self._cluster.clock.seconds()
+            if not cuts or (vv is had and cuts is knew):
+                continue
+            for dot in self._oracle.writes:
+                if not (above(dot, cuts) and vv.get(dot[0], 0) >= dot[1]):
+                    continue
+                if had.get(dot[0], 0) >= dot[1] and not above(dot, knew):
+                    self._events["returned"] += dot in self._oracle.gone
+                    self._oracle.gone.discard(dot)
+                    # Writes of other nodes may have arrived in the same step.
+                    self._copied.setdefault(dot, []).extend(
+                        (actor, counter)
+                        for actor, counter in vv.items()
+                        if actor not in had and actor_name(actor) == process.name
+                    )
+                else:
+                    covered_now.append((process, dot))
+        for process, dot in covered_now:
+            if dot not in self._oracle.gone and dot not in self._copied:
+                self._give_up(process, dot)
+            self._oracle.given_up.add(dot)
+
+    def _give_up(self, process: Process, dot: Dot) -> None:
+        disks, node = self._cluster.disks, process.node
+        excuses = {
+            name: self._excuse(node, name, dot)
+            for name in sorted(node.members.peers)
+            if name in disks and self.has(disks[name], dot)
+        }
+        self._oracle.gone.add(dot)
+        self._events["given up"] += 1
+        self.last_at = self._cluster.clock.seconds()
+        holders = [name for name, excuse in excuses.items() if excuse is None]
+        self._verdicts.judges(
+            "durability: given up", next(iter(excuses.values()), None)
+        )
+        with checking("durability"):
+            assert not holders, f"{node.me} gives up {dot}, which {holders} have"
+
+    def _excuse(self, node: Node, member: Name, dot: Dot) -> Cause | Event | None:
+        """Return why a member may have a write that it lacked when it was asked."""
+        asked = node.replica_set.of(member).stored.until(node.replica.durable.vv)
+        asked_at = self._cluster.clock.seconds() - (node.runtime.now() - asked.steady_s)
+        # The answer may have come from another disk under that name.
+        stale = Cause.TWIN, Cause.OLD_DISK
+        if cause := self._timeline.find(stale, since=asked_at, node=member):
+            return cause
+        came_late = self._grown_at.get((member, dot[0]), 0.0) > asked_at
+        return self._late.outside.get(dot) if came_late else None
+
+    def has(self, disk: SimulatedDisk, dot: Dot, *, itself: bool = False) -> bool:
+        """Return whether a write, or else one that has replaced it, is on a disk."""
+        state = disk._state
+        if state is None or state.vv.get(dot[0], 0) < dot[1]:
+            return False
+        copied = any(self.has(disk, last) for last in self._copied.get(dot, ()))
+        if copied or not above(dot, state.cuts):
+            return True
+        write = self._oracle.writes[dot]
+        return not itself and any(
+            after(later, write)
+            and covered(later, state.vv)
+            and not above(later.dot, state.cuts)
+            and not above(dot, self._cuts.get(later.dot, EMPTY))
+            for later in self._oracle.by_key[write.key]
+        )
+
+    def lost(self, dots: Iterable[Dot]) -> None:
+        """Note that writes are on no disk any more, nor what became of them."""
+        self._oracle.gone |= self._copied.keys() & set(dots)
+
+    def settle(self, nodes: Iterable[Node]) -> None:
+        """Let writes count again if every node that had given them up is gone."""
+        states = [node.replica.durable for node in nodes]
+        for dot in list(self._oracle.gone):
+            # A write that no node has may still be given up again.
+            there = any(state.vv.get(dot[0], 0) >= dot[1] for state in states)
+            if there and not any(above(dot, state.cuts) for state in states):
+                self._oracle.gone.discard(dot)

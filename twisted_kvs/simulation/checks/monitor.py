@@ -1,0 +1,570 @@
+"""
+Checkers of everything that the store promises, by a witness that sees all nodes.
+
+A checker excuses only what ``excuses/events.py`` has recorded, and counts its cases
+there.  Each has a name, which a violation carries:
+
+* ``identity``: no dot is minted twice; pasts are closed; a timestamp is the wall clock
+  of its node.
+* ``invariants``: those of ``invariants.py``, after every step.
+* ``stability``: what is stable at one node is before every write that it lacks; seals
+  hide no value; a node that begins to serve has all that the serving replicas had.
+* ``durability``: what is answered or shown is on a disk.  No acknowledged write is
+  lost, unless every disk that had it is lost.
+* ``sessions``: payloads grow; every answer without the stale mark shows what its client
+  has written and read, or something later; a write comes after what its client knows.
+* ``unseen``: what a write replaces; see ``unseen.py``.
+* ``hidden``: restored siblings lose against their winner; see ``hidden_siblings.py``.
+* ``repeats``: no node executes a request that it has heard of.
+* ``conditions``: a condition held at the node of its write, and one replica decides.
+* ``order``: one Redis could have given the replies; see ``workloads/redis_races.py``.
+* ``renewals``: a new TTL takes effect and undoes nothing; see ``renewals.py``.
+* ``merging``: counters, hashes and sets show what was done to them; see ``crdts.py``.
+* ``messages``: subscribers get each message once and in order; see
+  ``workloads/pubsub.py``.
+* ``feed``: a reader has what its node shows; see ``workloads/feed_readers.py``.
+* ``answers``: every live node answers within a second.
+* ``staleness``: no stale mark while nothing is cut and gossip had its time; always a
+  stale mark at a node that has heard of no other node since its start; no answer is
+  more stale than it says.
+* ``queues``: every queue is within its limit.
+* ``versions``: no member gets a message of a protocol version that its program refuses,
+  unless it was put back to an older one.
+* ``groups``: groups stay apart; see ``groups.py``.
+* ``convergence``: ten seconds after the end of all faults all replicas know the same
+  and show the right winner; nothing is left over.
+* ``errors``: no node has logged a critical error.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from twisted_kvs.core.causality import (
+    Actor,
+    Dot,
+    Name,
+    actor_name,
+    both_actors,
+    leq,
+    meet,
+)
+from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
+from twisted_kvs.core.messages.requests import Operation
+from twisted_kvs.core.payload import Payload, PayloadCodec, before
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.versions import Version, etag
+from twisted_kvs.node import Node
+from twisted_kvs.simulation.excuses.events import Cause, Event, Timeline, Verdicts
+from twisted_kvs.simulation.excuses.late_writes import LateWrites
+from twisted_kvs.simulation.excuses.promises import NO_COPY, SETTLED_S
+from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined, shown_of
+from twisted_kvs.simulation.violation import Violation, checking
+from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
+from twisted_kvs.simulation.world.disk import SimulatedDisk
+from twisted_kvs.simulation.world.network import Link
+from twisted_kvs.web.api import Answer
+
+from .conditional_writes import Races
+from .crdts import Merges
+from .executions import Executions
+from .facts import Facts
+from .groups import Separation
+from .hidden_siblings import check_hidden, is_hidden
+from .idempotency import Repeats
+from .invariants import Invariants, minted
+from .lost_writes import GivenUp
+from .queues import check_queues
+from .refusals import Refusals
+from .renewals import Renewals
+from .seed_joins import Admissions
+from .sessions import Asking, ReadChecks
+from .stability import Stability
+from .unseen import UnseenChecks
+
+CHECKERS = (
+    "identity",
+    "invariants",
+    "stability",
+    "durability",
+    "sessions",
+    "unseen",
+    "hidden",
+    "repeats",
+    "conditions",
+    "order",
+    "renewals",
+    "merging",
+    "messages",
+    "feed",
+    "answers",
+    "staleness",
+    "queues",
+    "versions",
+    "membership",
+    "groups",
+    "convergence",
+    "errors",
+)
+ANSWER_S = 1.0
+SLACK_S = 0.002
+"""Time moves in steps of a millisecond."""
+PUSHES = 100
+"""With a lower limit a push queue may be dropped, and the second copy of a write with
+it."""
+QUEUES_EVERY = 16
+"""Steps between two checks of all queues."""
+
+
+class Witness:
+    """
+    Sees every write, every commit and every answer of one cluster, and checks them.
+    """
+
+    def __init__(self, cluster: SimulatedCluster, events: Counter[str]) -> None:
+        """
+        Watch ``cluster`` from its beginning.
+
+        :param events: counts what has happened.
+        """
+        self.cluster = cluster
+        self.events = events
+        self.timeline, self.verdicts = Timeline(cluster), Verdicts()
+        self.oracle = Oracle()
+        self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
+        self.invariants = Invariants(self.oracle)
+        self.refusals = Refusals(self.timeline, self.verdicts)
+        self.late = LateWrites(cluster, self.oracle, self.timeline)
+        facts = Facts(
+            cluster=cluster,
+            oracle=self.oracle,
+            timeline=self.timeline,
+            late=self.late,
+            events=events,
+            verdicts=self.verdicts,
+        )
+        self.given_up = GivenUp(facts)
+        self.merges = Merges(cluster, self.oracle, events, self.verdicts)
+        self.stability = Stability(
+            facts, self._exists, given_up=self.given_up, merges=self.merges
+        )
+        self.skewed: set[Name] = set()
+        """Nodes whose wall clock was set."""
+        self.slowest_s = 0.0
+        self._versions: dict[Dot, Version] = {}
+        self._stamps: dict[Actor, int] = {}
+        self._retired = NOBODY
+        self._could_read: dict[Dot, Retired] = {}
+        """Retired actors that the node of a write knew just before the write."""
+        self._known_retired: dict[int, Retired] = {}
+        """By boot id, as of the end of the last step."""
+        self.renewals = Renewals(self.oracle, events, self.verdicts)
+        self.repeats = Repeats(facts)
+        self.unseen = UnseenChecks(self.oracle, events)
+        self.reads = ReadChecks(facts, on_disk=self.on_disk, given_up=self.given_up)
+        self.races = Races(facts, self._exists)
+        self.conditions: dict[bytes, tuple[str, ...]] = {}
+        """Of conditional writes, by their values."""
+        self.beyond_return: set[Dot] = set()
+        """Writes whose last disk is gone, but not that of one which replaces them."""
+        self.admissions = Admissions(cluster)
+        self.separation = Separation()
+        self._looked_at = 0.0
+        self._steps = 0
+        cluster.committing, cluster.started = self._committing, self._started
+        cluster.ends = self.timeline.ends
+        cluster.minted = Executions(
+            cluster, self._mint, merges=self.merges, renewals=self.renewals
+        ).minted
+        cluster.network.reaches_older = self._reaches_older
+
+    def _started(self, process: Process) -> None:
+        self.timeline.started(process)
+        self.merges.outdated.started(process)
+
+    @property
+    def lost(self) -> set[Dot]:
+        """Writes that were only on disks that are gone."""
+        return self.reads.lost
+
+    def _committing(self, name: Name, commit: Commit) -> None:
+        try:
+            for version in commit.minted:
+                self._mint(version)
+                if version.is_seal:
+                    self.verdicts.judges("stability: seals")
+                    with checking("stability"):
+                        self.stability.sealed(name, version)
+        except Violation as violation:
+            # Not raised here: the node would take it for a failed commit.
+            self.cluster.deaths.append(violation)
+        self.events["delta in parts"] += commit.validate is not None
+        fenced = commit.validate is not None and commit.validate.fence is not None
+        self.events["full join"] += fenced
+        self.events["past forgotten"] += len(commit.forget_pasts)
+        self.events["past forgotten"] += sum(p.count for p in commit.forget_ranges)
+        self.events["dropped all data"] += commit.forget_all
+
+    def _mint(self, version: Version) -> None:
+        known = self._versions.get(version.dot)
+        if known is version:
+            return
+        for process in self.cluster.processes:
+            if _writes_as(process.node, version.actor):
+                retired = self._known_retired.get(process.boot_id, NOBODY)
+                self._could_read[version.dot] = retired
+                if process.name in self.cluster.seeds:
+                    self.verdicts.judges("membership")
+                self.admissions.minted(process.name)
+                self.unseen.minted(process.node, version)
+                self.repeats.minted(process, version)
+                self.given_up.minted(process.node, version)
+                if not self.given_up.is_copy(version):
+                    vv = process.node.replica.applied.vv
+                    cuts = self.given_up.cuts_at(process)
+                    with checking("renewals"):
+                        self.renewals.minted(minted(version), vv, cuts)
+        with checking("identity"):
+            assert known is None, f"{version.dot} was minted twice"
+            self._versions[version.dot] = version
+            groups = self.cluster.groups.get(version.origin, 1)
+            self.oracle.mint(minted(version), self.cluster.placement.foreign(groups))
+            self.verdicts.judges("identity")
+            is_copy = self.given_up.is_copy(version)
+            self.late.minted(self.oracle.writes[version.dot], is_copy=is_copy)
+            if version.value is not None:
+                self.reads.values.setdefault(version.value, []).append(version.dot)
+            self.events["sealed"] += version.is_seal
+            again = is_copy or version.dot in self.oracle.renewals
+            # Only its commands say whether a merging value is renewed: see ``merges``.
+            old = version.is_seal or again or version.key in self.oracle.merging
+            old = old or version.dot in self.renewals.raised
+            if not (old or is_hidden(self.oracle, version)):
+                self._check_stamp(version)
+        if version.value in self.conditions and not again:
+            with checking("conditions"):
+                self._check_condition(version)
+
+    def _check_condition(self, version: Version) -> None:
+        """Check that a condition held at the node of its write (R23)."""
+        assert version.value is not None
+        expects = self.conditions[version.value]
+        for process in self.cluster.processes:
+            if not _writes_as(process.node, version.actor):
+                continue
+            self.races.minted(process.node, version)
+            before = self.repeats.known(process)
+            now, key = process.node.replica.applied.vv, version.key
+            news = [
+                write
+                for write in self.oracle.by_key[key]
+                if covered(write, now) and not covered(write, before)
+            ]
+            states = [before]
+            if len(news) > 1:
+                # The write replaces those of them that had come before it.
+                own = {version.actor: version.counter - 1}
+                states.append(meet(now, {**version.past, **own}))
+            cuts = self.given_up.cuts_at(process)
+            found = [
+                _etags(live, version.ts)
+                for state in states
+                for live in self.oracle.live_under(key, state, cuts)
+            ]
+            self.verdicts.judges("conditions")
+            assert expects in found, f"{version.dot} expected {expects}, not {found}"
+            self.events["condition held"] += 1
+
+    def _exists(self, dot: Dot) -> bool:
+        """Return whether a write is on a disk or in a running process."""
+        running = (p.node.replica.applied.vv for p in self.cluster.processes)
+        return self.on_disk(dot) or any(vv.get(dot[0], 0) >= dot[1] for vv in running)
+
+    def _check_stamp(self, version: Version) -> None:
+        now = self.cluster.wall_us(version.origin)
+        passed = (self.cluster.clock.seconds() - self._looked_at) * 1_000_000
+        assert now - passed - 2 <= version.ts <= now, (
+            f"{version.dot} has timestamp {version.ts}, its node's wall clock is {now}"
+        )
+        self.events["written with a wrong clock"] += version.origin in self.skewed
+        writer = min(both_actors(version.actor))
+        last = self._stamps.get(writer, 0)
+        self.events["written before the last write"] += version.ts < last
+        self._stamps[writer] = version.ts
+
+    def note(self) -> None:
+        """Record all writes minted by now."""
+        for process in self.cluster.processes:
+            replica = process.node.replica
+            for version in replica.uncommitted():
+                self._mint(version)
+            with checking("repeats"):
+                self.repeats.look(process)
+            self._known_retired[process.boot_id] = replica.durable.retired
+        self.late.look()
+        self.given_up.look()
+        self._looked_at = self.cluster.clock.seconds()
+
+    def look(self) -> None:
+        """Check everything that must hold after every step."""
+        self.timeline.stepped()
+        self.note()
+        self.admissions.look()
+        check, processes = self.invariants.check, self.cluster.processes
+        with checking("invariants"):
+            changed = [one for one in processes if check(one.node.replica, one.foreign)]
+        for process in changed:
+            self.verdicts.judges("invariants")
+            self.separation.check(process)
+            if self.cluster.groups:
+                self.verdicts.judges("groups")
+        self.merges.look([process.node.replica for process in changed])
+        with checking("stability"):
+            self.stability.look()
+            self.stability.look_who_serves()
+        self._steps += 1
+        if self._steps % QUEUES_EVERY == 0:
+            for process in self.cluster.processes:
+                self.verdicts.judges("queues")
+                check_queues(process.node, self.cluster.settings)
+
+    def _reaches_older(self, link: Link, is_refused: bool) -> None:
+        """Check gossip for a node of the last release: it must understand it (R29)."""
+        sender, receiver = link
+        has_happened = self.timeline.has_happened
+        # The others may have agreed on the new version before, or without this node.
+        causes = Cause.ROLLBACK, Cause.TWIN, Cause.REMOVED
+        excuse = next((c for c in causes if has_happened(c, receiver)), None)
+        if excuse is None and has_happened(Cause.RAN_ALONE, sender):
+            excuse = Cause.RAN_ALONE
+        if self.verdicts.judges("versions", excuse) and is_refused:
+            what = f"{receiver} speaks an older protocol version than {sender} uses"
+            self.cluster.deaths.append(Violation("versions", what))
+
+    def check_waiting(self, asking: Asking) -> None:
+        """Check that a live node has not let a request wait for too long."""
+        waited = self.cluster.clock.seconds() - asking.since
+        if waited > ANSWER_S + SLACK_S:
+            raise Violation(
+                "answers", f"no answer from {asking.node.me} in {waited:.3f} s"
+            )
+
+    # Disks.
+
+    def on_disk(self, dot: Dot) -> bool:
+        """
+        Return whether a write, or one that has replaced it, is durable on any disk.
+        """
+        return any(self.given_up.has(disk, dot) for disk in self._disks())
+
+    def _disks(self) -> list[SimulatedDisk]:
+        twins = [twin.disk for twin in self.cluster.twins.values()]
+        return [*self.cluster.disks.values(), *twins]
+
+    def disk_lost(self) -> None:
+        """Record that a disk is gone, and with it all writes that were nowhere else."""
+        # A node that is just dropping its data finishes that, so its disk is no copy.
+        dropping = [
+            process.disk
+            for process in self.cluster.processes
+            if not leq(process.node.replica.durable.vv, process.node.replica.applied.vv)
+        ]
+        disks = [disk for disk in self._disks() if disk not in dropping]
+        for dot in self.oracle.writes.keys() - self.lost:
+            if not any(self.given_up.has(disk, dot) for disk in disks):
+                self.lost.add(dot)
+            elif not any(self.given_up.has(disk, dot, itself=True) for disk in disks):
+                self.beyond_return.add(dot)
+        self.given_up.lost(self.lost)
+        self.late.lost(self.lost)
+        for dot in self.reads.acknowledged:
+            own = self.cluster.disks.get(actor_name(dot[0]))
+            if own is None or not self.given_up.has(own, dot):
+                self.reads.forgotten.add(dot)
+
+    # Clients.
+
+    def answered(self, asking: Asking, answer: Answer) -> None:
+        """
+        Check an answer, and let its client remember it.
+
+        :raises Violation: if the answer breaks a promise to this client.
+        """
+        session, headers = asking.session, dict(answer.headers)
+        stale = "KVS-Stale" in headers
+        payload = self._payload(asking.node.payloads, headers["KVS-Causal-Payload"])
+        fields = msgspec.json.decode(answer.body)
+        dots = [headers["KVS-Dot"]] if "KVS-Dot" in headers else []
+        dots += [write["dot"] for write in fields.get("writes", ()) if "dot" in write]
+        wrote = bool(dots)
+        kind = "write" if wrote else "read"
+        self.events["deleted"] += wrote and asking.operation is Operation.DELETE
+        self.events[f"{kind} {'stale' if stale else 'fresh'}"] += 1
+        waited = self.cluster.clock.seconds() - asking.since
+        self.slowest_s = max(self.slowest_s, waited)
+        if self.verdicts.judges("staleness: mark", asking.may_be_stale) and stale:
+            raise Violation(
+                "staleness",
+                f"{asking.node.me} flagged an answer while nothing is wrong",
+            )
+        if not stale:
+            self._check_sure(asking.node)
+        with checking("sessions"):
+            assert before(asking.given, payload), "a payload must grow"
+            assert leq(session.knows, payload.vector), "a payload lacks known writes"
+        with checking("invariants"):
+            self.invariants.demand_closed(payload.vector, asking.process.foreign)
+        session.payload, session.token = payload, headers["KVS-Causal-Payload"]
+        session.groups = asking.process.slot_range.groups
+        if wrote:
+            self._wrote(asking, dots, headers, payload)
+        elif answer.status == 412:
+            self.events["condition failed"] += 1
+        elif asking.operation is Operation.BATCH:
+            self.events["batch without a write"] += 1
+        else:
+            if asking.operation is Operation.DELETE and not stale:
+                with checking("repeats"):
+                    self.repeats.check_nothing_deleted(asking.options.id)
+            session.etags[asking.key] = headers.get("ETag", "").strip('"')
+            self.reads.check(asking, answer, stale=stale)
+        check_queues(asking.node, self.cluster.settings)
+
+    def _payload(self, payloads: PayloadCodec, token: str) -> Payload:
+        """
+        Read a token, with all retired actors that any node knows.
+
+        The node that has forwarded the answer may not know all of them.
+        """
+        payload = payloads.decode(token)
+        if not has_marker(payload.vector):
+            return payload
+        for process in self.cluster.processes:
+            self._retired = self._retired.join(process.node.replica.applied.retired)
+        return Payload(self._retired.unpack(payload.vector), payload.lamport)
+
+    def _check_sure(self, node: Node) -> None:
+        """Check that a node flags its answers until it has heard of another node."""
+        process, members = self.cluster.process(node), node.members
+        if (
+            process is None
+            or members.alone
+            or process.boot_id in self.cluster.network.heard
+        ):
+            return
+        raise Violation(
+            "staleness", f"{node.me} has heard of no other node and flags no answer"
+        )
+
+    def _check_copies(self, asking: Asking, dot: Dot) -> None:
+        """
+        Without faults a write is on two disks, or its node has waited for that (R3).
+        """
+        members, settings = asking.node.members, self.cluster.settings
+        others = [r for r in members.replicas() if r != actor_name(dot[0])]
+        waited = self.cluster.clock.seconds() - asking.since
+        may_drop = settings.push_queue_versions_max < PUSHES
+        if not others or may_drop:
+            return
+        excuse = self.timeline.find(NO_COPY, since=asking.sent - SETTLED_S)
+        if not self.verdicts.judges("durability: second copy", excuse):
+            return
+        copies = sum(self.given_up.has(disk, dot) for disk in self._disks())
+        with checking("durability"):
+            assert copies > 1 or waited >= settings.push_ack_s, (
+                f"{dot} was acknowledged but is on one disk only"
+            )
+
+    def _is_unread(self, asking: Asking, write: Write) -> bool:
+        """
+        Return whether the node of a write could not expand all of its payload then.
+        """
+        given = asking.node.payloads.decode(asking.token).vector
+        return has_marker(self._could_read[write.dot].unpack(given))
+
+    def _wrote(
+        self,
+        asking: Asking,
+        named: Sequence[str],
+        headers: Mapping[str, str],
+        payload: Payload,
+    ) -> None:
+        self.note()
+        parts = [name.rpartition(":") for name in named]
+        dots = [(Actor(actor), int(counter)) for actor, _, counter in parts]
+        dot = dots[-1]
+        with checking("hidden"):
+            hidden = check_hidden(self.oracle, asking, dots)
+        if hidden:
+            self.verdicts.judges("hidden")
+        with checking("durability"):
+            for one in (*dots, *hidden):
+                self.verdicts.judges(
+                    "durability", Event.LOST_WRITE if one in self.lost else None
+                )
+                assert self.on_disk(one) or one in self.lost, (
+                    f"{one} was acknowledged but is on no disk"
+                )
+        with checking("invariants"):
+            for one in dots:
+                assert leq(dict([dot]), self.oracle.upto([one])), (
+                    f"{one} and {dot} are of one batch, and can be seen apart (R21)"
+                )
+        with checking("sessions"):
+            if "KVS-Repeated" in headers:
+                self.events["write repeated"] += 1
+                self.repeats.not_executed_again(asking.process, asking.options.id)
+                assert leq(self.oracle.upto([dot]), payload.vector), (
+                    "the payload of a repeated write must cover it"
+                )
+            else:
+                stale = "KVS-Stale" in headers
+                self._check_write(asking, [dot, *hidden], payload, stale=stale)
+        if "KVS-Repeated" not in headers:
+            self.verdicts.judges("unseen")
+            with checking("unseen"):
+                self.unseen.check(asking, dots)
+            self._check_copies(asking, dot)
+        session = asking.session
+        session.knows = joined(session.knows, payload.vector)
+        now = self.cluster.clock.seconds()
+        self.reads.acknowledged.update(dict.fromkeys(dots, now))
+
+    def _check_write(
+        self, asking: Asking, dots: Sequence[Dot], payload: Payload, *, stale: bool
+    ) -> None:
+        """
+        Check the payload of a write that was executed for this answer.
+
+        :param dots: that of the write, then those of hidden versions.
+        """
+        dot = dots[0]
+        write = self.oracle.writes[dot]
+        wanted = own = self.oracle.upto(dots)
+        if not leq(asking.given.vector, write.past):
+            # A write cannot come after a payload that its node cannot expand.  The
+            # answer is flagged, and only this client is given its payload back (R20).
+            assert stale and self._is_unread(asking, write), (
+                "a write must come after what its client has read"
+            )
+            self.events["written with an unread payload"] += 1
+            wanted = joined(own, asking.given.vector)
+        assert payload.vector == wanted, "a write's payload must be its past and dot"
+        # The payload of a load covers more than any one of its keys does.
+        self.reads.tokens[dot] = Payload(self.oracle.upto([dot]), payload.lamport)
+
+
+def _etags(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
+    """Return the condition that these live versions meet."""
+    won = shown_of(live)
+    if won is None or 0 < won.expires <= wall_us:
+        return ()
+    return (etag(w.dot for w in live if w.ts >= 0),)
+
+
+def _writes_as(node: Node, actor: Actor) -> bool:
+    """Return whether a process writes under an actor now."""
+    return actor in both_actors(node.replica.actor)

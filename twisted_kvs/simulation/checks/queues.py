@@ -1,0 +1,81 @@
+"""The queues of a node, and their limits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.node import Node
+from twisted_kvs.requests.causal_fetch import LOST_ACTORS_MAX
+from twisted_kvs.simulation.violation import Violation
+
+MEMBERS_MAX = 16
+"""Members that a cluster is designed for."""
+
+
+@dataclass(frozen=True, slots=True)
+class Queue:
+    """A queue in a node, and its limit."""
+
+    name: str
+    length: Callable[[Node], int]
+    bound: Callable[[Settings], int]
+
+
+QUEUES = (
+    Queue(
+        "versions to be pushed to a peer",
+        lambda n: max((len(q.versions) for q in n.pushes._queues.values()), default=0),
+        lambda s: s.push_queue_versions_max,
+    ),
+    Queue(
+        "bytes to be pushed to a peer",
+        lambda n: max((q.size_bytes for q in n.pushes._queues.values()), default=0),
+        lambda s: s.push_queue_bytes_max,
+    ),
+    Queue(
+        "bytes waiting for the disk",
+        lambda n: n.committer.waiting_bytes,
+        lambda s: s.commit_bytes_max,
+    ),
+    Queue(
+        "deltas in parts being sent",
+        lambda n: n.sender.sending,
+        lambda s: s.delta_sessions_max,
+    ),
+    Queue(
+        "open snapshots",
+        lambda n: len(getattr(n.replica_set.storage, "_snapshots", ())),
+        lambda s: s.delta_sessions_max,
+    ),
+    Queue(
+        "writes remembered as unavailable",
+        lambda n: len(n.fetch._lost),
+        lambda s: LOST_ACTORS_MAX,
+    ),
+    Queue(
+        "requests in progress",
+        lambda n: n.in_flight.count,
+        lambda s: s.requests_in_flight_max,
+    ),
+    Queue(
+        "pulls under way",
+        lambda n: len(n.pulls._running),
+        lambda s: MEMBERS_MAX,
+    ),
+)
+
+
+def check_queues(node: Node, settings: Settings) -> None:
+    """
+    Check that every queue of a node is within its limit.
+
+    :raises Violation: if one is not; it names the queue.
+    """
+    for queue in QUEUES:
+        length, bound = queue.length(node), queue.bound(settings)
+        if length > bound:
+            raise Violation(
+                "queues", f"{length} {queue.name} at {node.me}, at most {bound} allowed"
+            )

@@ -1,0 +1,129 @@
+"""
+Checks that a node refuses a request only for a reason that the guarantees name.
+
+Each error has its own causes.  Most of them must have touched the node that refuses.
+"""
+
+from __future__ import annotations
+
+from enum import Flag, StrEnum, auto
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import (
+    NotServing,
+    Overloaded,
+    Removed,
+    StorageFull,
+    Unanswered,
+)
+from twisted_kvs.simulation.excuses.events import Cause, Timeline, Verdicts
+from twisted_kvs.simulation.excuses.promises import (
+    DISK_RETRY_S,
+    NO_ANSWER,
+    NO_REPLICA,
+    SETTLED_S,
+    SILENT_S,
+)
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
+
+
+class Requires(Flag):
+    """What a request needs besides a running member."""
+
+    NOTHING = 0
+    DISK = auto()
+    """It writes."""
+    ANSWER = auto()
+    """It must not run twice, so the replica that has got it must answer."""
+    REPLICA = auto()
+    """It depends on a value, so a replica with all data must run it."""
+    MORE_GROUPS = auto()
+    """It has the payload of a machine with more groups than that of its node."""
+    CRDT = DISK | ANSWER
+    RENEWAL = DISK | REPLICA
+    DECISION = DISK | ANSWER | REPLICA
+
+
+class ErrorKind(StrEnum):
+    """The kinds of errors, by their first words at the Redis port."""
+
+    REMOVED = "CLUSTERDOWN"
+    FULL = "MISCONF"
+    UNKNOWN = "UNKNOWN"
+    TRY_AGAIN = "TRYAGAIN"
+
+
+def kind_of(error: BaseException) -> str:
+    """Return the ``ErrorKind`` of an HTTP or Redis error; else another word."""
+    match error:
+        case RefusedCommand():
+            return str(error).partition(" ")[0]
+        case Removed():
+            return ErrorKind.REMOVED
+        case StorageFull():
+            return ErrorKind.FULL
+        case Unanswered():
+            return ErrorKind.UNKNOWN
+        case NotServing() | Overloaded():
+            return ErrorKind.TRY_AGAIN
+    return type(error).__name__
+
+
+class Refusals:
+    """Judges whether the nodes of one cluster serve the requests that they get."""
+
+    def __init__(self, timeline: Timeline, verdicts: Verdicts) -> None:
+        self._timeline, self._verdicts = timeline, verdicts
+
+    def check(
+        self, node: Name, result: object, *, sent: float, needs: Requires, what: object
+    ) -> Cause | None:
+        """
+        Check the result of one request, whether or not it is an error.
+
+        :param what: describes the request in a violation.
+        :returns: the cause that excuses the error; None if the result is no error.
+        :raises Violation: if nothing excuses it.
+        """
+        if isinstance(result, RefusedCommand) and "has not caught up" in str(result):
+            needs |= Requires.REPLICA  # Its node has waited in vain for the data (R15).
+        allowed = self._allowed(node, sent, needs)
+        part = "decisions" if needs & (Requires.ANSWER | Requires.REPLICA) else "plain"
+        self._verdicts.judges(
+            f"answers: {part}", next(filter(None, allowed.values()), None)
+        )
+        if not isinstance(result, BaseException):
+            return None
+        cause = allowed.get(kind_of(result))
+        if cause is None:
+            raise Violation("answers", f"{node} refused {what}: {result}")
+        return cause
+
+    def _allowed(
+        self, node: Name, sent: float, needs: Requires
+    ) -> dict[str, Cause | None]:
+        """Return what excuses each kind of error."""
+        find = self._timeline.find
+        full = unknown = None
+        again = find((Cause.STOP, Cause.JOINING), since=sent, node=node)
+        if Requires.MORE_GROUPS in needs:
+            again = Cause.SPLIT
+        if Requires.DISK in needs:
+            # A process that was suspended learns late that there is room again.
+            since = self._timeline.awake_since(node, sent - DISK_RETRY_S)
+            full = find((Cause.FULL_DISK,), since=since, node=node)
+            paused = find((Cause.PAUSE,), since=sent, node=node)
+            slow = find((Cause.SLOW_DISK,), since=sent - DISK_RETRY_S, node=node)
+            again = again or find((Cause.STALL,), since=sent, node=node)
+            unknown = slow or paused
+        if Requires.ANSWER in needs:
+            unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
+        if Requires.REPLICA in needs:
+            again = again or find(NO_REPLICA, since=sent - SETTLED_S)
+        return {
+            ErrorKind.REMOVED: find((Cause.REMOVED,), since=sent, node=node),
+            ErrorKind.FULL: full,
+            ErrorKind.UNKNOWN: unknown,
+            ErrorKind.TRY_AGAIN: again,
+        }

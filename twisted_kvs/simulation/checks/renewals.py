@@ -1,0 +1,186 @@
+"""
+Checks that a change of the TTL takes effect, overwrites nothing, brings nothing back.
+
+A renewal (R31) has the value and the timestamp of what its node showed, and the node
+then shows the new TTL.  All values and all TTLs that clients send are different, so a
+renewal with another timestamp is noticed, too.  Only a write that cannot replace a
+version may rank just after it instead.  No event excuses any of this.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+
+from twisted_kvs.core.causality import Dot, VersionVector
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.versions import Antichain, visible
+from twisted_kvs.node import Node
+from twisted_kvs.simulation.excuses.events import Verdicts
+from twisted_kvs.simulation.model.crdt_spec import is_plain
+from twisted_kvs.simulation.model.linearizability import FOREVER, LIFE_S, Words
+from twisted_kvs.simulation.model.oracle import (
+    Oracle,
+    Write,
+    covered,
+    joined,
+    shown_of,
+    twins,
+)
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.cluster import STEP_S
+from twisted_kvs.simulation.world.redis_calls import renews
+
+_READS = frozenset({"GET", "MGET", "TTL", "EXISTS", "SMEMBERS"})
+
+
+class Renewals:
+    """Sees the renewals of one cluster."""
+
+    def __init__(
+        self, oracle: Oracle, events: Counter[str], verdicts: Verdicts
+    ) -> None:
+        """
+        Know all writes from ``oracle``.
+
+        :param events: counts what has happened.
+        """
+        self._oracle = oracle
+        self._events, self._verdicts = events, verdicts
+        self.raised: set[Dot] = set()
+        """Writes that rank just after a version which they could not replace."""
+        self._executed: set[Words] = set()
+        """The commands that have gone into a version."""
+        self._asked: set[tuple[str, int]] = set()
+        """The keys and times to live of the renewals that clients have sent."""
+
+    def sent(self, words: Words) -> None:
+        """Note that a client sends a renewal."""
+        self._asked.add((words[1], FOREVER if "PERSIST" in words else int(words[-1])))
+
+    def executed(
+        self, write: Write, run: Sequence[Words], siblings: Antichain, *, wall_us: int
+    ) -> None:
+        """
+        Check that commands have taken effect at the node that has run them.
+
+        :param write: the version that they have made.
+        :param siblings: the versions that its key has now.
+        """
+        self._executed.update(run)
+        changes = [words for words in run if words[0] not in _READS]
+        has_value = write.value is not None and write.expires != EMPTIED
+        shown = visible(siblings)
+        if changes and _is_simple_renewal(changes[-1]) and has_value:
+            self._verdicts.judges("renewals")
+            wanted = _expiry(changes[-1], wall_us)
+            assert shown and shown.expires == wanted, (
+                f"after {changes[-1]} the node shows {shown}, not the expiry {wanted}"
+            )
+        if is_plain(write):
+            found = shown and (shown.value, shown.expires)
+            assert found == ((write.value, write.expires) if has_value else None), (
+                f"after {changes} the node shows {shown}, not {write}"
+            )
+
+    def answered(self, commands: Sequence[Words], reply: object) -> None:
+        """Check that a command, or those of a transaction, did what the reply says."""
+        replies = reply if isinstance(reply, list) else [reply]
+        for words, one in zip(commands, replies, strict=False):
+            if renews(words) and one == 1 and words not in self._executed:
+                raise Violation("renewals", f"{words} got 1, and has written nothing")
+
+    def minted(
+        self, write: Write, vv: VersionVector, cuts: Sequence[VersionVector]
+    ) -> None:
+        """
+        Check a write that the oracle does not have yet, if it is a renewal.
+
+        :param vv: what its node has.
+        :param cuts: its node knows one of these.
+        """
+        oracle = self._oracle
+        writes = oracle.by_key.get(write.key, [])
+        here = [one for one in writes if covered(one, vv)]
+        renewal, is_first = write, not any(twins(one, write) for one in here)
+        if is_first and any(_must_outrank(write, one) for one in here):
+            self.raised.add(write.dot)
+            renewal = replace(write, ts=write.ts - 1)
+        had = [one for one in here if twins(one, renewal)]
+        # A client that sends its write again may get the same microsecond.
+        is_new = oracle.latest_us() - write.ts <= STEP_S * 1e6
+        if not had or (is_new and all(one.expires == write.expires for one in had)):
+            self._demand_no_renewal(write, writes)
+            return
+        oracle.renewals.add(write.dot)
+        self._events["renewed"] += 1
+        for one in writes:
+            assert covered(one, vv) or not covered(one, write.past), (
+                f"the renewal {write} replaces {one}, which its node lacks"
+            )
+        shown = [
+            shown_of(live)
+            for one in had
+            for live in oracle.live_under(
+                write.key, joined(write.past, oracle.upto([one.dot])), cuts
+            )
+        ]
+        assert any(one and twins(one, renewal) for one in shown), (
+            f"the renewal {write} replaces {shown[-1] or 'a delete'}"
+        )
+
+    def _demand_no_renewal(self, write: Write, earlier: Sequence[Write]) -> None:
+        """Check a write with a new timestamp."""
+        life = _life(write)
+        lives = {_life(one) for one in earlier if one.value == write.value}
+        if write.value is None or not lives or (write.key, life) not in self._asked:
+            return
+        # A request that writes and renews a value may be executed twice.
+        assert life in lives, f"{write} is a renewal with a new timestamp"
+
+    def demand_no_return(
+        self, replicas: Iterable[Node], judges: Callable[[str], bool]
+    ) -> None:
+        """Check that no replica shows a renewal instead of a later write or delete."""
+        oracle = self._oracle
+        keys = sorted({oracle.writes[dot].key for dot in oracle.renewals})
+        keys = list(filter(judges, keys))
+        for node in replicas:
+            for key in keys:
+                shown = node.replica.read(key, EMPTY_PAYLOAD).version
+                if shown is None or shown.dot not in oracle.renewals:
+                    continue
+                for write in oracle.live(key, node.replica.durable.vv, seals=False):
+                    assert write.ts <= shown.ts, f"{shown} has undone {write}"
+
+
+def _must_outrank(write: Write, old: Write) -> bool:
+    """Return whether a write is one microsecond after a sibling that would hide it."""
+    if write.ts != old.ts + 1 or old.ts < 0 or covered(old, write.past):
+        return False
+    ends_sooner = 0 < write.expires < (old.expires or math.inf)
+    return old.value != write.value or ends_sooner
+
+
+def _is_simple_renewal(words: Words) -> bool:
+    """Return whether a command renews without a condition, as simulated clients do."""
+    if words[0] == "GETEX":
+        return words[2:3] in (("EX",), ("PERSIST",))
+    return renews(words) and len(words) <= 3
+
+
+def _expiry(renewal: Words, wall_us: int) -> int:
+    """Return when a value expires after a renewal; 0: never."""
+    if "PERSIST" in renewal:
+        return 0
+    return wall_us + int(renewal[-1]) * (1000 if renewal[0] == "PEXPIRE" else 10**6)
+
+
+def _life(write: Write) -> int:
+    """Return the time to live that the client of a write has asked for."""
+    if not write.expires:
+        return FOREVER
+    return round((write.expires - write.ts) / 1e6 / LIFE_S) * LIFE_S

@@ -1,0 +1,28 @@
+"""Checks that a node with seeds is no store of its own before it has joined (R37)."""
+
+from __future__ import annotations
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+
+
+class Admissions:
+    """Knows which nodes with seeds were added."""
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        self._cluster = cluster
+        self._added: set[Name] = set()
+
+    def look(self) -> None:
+        """Note the views of this moment."""
+        seeds = self._cluster.seeds
+        for process in self._cluster.processes if seeds else ():
+            self._added.update(filter(process.node.members.view.knows, seeds))
+
+    def minted(self, name: Name) -> None:
+        """Check that a node which has made a write needs no member, or has one."""
+        self.look()
+        with checking("membership"):
+            waits = name in self._cluster.seeds and name not in self._added
+            assert not waits, f"{name} writes, but no view has named it"

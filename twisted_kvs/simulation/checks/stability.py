@@ -1,0 +1,236 @@
+"""
+Checks of what is stable, sealed and served, with a view of all nodes (R9, R12, R15).
+
+* What is stable at a replica was made before every write of the same key that the
+  replica lacks.  This is what makes it safe to forget history.  It is checked when it
+  is claimed, so that a report which promises too much is found at once, and not only if
+  it leads to a wrong winner.
+* A seal comes after what its node has and nothing else, and hides no value.  It
+  replaces no delete that still has to hide a write that was given up (R28).
+* A node that begins to serve has everything that all replicas had when it became one.
+
+A write that compaction need not wait for is excused: see ``excuses/late_writes.py``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import reduce
+from operator import is_
+
+from twisted_kvs.core.causality import Dot, Name, VersionVector, leq, meet
+from twisted_kvs.core.cluster.view import View
+from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.versions import Version
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import SETTLED_S
+from twisted_kvs.simulation.model.oracle import Write, covered, joined, shown_of
+from twisted_kvs.simulation.world.cluster import Process
+
+from .crdts import Merges
+from .facts import Facts
+from .lost_writes import GivenUp
+
+_APART = (Cause.REMOVED, Cause.NOT_ADDED)
+"""A new replica is no member, so the others do not wait for it."""
+_GONE = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.DOWN, Cause.REMOVED)
+"""The replicas that had a write may be gone."""
+_UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.SPLIT)
+"""A new replica may not reach those that are left."""
+
+
+class Stability:
+    """Checks all processes of a cluster, after every step."""
+
+    def __init__(
+        self,
+        facts: Facts,
+        exists: Callable[[Dot], bool],
+        *,
+        given_up: GivenUp,
+        merges: Merges,
+    ) -> None:
+        """
+        Watch a cluster.
+
+        :param exists: whether a write is still on a disk or in a running process.
+        """
+        self._cluster, self._oracle, self._late = (
+            facts.cluster,
+            facts.oracle,
+            facts.late,
+        )
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
+        self._exists = exists
+        self._given_up = given_up
+        self._merges = merges
+        self._stable_at: dict[int, VersionVector] = {}
+        """By boot id: what was stable there at the last check."""
+        self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
+        """By boot id: the vectors at the last check.  They are replaced, never
+        modified."""
+        self._settled: VersionVector = {}
+        """What all serving replicas have had at the same moment."""
+        self._owed: dict[int, VersionVector] = {}
+        """By boot id: ``_common`` when the process became a replica."""
+        self._promoted_at: dict[int, float] = {}
+        self._serving: set[int] = set()
+        self._views: dict[int, View] = {}
+        """By boot id, at the last check."""
+        self._owed_by: dict[View, VersionVector] = {}
+        """What all replicas had when a view was made."""
+
+    def sealed(self, name: Name, seal: Version) -> None:
+        """Check a seal that a node is about to store."""
+        # A copy of a seal (R28) comes from another actor, with copies of its siblings.
+        writers = [
+            process
+            for process in self._cluster.processes
+            if (process.name, process.node.replica.actor) == (name, seal.actor)
+        ]
+        for process in writers:
+            assert leq(seal.past, process.node.replica.applied.vv), (
+                f"seal {seal.dot} comes after writes that {name} lacks"
+            )
+            # A node without a view is alone.
+            members = process.node.members.view.members or (name,)
+            passed_us = min(self._cluster.latest_us.get(m, 0) for m in members)
+            objections = (
+                self._objection(seal, live, cuts, passed_us)
+                for cuts in self._given_up.cuts_at(process)
+                for live in self._oracle.live_under(seal.key, seal.past, [cuts])
+            )
+            first = next(objections)
+            assert not (first and all(objections)), f"{seal} {first}"
+
+    def _objection(
+        self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
+    ) -> str:
+        """Return why these versions must not be sealed; empty if they may."""
+        won = shown_of(live)
+        if seal.key in self._oracle.merging:
+            if hides := self._merges.hidden_by(seal, live, cuts, passed_us):
+                return f"hides {hides}"
+        elif won is not None and not 0 < won.expires <= passed_us:
+            return f"hides {won}, which has not expired everywhere by {passed_us}"
+        for write in live:
+            if hidden := self._given_up.hides(write, cuts, passed_us=passed_us):
+                return f"replaces {write}, the delete of {hidden}, which may return"
+        return ""
+
+    def look(self) -> None:
+        """Check what has become stable at any replica."""
+        for process in self._cluster.processes:
+            if process.node.replica.holds_all:
+                self._look_at(process)
+
+    def _look_at(self, process: Process) -> None:
+        node = process.node
+        mine = node.replica.durable.vv
+        reports = [node.replica_set.of(peer).report for peer in node.members.peers]
+        seen = (mine, *reports)
+        last = self._seen.get(process.boot_id, ())
+        if len(last) == len(seen) and all(map(is_, last, seen)):
+            return
+        self._seen[process.boot_id] = seen
+        stable = node.compactor.stable
+        if leq(stable, self._stable_at.get(process.boot_id, {})):
+            return
+        self._stable_at[process.boot_id] = stable
+        now = self._cluster.clock.seconds()
+        if alone := self._timeline.find((Cause.NOT_ADDED,), since=now, node=node.me):
+            self._verdicts.judges("stability", alone)
+            return
+        for writes in self._oracle.by_key.values():
+            lacked: Write | None = None
+            excuse = None
+            for write in writes:  # In the order in which they were made.
+                if lacked is None and not covered(write, mine):
+                    if late := self._late.excuse(write.dot):
+                        excuse = late if self._exists(write.dot) else excuse
+                    elif self._exists(write.dot):
+                        lacked = write
+                assert lacked is None or not covered(write, stable), (
+                    f"{write} is stable at {node.me}, which lacks {lacked}"
+                )
+            self._verdicts.judges("stability", excuse)
+
+    def look_who_serves(self) -> None:
+        """
+        Check that a node which begins to serve has all that it must have.
+
+        That is what all replicas had when it became one.  A change of the view makes a
+        replica at the moment at which it is made, even if that node hears of it later.
+        """
+        low: VersionVector | None = None
+        by_view, now = self._note_views(), self._cluster.clock.seconds()
+        # Until it is added, a node is a store of its own.
+        alone = self._timeline.touched(Cause.NOT_ADDED, since=now)
+        for process in self._cluster.processes:
+            node = process.node
+            # The role at the last beat: the present one changes with the members
+            # believed alive.
+            if not node.standing.was_replica:
+                self._owed.pop(process.boot_id, None)
+                self._serving.discard(process.boot_id)
+                continue
+            if process.boot_id not in self._owed:
+                self._promoted_at[process.boot_id] = now
+                due = by_view.get(process.boot_id)
+                self._owed[process.boot_id] = self._common() if due is None else due
+            if node.standing.level is not Standing.SERVING:
+                self._serving.discard(process.boot_id)
+                continue
+            vv = node.replica.durable.vv
+            if process.name not in alone and (low is None or not leq(low, vv)):
+                low = vv if low is None else meet(low, vv)
+            if process.boot_id not in self._serving:
+                self._serving.add(process.boot_id)
+                self._check_caught_up(process)
+        if low is not None and not leq(low, self._settled):
+            self._settled = joined(self._settled, low)
+
+    def _check_caught_up(self, process: Process) -> None:
+        owed, vv = self._owed[process.boot_id], process.node.replica.durable.vv
+        since = self._promoted_at[process.boot_id] - SETTLED_S
+        find = self._timeline.find
+        excuse = find(_APART, since=since, node=process.name)
+        excuse = excuse or find((Cause.TWIN,), since=since)
+        has_source = any(
+            one is not process
+            and one.boot_id in self._serving
+            and leq(owed, one.node.replica.durable.vv)
+            for one in self._cluster.processes
+        )
+        if not has_source or find(_UNREACHED, since=since):
+            excuse = excuse or find(_GONE, since=since)
+        if self._verdicts.judges("stability: catching up", excuse):
+            assert leq(owed, vv), (
+                f"{process.name} serves with {vv}, but all replicas had {owed}"
+            )
+        elif not leq(owed, vv):
+            # Later replicas may catch up with this one.
+            self._settled = meet(self._settled, vv)
+            self._owed = {one: meet(due, vv) for one, due in self._owed.items()}
+
+    def _common(self) -> VersionVector:
+        """Return what every replica has, or must have before it serves."""
+        # A new replica may catch up with one that has only just caught up itself.
+        least = [
+            joined(self._owed[one.boot_id], one.node.replica.durable.vv)
+            for one in self._cluster.processes
+            if one.boot_id in self._owed
+        ]
+        return reduce(meet, least, self._settled)
+
+    def _note_views(self) -> dict[int, VersionVector]:
+        """Return what each process owes whose view has just changed, by boot id."""
+        owed = {}
+        for process in self._cluster.processes:
+            view = process.node.members.view
+            if view not in self._owed_by:
+                self._owed_by[view] = self._common()
+            if self._views.setdefault(process.boot_id, view) is not view:
+                self._views[process.boot_id] = view
+                owed[process.boot_id] = self._owed_by[view]
+        return owed

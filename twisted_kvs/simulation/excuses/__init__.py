@@ -1,0 +1,1 @@
+"""The events that weaken a guarantee, and so excuse what a checker finds."""

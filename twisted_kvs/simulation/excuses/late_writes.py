@@ -1,0 +1,113 @@
+"""
+Which writes may arrive after a concurrent delete was compacted (R9, R12).
+
+The guarantees allow that for a write that only one node had when that node lost its
+data, was rolled back, was removed for more than 30 s, or was stale.  And a wrong clock
+may give a write an earlier timestamp than a delete that was made before it.
+
+An excuse belongs to one write.  It ends for a key when that write is replaced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name
+from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+
+from .events import Cause, Event, Timeline
+
+
+class LateWrites:
+    """Knows the writes of one cluster that compaction need not wait for."""
+
+    def __init__(
+        self, cluster: SimulatedCluster, oracle: Oracle, timeline: Timeline
+    ) -> None:
+        self._cluster, self._oracle, self._timeline = cluster, oracle, timeline
+        self._late: dict[Dot, Event] = {}
+        self.outside: dict[Dot, Event] = {}
+        """Writes that once no member had, for however short a time."""
+        self._removed_at: dict[Name, float] = {}
+        """Since when each removed node has been out."""
+
+    def excuse(self, dot: Dot) -> Event | None:
+        """Return why compaction need not have waited for a write."""
+        if dot in self._oracle.given_up:
+            return Event.LOST_WRITE
+        return self._late.get(dot)
+
+    def excuse_of_key(self, key: str, known: VersionVector) -> Event | None:
+        """Return why a seal may have changed what a key shows under a VV."""
+        live = self._oracle.live
+        writes = (*live(key, known), *live(key, known, seals=False))
+        return next(filter(None, (self.excuse(write.dot) for write in writes)), None)
+
+    def lost(self, dots: Iterable[Dot]) -> None:
+        """Record writes whose last disk is gone; a backup may bring them back."""
+        for dot in dots:
+            self._late.setdefault(dot, Event.LOST_WRITE)
+            self.outside.setdefault(dot, Event.LOST_WRITE)
+
+    def minted(self, write: Write, *, is_copy: bool) -> None:
+        """
+        Record a new write.
+
+        :param is_copy: whether it stands for one that was given up (R28).
+        """
+        if is_copy:
+            self._late[write.dot] = Event.LOST_WRITE
+        for other in self._oracle.by_key[write.key]:
+            if other.value is None and other.ts > write.ts >= 0:
+                wrong = self._wrong_clock(write) or self._wrong_clock(other)
+                if wrong and not covered(other, write.past):
+                    self._late.setdefault(write.dot, Event.CLOCK_ERROR)
+
+    def _wrong_clock(self, write: Write) -> bool:
+        name = actor_name(write.actor)
+        return self._timeline.has_happened(Cause.WRONG_CLOCK, name)
+
+    def look(self) -> None:
+        """Record the writes that only removed, new or doubled nodes have now."""
+        cluster, timeline = self._cluster, self._timeline
+        now = cluster.clock.seconds()
+        removed = timeline.touched(Cause.REMOVED, since=now)
+        self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
+        new = timeline.touched(Cause.NOT_ADDED, since=0.0)
+        held = [(p.name, p.node.replica.applied.vv) for p in cluster.processes]
+        # A node may be removed because it is down.
+        held += [
+            (name, self._had([name])) for name in removed if name not in cluster.nodes
+        ]
+        for name, vv in held:
+            if name in cluster.twins:
+                others = [p for p in cluster.processes if p.name != name]
+                had = joined(*(p.node.replica.durable.vv for p in others))
+                self._note(vv, had, Event.STALE_NODE, late=True)
+            if name not in removed and name not in new:
+                continue
+            views = dict.fromkeys(p.node.members.view for p in cluster.processes)
+            for view in views:
+                if view.removed(name):
+                    out_s = now - self._removed_at.get(name, now)
+                    late = out_s >= cluster.settings.leaving_s
+                    self._note(vv, self._had(view.members), Event.LOST_WRITE, late=late)
+                elif view and name not in view.members:
+                    self._note(vv, self._had(view.members), Event.STALE_NODE, late=True)
+
+    def _had(self, names: Iterable[Name]) -> VersionVector:
+        """Return what is on the disks of some nodes."""
+        disks = self._cluster.disks
+        states = (disks[name]._state for name in names if name in disks)
+        return joined(*(state.vv for state in states if state is not None))
+
+    def _note(
+        self, vv: VersionVector, had: VersionVector, event: Event, *, late: bool
+    ) -> None:
+        """Record the writes that a node has beyond those of others."""
+        for actor, counter in vv.items():
+            for number in range(had.get(actor, 0) + 1, counter + 1):
+                self.outside.setdefault((actor, number), event)
+                if late:
+                    self._late.setdefault((actor, number), event)

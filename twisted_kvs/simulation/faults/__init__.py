@@ -1,0 +1,1 @@
+"""Fault injection: network, processes, disks, clocks and membership changes."""

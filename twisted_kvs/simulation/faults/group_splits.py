@@ -1,0 +1,127 @@
+"""
+The split as a fault (G8): machines are started again with more groups.
+
+A machine that has split has other keys, so it reaches only those with as many groups.
+Most splits go on beside the history: they hit the machines in the middle of stories.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.gc.retired_actors import NOTHING
+from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.workloads.clients import Clients
+from twisted_kvs.simulation.world.cluster import Process
+
+from .injector import Weather
+
+MOMENTS: Mapping[str, Callable[[Process], object]] = {
+    "commit": lambda p: p.disk.waiting,
+    "parts": lambda p: p.disk._tally.filling,
+    "stage": lambda p: any(p.disk._tally.valid.values()),
+    "fence": lambda p: p.disk._tally.active_fences,
+    "seal": lambda p: any(row.version.is_seal for row in p.disk.content.rows),
+    "grave": lambda p: p.disk.count_graves(),
+    "retired": lambda p: p.node.replica.durable.retired.head != NOTHING,
+    "cut": lambda p: p.node.replica.durable.cuts,
+    "return": lambda p: p.node.replica.cuts.new,
+    "proxy": lambda p: not p.node.replica.holds_all and p.node.replica.durable.vv,
+    "demoted": lambda p: p.node.replica.holds_all and not p.node.members.is_replica,
+    "removed": lambda p: p.node.members.removed,
+}
+"""States of a machine in which a split is worth trying."""
+UNDISTURBED = frozenset({"hop", "race", "script", "stop"})
+"""Operations whose clients do not expect a node to end; splits wait for them."""
+UNDIVIDED = frozenset({"farewell", "feud", "relaunch", "succession"})
+"""Stories that check what follows when a partition has healed."""
+
+
+class _Due(NamedTuple):
+    at: float
+    name: Name
+    groups: int
+
+
+class Splitting:
+    """Splits the machines of a storm."""
+
+    def __init__(self, scene: Scene, clients: Clients, weather: Weather) -> None:
+        self._scene, self._clients, self._weather = scene, clients, weather
+        self._cluster = scene.cluster
+        self._wanted = 1
+        """The number of groups that all machines have in the end."""
+        self._due: list[_Due] = []
+        self._awaited: list[tuple[str, int, int]] = []
+        """The arguments of each ``waylay`` whose moment has not come yet."""
+        self._held = False
+
+    @operation
+    def divide(self, node: int, groups: int) -> None:
+        """One machine splits; if it is down, it does so at its next start."""
+        cluster, name = self._cluster, self._scene.at(node)
+        self._wanted = max(self._wanted, groups)
+        if cluster.groups.get(name, 1) >= groups:
+            return
+        cluster.groups[name] = groups
+        self._clients.narrow(cluster.placement.foreign(groups))
+        self._scene.events["split"] += 1
+        if process := self._scene.main(name):
+            for moment, holds in MOMENTS.items():
+                self._scene.events[f"split at: {moment}"] += bool(holds(process))
+            self._weather.end(node)
+            self._weather.start(node)
+
+    @operation
+    def roll(self, node: int, groups: int, gap_ms: int) -> None:
+        """All machines split, each after a gap, while the history goes on."""
+        self._wanted, now = max(self._wanted, groups), self._cluster.clock.seconds()
+        for offset in range(len(self._scene.names)):
+            at = now + offset * gap_ms / 1000
+            self._due.append(_Due(at, self._scene.at(node + offset), groups))
+        self._due.sort()
+        self.look()
+
+    @operation
+    def waylay(self, moment: str, groups: int, gap_ms: int) -> None:
+        """The same, from the first machine on that gets into one of ``MOMENTS``."""
+        self._wanted = max(self._wanted, groups)
+        self._awaited.append((moment, groups, gap_ms))
+
+    def look(self) -> None:
+        """Split the machines whose time has come."""
+        if self._held:
+            return
+        names = self._scene.names
+        for awaited in tuple(self._awaited):
+            moment, groups, gap_ms = awaited
+            found = next(filter(MOMENTS[moment], self._cluster.processes), None)
+            if found is not None and awaited in self._awaited:
+                self._awaited.remove(awaited)
+                self.roll(names.index(found.name), groups, gap_ms)
+        while self._due and self._due[0].at <= self._cluster.clock.seconds():
+            _, name, groups = self._due.pop(0)
+            if self._clients.observe is not None:
+                self._clients.observe(f"  {name} is started with {groups} groups")
+            self.divide(names.index(name), groups)
+
+    @contextmanager
+    def beside(self, operation: str) -> Iterator[None]:
+        """Let splits go on during an operation, if that can bear them."""
+        if operation in UNDIVIDED:
+            self._level(max(self._cluster.groups.values(), default=1))
+        self._held = operation in UNDISTURBED or operation in UNDIVIDED
+        yield
+        self._held = False
+
+    def finish(self) -> None:
+        """Split all machines that are still to be split."""
+        self._due, self._awaited = [], []
+        self._level(self._wanted)
+
+    def _level(self, groups: int) -> None:
+        for node in range(len(self._scene.names)):
+            self.divide(node, groups)

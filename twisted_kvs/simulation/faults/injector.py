@@ -1,0 +1,546 @@
+"""
+The weather: every fault as an operation on a simulated cluster.
+
+``events`` counts faults that have really had an effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.view import View
+from twisted_kvs.core.errors import BadRequest, DiskFull, Overloaded, Removed
+from twisted_kvs.core.names import parse_name
+from twisted_kvs.node import Node
+from twisted_kvs.requests.view import ViewResult
+from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.fault_kinds import RECRUITS_MAX
+from twisted_kvs.simulation.testbed import DISK_S, Scene, operation
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.workloads.clients import Clients
+from twisted_kvs.simulation.world.cluster import STOPPED_S, Process
+from twisted_kvs.simulation.world.disk import SimulatedDisk
+
+DELAY_S = (0.0002, 0.002)
+"""Shortest and longest time of a message in a healthy cluster."""
+AMBUSH_S = 2.5
+"""Limit for waiting for a message: some rounds of gossip."""
+RELIEVED_S = 3.6
+"""After this a silent replica is believed dead."""
+DEMOTED_S = 5.0
+"""After this the node that has replaced it may have dropped its data again, with
+``histories.SMALL``."""
+REGROUP_TRIES = 60
+"""Number of tries, each half a second, until all nodes must be members again."""
+ONE_VIEW_S = 20.0
+"""Within this time all nodes that can reach each other must have the same view."""
+
+
+class Weather:
+    """Every fault that can happen to a cluster."""
+
+    def __init__(self, scene: Scene, clients: Clients) -> None:
+        self.scene = scene
+        self.clients = clients
+        self.cluster, self.names, self.at = scene.cluster, scene.names, scene.at
+        self.events, self.witness = scene.events, scene.witness
+        self.rots = False
+        self.rotten: set[Name] = set()
+        """Nodes whose disks will be damaged at the end, if they are replicas then; else
+        another replica's is."""
+        self._backups: dict[Name, SimulatedDisk] = {}
+
+    # Links.
+
+    def block(self, one: Name, other: Name, cause: str) -> None:
+        """Let a link carry nothing in one direction."""
+        faults = self.cluster.network.faults
+        faults.cuts.add((one, other))
+        faults.causes[one, other] = cause
+
+    @operation
+    def cut(self, one: int, other: int, both: bool = True) -> None:
+        """A link breaks, in both directions or in one."""
+        self.block(self.at(one), self.at(other), "cut both ways" if both else "one way")
+        if both:
+            self.block(self.at(other), self.at(one), "cut both ways")
+
+    @operation
+    def mute(self, one: int, other: int) -> None:
+        """One direction of a link breaks."""
+        self.cut(one, other if self.at(one) != self.at(other) else one + 1, False)
+
+    @operation
+    def partition(self, members: int) -> None:
+        """The network splits into two parts; each bit puts one node on a side."""
+        sides: tuple[list[Name], list[Name]] = ([], [])
+        for index, name in enumerate(self.names):
+            sides[members >> index & 1].append(name)
+        for one in sides[0]:
+            for other in sides[1]:
+                self.block(one, other, "partition")
+                self.block(other, one, "partition")
+
+    @operation
+    def isolate(self, node: int) -> None:
+        """A proxy loses all its links."""
+        nodes = self.cluster.nodes
+        proxies = [n for n in self.names if n in nodes and self.scene.is_proxy(n)]
+        if proxies:
+            proxy = proxies[node % len(proxies)]
+            for name in self.names:
+                if name != proxy:
+                    self.block(proxy, name, "isolated proxy")
+                    self.block(name, proxy, "isolated proxy")
+
+    @operation
+    def heal(self) -> None:
+        self.cluster.network.heal()
+
+    # Messages.
+
+    @operation
+    def noise(self, loss: int, duplicate: int, delay_ms: int, garbage: int = 0) -> None:
+        """The network loses, repeats, delays and damages messages."""
+        faults = self.cluster.network.faults
+        faults.loss, faults.duplicate = loss / 100, duplicate / 100
+        faults.garbage, faults.reorder = garbage / 100, 0.0
+        faults.delay_s = (DELAY_S[0], DELAY_S[0] + delay_ms / 1000)
+
+    @operation
+    def lose(self, percent: int) -> None:
+        self.cluster.network.faults.loss = percent / 100
+
+    @operation
+    def double(self, percent: int) -> None:
+        """Requests of nodes arrive twice."""
+        self.cluster.network.faults.duplicate = percent / 100
+
+    @operation
+    def reorder(self, percent: int) -> None:
+        """Messages overtake each other."""
+        self.cluster.network.faults.reorder = percent / 100
+
+    @operation
+    def delay(self, milliseconds: int) -> None:
+        """Messages take up to this long."""
+        self.cluster.network.faults.delay_s = (DELAY_S[0], milliseconds / 1000)
+
+    @operation
+    def spoil(self, percent: int) -> None:
+        """Messages arrive with an invalid signature."""
+        self.cluster.network.faults.garbage = percent / 100
+
+    @operation
+    def quiet(self) -> None:
+        """Messages are lost, repeated, delayed and damaged no more."""
+        self.noise(0, 0, 2)
+
+    # Processes.
+
+    @operation
+    def kill(self, node: int, keep_disk: bool = True) -> None:
+        self.events["crashed"] += keep_disk and self.at(node) in self.cluster.nodes
+        self.end(node, keep_disk=keep_disk)
+
+    def end(self, node: int, *, keep_disk: bool = True) -> None:
+        """End a process, whatever the reason."""
+        process = self.scene.main(self.at(node))
+        if process is None:
+            return
+        if process.node.members.view.members <= set(self.scene.recruits):
+            # All members were added later, so they have no VIEW.  Without its disk,
+            # such a node would start a new cluster.  A planned loss counts as happened.
+            self.events["disk lost"] += not keep_disk
+            keep_disk = True
+        self.cluster.kill(process.name, keep_disk=keep_disk)
+        self.clients.lost_with(process)
+        self.events["killed"] += 1
+        if not keep_disk:
+            self.witness.disk_lost()
+            self.rotten.discard(process.name)
+            self.events["disk lost"] += 1
+
+    @operation
+    def wipe(self, node: int) -> None:
+        """A machine is lost."""
+        self.end(node, keep_disk=False)
+
+    @operation
+    def replace(self, node: int) -> None:
+        """A machine is lost, and a new one takes its place at once."""
+        self.end(node, keep_disk=False)
+        self.start(node)
+
+    @operation
+    def ambush(self, node: int, other: int, kind: str) -> None:
+        """A machine is replaced just as it and a peer send something (H5)."""
+        if self._until_sent(node, other, kind):
+            self.replace(node)
+
+    @operation
+    def trip(self, node: int, other: int, kind: str) -> None:
+        """A process is killed and started again just as something is sent."""
+        if self._until_sent(node, other, kind):
+            self.restart(node)
+
+    def _until_sent(self, node: int, other: int, kind: str) -> bool:
+        """Wait until two nodes send a message of this kind, which is under way then."""
+        one = self.at(node)
+        two = self.at(other if self.at(other) != one else node + 1)
+        last_sent = self.cluster.network.last_sent
+        links = ((one, two), (two, one))
+        for link in links:
+            last_sent.pop(link, None)
+        return self.cluster.advance(
+            AMBUSH_S, until=lambda: any(last_sent.get(link) == kind for link in links)
+        )
+
+    @operation
+    def start(self, node: int) -> None:
+        name = self.at(node)
+        if name not in self.cluster.nodes:
+            self._start(name)
+
+    def _start(self, name: Name) -> None:
+        if name in self.scene.recruits:
+            self.cluster.start_alone(name)
+        else:
+            first = [n for n in self.names if n not in self.scene.recruits]
+            self.cluster.start([name], view=first)
+
+    @operation
+    def restart(self, node: int) -> None:
+        """A process is killed and started again at once."""
+        self.events["restarted"] += self.at(node) in self.cluster.nodes
+        self.end(node)
+        self.start(node)
+
+    @operation
+    def update(self, node: int) -> None:
+        """A node of the last release is started again with this one."""
+        if self.cluster.speaks.pop(self.at(node), None) is not None:
+            self.restart(node)
+            self.events["updated"] += 1
+
+    @operation
+    def reinstall(self, node: int) -> None:
+        """All nodes but this one are updated, and the next one gets an empty disk."""
+        for offset in range(1, len(self.names)):
+            self.update(node + offset)
+        self.replace(node + 1)
+
+    @operation
+    def relieve(self, node: int) -> None:
+        """A process is down until a proxy has replaced it, and returns."""
+        self.end(node)
+        self.cluster.advance(RELIEVED_S)
+        self.start(node)
+        self.cluster.advance(DEMOTED_S)
+
+    @operation
+    def stop(self, node: int, drains: bool = False) -> None:
+        """A process is stopped in order: it answers all requests that it has taken."""
+        self.stop_during(node, lambda: None, drains=drains)
+
+    def stop_during(self, node: int, work: Callable[[], None], *, drains: bool) -> None:
+        """Stop a process in order, and call ``work`` as soon as it was told to stop."""
+        process = self.scene.main(self.at(node))
+        if process is None or process.paused_at is not None:
+            return
+        self.scene.timeline.stops(process)
+        stopped = self.cluster.stop(process, drains=drains)
+        work()
+        self.cluster.wait(stopped, limit_s=STOPPED_S)
+        assert not self.clients.is_asked(process), (
+            "a node that stops answers what it took"
+        )
+        self.events["stopped"] += 1
+        self.end(node)
+
+    @operation
+    def pause(self, node: int, milliseconds: int) -> None:
+        """A process is suspended for a while, or its whole machine."""
+        self.suspend(node, milliseconds, frozen=False)
+
+    def suspend(self, node: int, milliseconds: int, *, frozen: bool) -> None:
+        """Suspend a process; a frozen machine's clock stands still, too."""
+        process = self.scene.main(self.at(node))
+        if process is not None and process.paused_at is None:
+            self.cluster.pause(process, frozen=frozen)
+            self.scene.pauses[process.boot_id] = (
+                self.scene.pauses.get(process.boot_id, 0) + 1
+            )
+            self.cluster.clock.callLater(
+                milliseconds / 1000,
+                self._resume,
+                process,
+                self.scene.pauses[process.boot_id],
+            )
+
+    def _resume(self, process: Process, pause: int) -> None:
+        """Resume a process, unless it has died or this pause was ended before."""
+        began = process.paused_at
+        if began is None or self.scene.pauses.get(process.boot_id) != pause:
+            return
+        if process in self.cluster.processes:
+            paused_s = self.cluster.clock.seconds() - began
+            self.scene.timeline.look()
+            self.clients.resumed(process, paused_s)
+            self.events["stood still"] += self.cluster.resume(process)
+
+    @operation
+    def backup(self, node: int) -> None:
+        if self.at(node) in self.cluster.disks:
+            self._backups[self.at(node)] = self.cluster.disks[self.at(node)].copied()
+
+    @operation
+    def rollback(self, node: int) -> None:
+        """A node writes, then restarts from a backup made before the write."""
+        self.backup(node)
+        self.clients.put(node, node, 0)
+        self.cluster.advance(0.05)
+        self.restore(node)
+
+    @operation
+    def restore(self, node: int) -> None:
+        """A node is restarted from an old backup of its disk."""
+        ring = [self.at(node + offset) for offset in range(len(self.names))]
+        older = [name for name in ring if self._has_older_backup(name)]
+        if not older:
+            return
+        name = older[0]
+        self.end(self.names.index(name))
+        self.events["restored"] += 1
+        self.cluster.disks[name] = self._backups[name].copied()
+        self.witness.disk_lost()
+        self.rotten.discard(name)
+        self._start(name)
+
+    def _has_older_backup(self, name: Name) -> bool:
+        backup, now = self._backups.get(name), self.cluster.disks.get(name)
+        return backup is not None and (now is None or backup.serial != now.serial)
+
+    @operation
+    def twin(self, node: int, clone: bool) -> None:
+        """A second process is started under a name, on an empty disk or a copy."""
+        name = self.at(node)
+        if name in self.cluster.twins or name in self.scene.recruits:
+            return
+        disk = self.cluster.disks.get(name)
+        copied = disk.copied() if clone and disk is not None else None
+        first = [n for n in self.names if n not in self.scene.recruits]
+        self.cluster.start_twin(name, view=first, disk=copied)
+        self.events["twin"] += 1
+        self.events["two under one name"] += name in self.cluster.nodes
+
+    @operation
+    def untwin(self, node: int) -> None:
+        """The second process under a name ends, and its machine with it."""
+        name = self.at(node)
+        if name in self.cluster.twins:
+            twin = self.cluster.twins[name]
+            self.cluster.kill_twin(name)
+            self.clients.lost_with(twin)
+            self.witness.disk_lost()
+
+    # Clocks.
+
+    @operation
+    def skew(self, node: int, seconds: int) -> None:
+        """A wall clock is set, perhaps back."""
+        self.witness.note()
+        self.cluster.set_skew(self.at(node), seconds * 1_000_000)
+        self.witness.skewed.add(self.at(node))
+
+    @operation
+    def rewind(self, node: int, seconds: int) -> None:
+        """A wall clock steps back between two writes."""
+        self.clients.put(node, node, 0)
+        self.cluster.advance(0.01)
+        self.back(node, seconds)
+        self.clients.put(node + 1, node, 0)
+
+    @operation
+    def back(self, node: int, seconds: int) -> None:
+        """A wall clock steps back."""
+        self.witness.note()
+        self.witness.skewed.add(self.at(node))
+        now = self.cluster.skew_us.get(self.at(node), 0)
+        self.cluster.set_skew(self.at(node), now - seconds * 1_000_000)
+
+    # Disks.
+
+    @operation
+    def fill(self, node: int) -> None:
+        """A disk is full, and a client writes at its node."""
+        self.full(node, True)
+        self.clients.put(node, node, 0)
+
+    @operation
+    def full(self, node: int, full: bool) -> None:
+        """A disk fills up, or has room again."""
+        for disk in self.scene.disks(self.at(node)):
+            disk.full = full
+
+    @operation
+    def slow(self, node: int, delay_ms: int) -> None:
+        """Commits of a node take up to this long."""
+        for disk in self.scene.disks(self.at(node)):
+            disk.delay_s = (DISK_S[0], 0.0003 + delay_ms / 1000)
+
+    @operation
+    def shed(self, node: int) -> None:
+        """A store closes its snapshots, which breaks off deltas in parts."""
+        for disk in self.scene.disks(self.at(node)):
+            self.events["snapshot closed"] += disk.close_snapshots()
+
+    @operation
+    def rot(self, node: int) -> None:
+        """Data on a disk is damaged silently; this is done at the end."""
+        self.rots = True
+        self.rotten.add(self.at(node))
+
+    # Operators.
+
+    @operation
+    def view(self, at: int, target: int, *, add: bool = False) -> None:
+        """An operator removes a member (or adds it), at some node."""
+        node = self.cluster.nodes.get(self.at(at))
+        if node is None or not node.members.view.members or node.members.removed:
+            return  # A node that was not added yet would start a cluster of its own.
+        self.events["view change asked"] += 1
+        kind = "add" if add else "remove"
+        asked = self.cluster.clock.seconds()
+        changing = self.scene.timeline.change_view(node, kind, self.at(target))
+        changing.addCallbacks(self._changed, self.refused)
+        changing.addCallback(lambda _: self.look_at_time(node, asked))
+        changing.addErrback(self.scene.failed)
+
+    @operation
+    def join(self, at: int, target: int) -> None:
+        """An operator adds a member."""
+        self.view(at, target, add=True)
+
+    @operation
+    def recruit(self, at: int) -> None:
+        """An operator starts a new node and adds it."""
+        name = self.new_name()
+        if name is not None:
+            self.cluster.start_alone(name)
+            self.join(at % (len(self.names) - 1), len(self.names) - 1)
+
+    def new_name(self) -> Name | None:
+        """Return the name of one more recruit; None if there are enough."""
+        if len(self.scene.recruits) >= RECRUITS_MAX:
+            return None
+        name = parse_name(f"10.0.0.{100 - len(self.scene.recruits)}:8080")
+        self.scene.recruits.append(name)
+        self.names.append(name)
+        if self.cluster.groups:
+            self.cluster.groups[name] = max(self.cluster.groups.values())
+        self.events["recruited"] += 1
+        return name
+
+    @operation
+    def k(self, node: int, k: int) -> None:
+        """An operator starts a node again with another K."""
+        name = self.at(node)
+        if name in self.scene.recruits or name not in self.cluster.nodes:
+            return
+        before = self.cluster.nodes[name].members.k
+        self.cluster.k_given[name] = k
+        self.scene.timeline.view_changes(name)
+        self.restart(node)
+        self.events["K changed"] += self.cluster.nodes[name].members.k != before
+
+    def look_at_time(self, node: Node, asked: float) -> None:
+        """
+        Check that an operator was answered within a second.
+
+        A node that was suspended is excused.
+        """
+        if self.cluster.process(node) is None:
+            return
+        stood = self.scene.timeline.find((Cause.PAUSE,), since=asked, node=node.me)
+        took = self.cluster.clock.seconds() - asked
+        judged = self.scene.verdicts.judges("answers: operators", stood)
+        if judged and took > ANSWER_S + SLACK_S:
+            raise Violation("answers", f"{node.me} took {took:.3f} s for a view change")
+
+    def _changed(self, updated: ViewResult) -> None:
+        self.events["view changed"] += 1
+        alive = updated.alive
+        if not 0 <= alive <= len(self.names):
+            raise Violation("answers", f"{alive} of {len(self.names)} nodes are alive")
+
+    def refused(self, failure: Failure) -> None:
+        """Check the error that an operator has got."""
+        failure.trap(BadRequest, Overloaded, DiskFull, Removed)
+        self.events["view change refused"] += 1
+
+    # The end of a storm.
+
+    @operation
+    def revive(self) -> None:
+        """All disks have room and are fast, and all nodes run, in this release."""
+        for index in range(len(self.names)):
+            self.untwin(index)
+            self.full(index, False)
+            self.slow(index, 2)
+            self.update(index)
+            if self.at(index) not in self.cluster.nodes:
+                self._start(self.at(index))
+        for process in list(self.cluster.processes):
+            self._resume(process, self.scene.pauses.get(process.boot_id, 0))
+
+    @operation
+    def regroup(self) -> bool:
+        """
+        Removed nodes are added again, once all nodes know of their removal.
+
+        :returns: whether any node had to be added.
+        """
+        # A recruit was not added if the node to ask was down.
+        if not (self.events["view change asked"] or self.scene.recruits):
+            return False
+        added = False
+        self.heal()
+        self.quiet()
+        self.revive()
+        # View changes under way are answered after this.
+        self.cluster.advance(1.1)
+        self.cluster.advance(ONE_VIEW_S, until=self._is_one_cluster)
+        if not self._is_one_cluster():
+            raise Violation("convergence", "the cluster has split into two (R16)")
+        for _ in range(REGROUP_TRIES):
+            if self._all_are_members():
+                break
+            # A node that was removed may bring removals that no other node knew of.
+            nodes = self.cluster.nodes.values()
+            member = next(
+                (n for n in nodes if n.members.view and not n.members.removed), None
+            )
+            # None if all have removed each other, and have not met since.
+            members = self.names if member is None else member.members.view.members
+            for name in [n for n in self.names if n not in members][:1]:
+                assert member is not None
+                added = True
+                adding = self.scene.timeline.change_view(member, "add", name)
+                adding.addErrback(self.refused).addErrback(self.scene.failed)
+            self.cluster.advance(0.5)
+        return added
+
+    def _is_one_cluster(self) -> bool:
+        # A node that knows of its own removal is not told of later changes.
+        nodes = self.cluster.nodes.values()
+        views = {n.members.view for n in nodes if not n.members.removed}
+        return len(views - {View()}) <= 1
+
+    def _all_are_members(self) -> bool:
+        views = {node.members.view for node in self.cluster.nodes.values()}
+        return len(views) == 1 and views.pop().members == set(self.names)

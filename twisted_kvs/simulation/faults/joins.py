@@ -1,0 +1,60 @@
+"""Nodes that join by themselves (R37): their operations, and one story."""
+
+from __future__ import annotations
+
+from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.workloads.clients import Clients
+
+from .injector import Weather
+
+TRIES_S = 4.0
+"""Within this time a node has asked its seeds several times."""
+
+
+class Joins:
+    """Nodes that are started with ``KVS_JOIN``."""
+
+    def __init__(self, scene: Scene, clients: Clients, weather: Weather) -> None:
+        """Prepare the operations on these clients and faults."""
+        self.scene, self.cluster, self.names = scene, scene.cluster, scene.names
+        self.clients = clients
+        self.weather = weather
+
+    @operation
+    def enlist(self, seed: int, key: int) -> None:
+        """A new node is told two of the first nodes, and a client writes there."""
+        first = [name for name in self.names if name not in self.scene.recruits]
+        name = self.weather.new_name()
+        if name is None:
+            return
+        seeds = (first[(seed + offset) % len(first)] for offset in range(2))
+        self.cluster.seeds[name] = tuple(dict.fromkeys(seeds))
+        self.cluster.start_alone(name)
+        self.clients.put(seed, self.names.index(name), key)
+
+    @operation
+    def relaunch(self, seed: int, key: int) -> None:
+        """A node that has joined is removed, and starts again with an empty disk."""
+        cluster, weather = self.cluster, self.weather
+        self.enlist(seed, key)
+        if not cluster.seeds:
+            return
+        name = min(cluster.seeds)
+        weather.regroup()
+        weather.view(seed, self.names.index(name))
+
+        def is_out() -> bool:
+            return all(n.members.view.removed(name) for n in cluster.nodes.values())
+
+        if cluster.advance(TRIES_S, until=is_out):
+            weather.replace(self.names.index(name))
+            cluster.advance(TRIES_S)
+            self.scene.verdicts.judges("membership")
+            with checking("membership"):
+                back = [
+                    node.me
+                    for node in cluster.nodes.values()
+                    if name in node.members.view.members
+                ]
+                assert not back, f"{name} was removed, but is a member at {back}"

@@ -1,0 +1,1 @@
+"""Reference models of what should happen, which the checkers compare nodes with."""

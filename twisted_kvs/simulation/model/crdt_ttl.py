@@ -1,0 +1,140 @@
+"""
+Which TTL a merging value must have, in terms of the commands that made it (R32).
+
+A version has the TTL that its commands have set, else that of the versions before it.
+Of siblings, the longest TTL holds that no other one has seen and changed.  A sibling of
+which nothing is left has no say, nor has one that never got a TTL.
+
+As in ``crdt_spec.py``, no code is shared with ``core/merging``.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Iterable, Sequence
+from typing import NamedTuple
+
+from .crdt_spec import NO_TTL, Booking, Bounds, Ttl, cell_of, is_plain, only_removes
+from .linearizability import Words
+from .oracle import Write, covered, shown_of
+
+
+def plain_ttl(write: Write) -> Ttl:
+    """Return the TTL of a plain value; renewals with one expiry have the same (R31)."""
+    return Ttl(write.expires, write.ts, write)
+
+
+def joined_siblings(siblings: Sequence[Booking]) -> list[Booking]:
+    """Return the siblings that are joined: of the plain ones, only the winner."""
+    won = shown_of([one.write for one in siblings if is_plain(one.write)])
+    return [
+        one
+        for one in siblings
+        if one.write is won or (one.write.ts >= 0 and not is_plain(one.write))
+    ]
+
+
+def allowed_ttls(
+    siblings: Sequence[Booking], bounds: Bounds, ignored: Collection[Write] = ()
+) -> set[Ttl]:
+    """
+    Return the TTLs that a key may have; only an excuse allows several.
+
+    :param ignored: writes that a join may ignore (R34).
+    """
+    joined = joined_siblings(siblings)
+    if len(joined) < 2:
+        return set(joined[0].ttls) if joined else {NO_TTL}
+    cells = {effect.cell for effect in bounds.may}
+    may_count = [one for one in joined if cells & _cells(one)]
+    must_count = [one for one in may_count if _is_left(one, bounds)]
+    found = {
+        ttl
+        for one in may_count
+        for ttl in one.ttls - {NO_TTL}
+        if not any(_has_changed(other, ttl, one) for other in must_count)
+    }
+    floors = [
+        min(map(_length, one.ttls))
+        for one in must_count
+        if NO_TTL not in one.ttls
+        and one.write not in ignored
+        and not any(
+            ttl.origin in ignored or _may_have_changed(other, ttl)
+            for other in may_count
+            for ttl in one.ttls
+            if other is not one
+        )
+    ]
+    if not floors:
+        return found | {NO_TTL}
+    return {ttl for ttl in found if _length(ttl) >= max(floors)}
+
+
+def _cells(sibling: Booking) -> set[str]:
+    return {effect.cell for effect in sibling.live | sibling.unsure}
+
+
+def _is_left(sibling: Booking, bounds: Bounds) -> bool:
+    """Return whether the join certainly shows a part of a sibling."""
+    # Of concurrent writes of a string, only the later one is shown.
+    strings = [e for e in bounds.may if not (e.cell or e.counts)]
+    return any(
+        effect not in strings or len(strings) == 1
+        for effect in sibling.live & bounds.must
+    )
+
+
+def _has_changed(other: Booking, ttl: Ttl, holder: Booking) -> bool:
+    """Return whether a sibling has certainly seen the TTL of another and changed it."""
+    # Joins may have led each of two siblings to drop the TTL of the other one.
+    is_mutual = any(_may_have_changed(holder, own) for own in other.ttls - {NO_TTL})
+    return ttl in other.ttls_seen and ttl not in other.ttls and not is_mutual
+
+
+def _may_have_changed(other: Booking, ttl: Ttl) -> bool:
+    if other.ttls == {ttl} or is_plain(other.write):
+        return False
+    # A write of the whole value also comes after what its node lacks (R33).
+    is_after = ttl.origin is not None and covered(ttl.origin, other.write.past)
+    return is_after or ttl in other.ttls_seen
+
+
+def _length(ttl: Ttl) -> float:
+    return ttl.expires or math.inf
+
+
+def has_expired(ttls: Iterable[Ttl], wall_us: int) -> bool:
+    """Return whether any of these TTLs has ended."""
+    return any(0 < ttl.expires <= wall_us for ttl in ttls)
+
+
+class Before(NamedTuple):
+    """A value as commands find it."""
+
+    ttls: set[Ttl]
+    bounds: Bounds
+
+
+def ttls_after(
+    run: Sequence[Words], before: Before, write: Write, wall_us: int
+) -> set[Ttl]:
+    """Return the TTLs that a version may have, given the commands that made it."""
+    ttls = before.ttls
+    must, may = ({effect.cell for effect in some} for some in before.bounds)
+    for words in run:
+        name, cell = words[0], cell_of(words)
+        if name == "PEXPIRE":
+            ttls = {Ttl(wall_us + 1000 * int(words[2]), write.dot, write)}
+        elif name == "DEL":
+            must, may = set(), set()
+        elif only_removes(words):
+            must, may = must - {cell}, may - {cell}
+        else:
+            if name == "SET":
+                ttls = {Ttl(0, write.dot, write)}
+            elif not must:
+                # A value that begins anew has no TTL.
+                ttls = {NO_TTL} | (ttls if may else set())
+            must, may = must | {cell}, may | {cell}
+    return ttls

@@ -1,0 +1,258 @@
+"""
+The oracle: what should happen, derived from every write that was made.
+
+It uses plain tuples and dicts, and only the formats of the core, so that a mistake in
+the core is not repeated here.  The tests compare it with an even simpler definition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from twisted_kvs.core.causality import Actor, Dot, VersionVector
+from twisted_kvs.core.values import merges
+
+
+@dataclass(frozen=True)
+class Write:
+    """One write, as it was minted."""
+
+    actor: Actor
+    counter: int
+    key: str
+    value: bytes | None
+    """None: a tombstone."""
+    ts: int
+    """Below 0: a seal, a tombstone that never wins against a value."""
+    past: VersionVector = field(hash=False)
+    expires: int = 0
+    """When the value expires, by the wall clock of the node that is asked; 0: never."""
+
+    @property
+    def dot(self) -> Dot:
+        return self.actor, self.counter
+
+    @property
+    def rank(self) -> tuple[int, tuple[int, ...], str, int]:
+        """Order of concurrent writes: the greatest wins.  Only for IPv4 names."""
+        host, port = self.actor.partition("#")[0].split(":")
+        address = (*(int(part) for part in host.split(".")), int(port))
+        return self.ts, address, self.actor, self.counter
+
+
+def reaped(write: Write, seals: Iterable[Write], floor: VersionVector) -> bool:
+    """Return whether the history of a write ended in a seal that was dropped (R9)."""
+    return any(
+        (seal is write or after(seal, write))
+        and covered(seal, floor)
+        and all(floor.get(actor, 0) >= n for actor, n in seal.past.items())
+        for seal in seals
+        if seal.ts < 0
+    )
+
+
+def after(later: Write, earlier: Write) -> bool:
+    """Return whether ``later`` was made with knowledge of ``earlier``."""
+    # Writes of one batch come after each other, but not after themselves.
+    return later is not earlier and covered(earlier, later.past)
+
+
+def twins(one: Write, other: Write) -> bool:
+    """Return whether both are the same write, or renewals of it (R31)."""
+    return one.value is not None and (one.value, one.ts) == (other.value, other.ts)
+
+
+def covered(write: Write, vector: VersionVector) -> bool:
+    """Return whether a vector covers a write."""
+    return vector.get(write.actor, 0) >= write.counter
+
+
+def above(dot: Dot, cuts: VersionVector) -> bool:
+    """Return whether a node that knows these cuts has given up a write (R28)."""
+    return dot[0] in cuts and dot[1] > cuts[dot[0]]
+
+
+def shown_of(live: Sequence[Write]) -> Write | None:
+    """Return the winner among plain versions; None if that is no value."""
+    won = max(live, key=lambda w: w.rank, default=None)
+    if won is None or won.value is None:
+        return None
+    same = [write for write in live if twins(write, won)]
+    return max(same, key=_lasting)
+
+
+def _lasting(write: Write) -> tuple[object, ...]:
+    return not write.expires, write.expires, write.rank
+
+
+def _not_replaced(writes: Sequence[Write]) -> list[Write]:
+    # From the end: the last write replaces most of the others.
+    return [w for w in writes if not any(after(x, w) for x in reversed(writes))]
+
+
+def joined(*vectors: VersionVector) -> dict[Actor, int]:
+    """Return the pointwise maximum."""
+    return {
+        actor: max(vector.get(actor, 0) for vector in vectors)
+        for actor in sorted({actor for vector in vectors for actor in vector})
+    }
+
+
+class Oracle:
+    """Every write that was ever minted, in the order of minting."""
+
+    def __init__(self) -> None:
+        self.writes: dict[Dot, Write] = {}
+        self.by_key: dict[str, list[Write]] = {}
+        self.unfinished: dict[Dot, Dot] = {}
+        """All writes of batches but the last ones, each with the last of its batch."""
+        self.given_up: set[Dot] = set()
+        """Writes that a node has ever given up (R28)."""
+        self.gone: set[Dot] = set()
+        """Those that have not returned."""
+        self.renewals: set[Dot] = set()
+        """Writes that change only the expiry of a value, as a client asked (R31)."""
+        self.merging: set[str] = set()
+        """Keys that get merging values.  No winner says what these show, but the
+        commands that made them: see ``checks/crdts.py``."""
+        self.latest_us: Callable[[], int] = lambda: 0
+        """Returns the latest time that the wall clock of any node has ever shown."""
+
+    def mint(self, write: Write, foreign: Container[str] = ()) -> None:
+        """
+        Record a write.
+
+        :param foreign: as for ``demand_closed``.
+        :raises AssertionError: if its dot was used before (R1), or its past is not
+            closed or names a write that was never made (R3).
+        """
+        assert write.dot not in self.writes, f"{write.dot} was minted twice"
+        for dot in write.past.items():
+            if dot[0] == write.actor and dot[1] >= write.counter:
+                # The last write of its batch.
+                if dot != write.dot:
+                    self.unfinished[write.dot] = dot
+                else:
+                    first = (write.actor, write.counter - 1)
+                    assert first in self.unfinished, f"{write} comes after itself"
+                continue
+            assert dot in self.writes, (
+                f"{write} comes after {dot}, which was never written"
+            )
+        self.demand_closed(write.past, foreign)
+        self.writes[write.dot] = write
+        if merges(write.value):
+            self.merging.add(write.key)
+        self.by_key.setdefault(write.key, []).append(write)
+
+    def demand_closed(
+        self, vector: VersionVector, foreign: Container[str] = ()
+    ) -> None:
+        """
+        Check that a vector covers, with every write, the past of that write (R3, H7).
+
+        :param foreign: keys of other groups.  Their versions have left with a split, so
+            a node may cover one and never hear of its past.
+        :raises AssertionError: if it does not.
+        """
+        for write in self.writes.values():
+            if covered(write, vector) and write.key not in foreign:
+                for actor, counter in write.past.items():
+                    assert vector.get(actor, 0) >= counter, (
+                        f"{dict(vector)} covers {write} but not its past"
+                    )
+
+    def live(
+        self, key: str, vector: VersionVector, *, seals: bool = True
+    ) -> list[Write]:
+        """
+        Return the live versions of a key if exactly the writes in ``vector`` are known.
+
+        :param seals: False: as if no deletion had been sealed.
+        """
+        known = [
+            w
+            for w in self.by_key.get(key, ())
+            if covered(w, vector) and (seals or w.ts >= 0) and w.dot not in self.gone
+        ]
+        return _not_replaced(known)
+
+    def live_under(
+        self, key: str, vector: VersionVector, cuts: Iterable[VersionVector]
+    ) -> Iterator[list[Write]]:
+        """
+        Yield the live versions that a node with this VV may have of a key (R28).
+
+        Writes above its cuts do not count there; those that return have copies.  Only
+        a seal that was dropped has none.  Its effect comes with a full join, which the
+        node may have taken or not.
+
+        :param cuts: the node knows one of these.
+        """
+        known = [w for w in self.by_key.get(key, ()) if covered(w, vector)]
+        for cut in cuts:
+            kept = [w for w in known if not above(w.dot, cut)]
+            # Most seals replace earlier ones, so their subsets have few results.
+            cases = {tuple(_not_replaced(kept)): None}
+            for w in known:
+                if w.ts < 0 and above(w.dot, cut) and w.dot not in self.gone:
+                    cases |= {tuple(_not_replaced([*c, w])): None for c in cases}
+            yield from map(list, cases)
+
+    def winner(
+        self, key: str, vector: VersionVector, *, seals: bool = True
+    ) -> Write | None:
+        """
+        Return what a read shows if exactly the writes in ``vector`` are known.
+
+        :param seals: False: as if no deletion had been sealed.
+        """
+        return shown_of(self.live(key, vector, seals=seals))
+
+    def beats(self, one: Write, other: Write) -> bool:
+        """Return whether a read may show a write while another one is its sibling."""
+        if twins(one, other):
+            return _lasting(one) > _lasting(other)
+        same = [write for write in self.by_key[one.key] if twins(write, one)]
+        return any(write.rank > other.rank for write in (one, *same))
+
+    def may_hide(self, write: Write) -> bool:
+        """Return whether a write may show nothing: a delete, or an expired value."""
+        return write.value is None or 0 < write.expires <= self.latest_us()
+
+    def upto(self, dots: Iterable[Dot]) -> dict[Actor, int]:
+        """Return the join of these writes and their pasts."""
+        writes = [self.writes[dot] for dot in dots]
+        return joined({}, *(w.past for w in writes), *(dict([w.dot]) for w in writes))
+
+    def demand_shown(self, key: str, knows: VersionVector, shown: Dot | None) -> None:
+        """
+        Check the session guarantees of an answer without the stale mark.
+
+        These are read your writes, monotonic reads, and writes follow reads.  Every
+        write that the client knows is still live, or was replaced by a later one, or
+        given up; the answer must show that one, or a write that beats it.
+
+        :param knows: every write that the client has made or seen, with their pasts.
+        :param shown: the write that was shown; None for "no such key".
+        :raises AssertionError: if no node that covers ``knows`` may answer so.
+        """
+        writes = self.by_key.get(key, ())
+        must = [w for w in writes if covered(w, knows) and w.dot not in self.given_up]
+        hidden = [w for w in writes if self.may_hide(w)]
+        shows = hidden if shown is None else [self.writes[shown]]
+        for write in must:
+            standing = [write, *(w for w in writes if after(w, write))]
+            assert any(
+                w is it or after(it, w) or (not after(w, it) and self.beats(it, w))
+                for w in standing
+                for it in shows
+            ), f"{key}: {shown} shown to a client that knows {write}, which beats it"
+        if shown is not None:
+            (it,) = shows
+            assert it.key == key and it.value is not None, f"{key}: {it} shown"
+            for write in must:
+                assert not after(write, it), (
+                    f"{key}: {it} shown to a client that knows the later {write}"
+                )

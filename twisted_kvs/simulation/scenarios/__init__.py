@@ -1,0 +1,1 @@
+"""Scenarios: faults and requests in an order that random draws seldom hit."""

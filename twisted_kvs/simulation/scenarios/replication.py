@@ -1,0 +1,598 @@
+"""
+Stories: operations that bring about a rare sequence of events.
+
+Most holes in the rules open only if several things happen in a certain order, which
+random draws seldom hit.  Each story is one operation, drawn like any other, with
+everything else going on around it.  If the order depends on something that nodes do by
+themselves, the story waits for it.
+"""
+
+from __future__ import annotations
+
+import functools
+
+from twisted_kvs.core.causality import Name, VersionVector, leq, meet
+from twisted_kvs.core.names import name_order
+from twisted_kvs.core.protocol import PROTOCOL_MIN
+from twisted_kvs.core.replica.cuts import below
+from twisted_kvs.simulation.faults.injector import AMBUSH_S, RELIEVED_S, Weather
+from twisted_kvs.simulation.model.oracle import joined
+from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.violation import Violation, checking
+from twisted_kvs.simulation.workloads.clients import Clients
+
+HEARD_S = 0.3
+"""A write has reached all connected nodes, and is acknowledged, after this."""
+READ_MS = 60
+"""A read is answered after this."""
+SLOW_MS = 250
+SLOW_DISK_MS = 900
+FROZEN_MS = 2000
+SUCCEEDED_S = 2.0
+"""After this a new replica has asked all other nodes, over slow lines, too."""
+STRANDED_S = 5.0
+"""After this replicas that cannot be reached are believed dead, and replaced."""
+REPORTED_S = 3.0
+"""After this all members have reported to every node that they can reach."""
+EXILE_S = 6.0
+"""After this the other nodes have compacted a delete."""
+COPIED_PARTS = 6
+"""So often the snapshots of a copy are closed."""
+WHOLE = 2
+"""A reader of the feed whose pages hold all keys."""
+PAGES = 3
+"""After so many pages, it has everything."""
+
+
+class Stories:
+    """Several faults and requests in a certain order."""
+
+    def __init__(self, scene: Scene, clients: Clients, weather: Weather) -> None:
+        """Prepare stories about these clients and faults."""
+        self.scene = scene
+        self.clients = clients
+        self.weather = weather
+        self.cluster, self.names, self.at = scene.cluster, scene.names, scene.at
+        self.events, self.witness = scene.events, scene.witness
+
+    @operation
+    def schism(self, one: int, target: int) -> None:
+        """Both sides of a partition remove and add the same member."""
+        other, third = one + 1, target + 1
+        self.weather.partition(1 << one % len(self.names))
+        self.weather.view(one, third)
+        self.weather.view(other, target)
+        self.cluster.advance(0.7)
+        self.weather.view(one, target)
+        self.weather.join(other, target)
+        self.cluster.advance(0.7)
+        self.weather.heal()
+
+    @operation
+    def feud(self, alone: int, dead: int) -> None:
+        """
+        Both sides of a partition remove each other, and last a dead machine (R16).
+
+        When they meet again, a node that runs must still be a member.  Not if one side
+        lacks an earlier change: then both do not count on from the same n.
+        """
+        views = {node.members.view for node in self.cluster.nodes.values()}
+        if len(self.names) < 3 or len(views) > 1:
+            return
+        down = alone + 1 + dead % (len(self.names) - 1)
+        self.weather.kill(down)
+        self.weather.partition(1 << alone % len(self.names))
+        self.cluster.advance(STRANDED_S)
+        one, gone = self.at(alone), self.at(down)
+        sides = [one], [n for n in self.names if n not in (one, gone)]
+        for side, others in (sides, sides[::-1]):
+            for name in (*others, gone):
+                self.weather.view(self.names.index(side[0]), self.names.index(name))
+                self.cluster.advance(0.7)
+        nodes = self.cluster.nodes
+        apart = all(
+            side[0] in nodes and nodes[side[0]].members.view.members == set(side)
+            for side in sides
+        )
+        self.weather.heal()
+        self.cluster.advance(EXILE_S)
+        if apart and all(node.members.removed for node in nodes.values()):
+            raise Violation("answers", "all nodes that run were removed")
+
+    @operation
+    def exile(self, target: int, key: int) -> None:
+        """A member is removed, and returns after the others have compacted a delete."""
+        name = self.at(target)
+        others = [n for n in self.names if n != name and n in self.cluster.nodes]
+        if not others or name not in self.cluster.nodes:
+            return
+        self.clients.put(0, target, key)
+        self.cluster.advance(1.0)
+        self._leave(target)
+        self.weather.partition(1 << self.names.index(name))
+        self.clients.put(1, target, key + 1)
+        at = self.names.index(others[0])
+        self.weather.view(at, target)
+        self.cluster.advance(0.7)
+        self.clients.erase(at, key)
+        self.cluster.advance(self.cluster.settings.leaving_s + EXILE_S)
+        removed = name not in self.cluster.nodes[others[0]].members.view.members
+        alone = self._knows_alone(name)
+        self.weather.heal()
+        self.weather.join(at, target)
+        self.cluster.advance(0.7)
+        self.events["exiled"] += alone and removed
+
+    @operation
+    def funeral(self, target: int, key: int, found: bool = False) -> None:
+        """A disk dies with the only copy of a write; it may be found later (R28)."""
+        self.weather.partition(1 << target % len(self.names))
+        self.clients.put(0, target, key)
+        self.cluster.advance(1.0)
+        self.weather.backup(target)
+        self._leave(target)
+        self.weather.wipe(target)
+        self.weather.heal()
+        self.weather.start(target)
+        self.clients.put(0, target + 1, key + 1)
+        self.cluster.advance(self.cluster.settings.lost_after_s + REPORTED_S)
+        if found:
+            self.weather.restore(target)
+
+    @operation
+    def divorce(self, alone: int, key: int) -> None:
+        """Two sides give up each other's writes; one has deleted a key (R28)."""
+        self.clients.put(1, alone + 1, key)
+        self.cluster.advance(HEARD_S)
+        self.weather.partition(1 << alone % len(self.names))
+        self.cluster.advance(STRANDED_S)
+        self.clients.erase(alone, key)
+        for offset in range(1, len(self.names)):
+            self.weather.view(alone, alone + offset)
+        self.weather.view(alone + 1, alone)
+        settings = self.cluster.settings
+        self.cluster.advance(settings.leaving_s + EXILE_S)
+        # The payload of this client names the delete and its seal.
+        self.clients.get(0, alone, key)
+        self.cluster.advance(HEARD_S)
+        self.clients.put(0, alone + 1, key + 1)
+        self.cluster.advance(settings.lost_after_s + REPORTED_S)
+        self.weather.heal()
+        self.cluster.advance(STRANDED_S)
+
+    def _knows_alone(self, name: Name) -> bool:
+        """Return whether a node has a write that no other node has."""
+        nodes = self.cluster.nodes
+        durable = [node.replica.durable for n, node in nodes.items() if n != name]
+        # They may have given this write up (R28).
+        others = [below(one.vv, one.cuts) for one in durable]
+        return name in nodes and not leq(
+            nodes[name].replica.durable.vv, joined(*others)
+        )
+
+    @operation
+    def freeze(self, node: int, key: int) -> None:
+        """
+        A virtual machine is paused, and a client writes elsewhere.
+
+        Afterwards only the wall clock of the machine shows that its data is old (R25).
+        """
+        self.weather.suspend(node, FROZEN_MS, frozen=True)
+        self.clients.put(0, node + 1, key + 1)
+        self.cluster.advance(FROZEN_MS / 1000)
+        self.clients.forget(1)
+        self.clients.recent(1, node, key + 1)
+
+    @operation
+    def strand(self, key: int) -> None:
+        """Proxies are cut off together, without a replica to catch up from (R15)."""
+        proxies = [n for n in self.names if self._is_running_proxy(n)]
+        at = self._least_replica()
+        if len(proxies) < 2 or at is None:
+            return
+        self.clients.put(0, at, key)
+        self.cluster.advance(1.5)
+        self.weather.partition(sum(1 << self.names.index(name) for name in proxies))
+        self.cluster.advance(STRANDED_S)
+        for client, name in enumerate(proxies):
+            self.clients.get(client, self.names.index(name), key)
+        self.cluster.advance(HEARD_S)
+        self.weather.heal()
+
+    @operation
+    def recopy(self, node: int, key: int) -> None:
+        """
+        A node copies everything from stores that cannot keep their snapshots (R7).
+
+        Meanwhile clients write and delete, and the others compact that.
+        """
+        for index in range(len(self.names)):
+            self.weather.partition(1 << index)
+        # All write all keys, so that there are many versions of many actors.
+        for number in range(len(self.clients.keys)):
+            self.clients.everywhere(key + number)
+            self.cluster.advance(1.0)
+        self.weather.heal()
+        self.cluster.advance(REPORTED_S)
+        self.weather.replace(node)
+        for number in range(COPIED_PARTS):
+            self.cluster.advance(AMBUSH_S / 5, until=lambda: self._receives(node))
+            self.cluster.advance(0.002 * (1 + number % 3))
+            for offset in range(1, len(self.names)):
+                self.weather.shed(node + offset)
+            self.clients.delete(1, node + 1, key + number)
+            self.clients.put(0, node + 2, key + number)
+
+    def _receives(self, node: int) -> bool:
+        running = self.cluster.nodes.get(self.at(node))
+        return running is not None and running.receiver.receiving is not None
+
+    @operation
+    def rift(self, alone: int, key: int) -> None:
+        """
+        A member is cut off and writes; all others restart, then one deletes a key.
+
+        They compact the delete too early if they forget, by restarting, that the first
+        member has not reported.
+        """
+        name = self.at(alone)
+        if name not in self.cluster.nodes or len(self.cluster.nodes) < 3:
+            return
+        self.weather.partition(1 << self.names.index(name))
+        self.clients.put(0, alone, key)
+        self.cluster.advance(0.3)
+        for offset in range(1, len(self.names)):
+            self.weather.restart(alone + offset)
+        self.cluster.advance(1.0)
+        self.clients.put(1, alone + 1, key)
+        self.cluster.advance(0.1)
+        self.clients.erase(alone + 1, key)
+        self.cluster.advance(EXILE_S)
+        self.weather.heal()
+
+    @operation
+    def succession(self, at: int, key: int) -> None:
+        """
+        All replicas are removed, one after the other, while they are alive.
+
+        Their successors must have what all of them had before they serve (R15).
+        """
+        self.weather.heal()
+        self.weather.quiet()
+        self.clients.put(0, at, key)
+        self.cluster.advance(HEARD_S)
+        nodes = self.cluster.nodes
+        replicas = [n for n in self.names if n in nodes and nodes[n].standing.serves]
+        # Roles at the last beat: a node that was cut off has served on its side.
+        heirs = [
+            n for n in self.names if n in nodes and not nodes[n].standing.was_replica
+        ]
+        agree = len({node.members.view for node in nodes.values()}) == 1
+        # A successor does not wait for a replica that was silent, as after a pause.
+        heard = all(nodes[h].members.heard_lately(r) for h in heirs for r in replicas)
+        # With twins there are two stores under one name, and only one of them hands
+        # over.
+        if not (replicas and heirs and agree and heard) or self.cluster.twins:
+            return
+        # Slow lines, so that the data may come after everything else that a successor
+        # waits for.
+        self.weather.delay(SLOW_MS)
+        had = functools.reduce(meet, (nodes[n].replica.durable.vv for n in replicas))
+        for name in replicas:
+            self.weather.view(self.names.index(heirs[0]), self.names.index(name))
+            self._watch_heirs(heirs, had, seconds=READ_MS / 1000)
+        self._watch_heirs(heirs, had, seconds=SUCCEEDED_S)
+        self.weather.quiet()
+
+    def _watch_heirs(
+        self, heirs: list[Name], had: VersionVector, *, seconds: float
+    ) -> None:
+        def look() -> bool:
+            for name in heirs:
+                node = self.cluster.nodes[name]
+                if node.standing.serves:
+                    vv = node.replica.durable.vv
+                    assert leq(had, vv), f"{name} serves and lacks {had}: it has {vv}"
+            return False
+
+        with checking("stability"):
+            self.cluster.advance(seconds, until=look)
+
+    @operation
+    def crowd(self, node: int, other: int) -> None:
+        """
+        Two processes under one name write, and a node that was cut off pulls from them.
+        """
+        self.weather.twin(node, True)
+        self.weather.cut(node, other if self.at(node) != self.at(other) else node + 1)
+        for client in range(6):
+            self.clients.put(client, node, client)
+            self.cluster.advance(0.005)
+        self.weather.heal()
+
+    # Releases.
+
+    @operation
+    def downgrade(self, node: int) -> None:
+        """A node is put back to the last release, if that can open its store."""
+        name = self.at(node)
+        if name not in self.cluster.nodes or name in self.scene.recruits:
+            return
+        membership = self.cluster.nodes[name].replica.membership
+        if membership.record.protocol == PROTOCOL_MIN:
+            self.weather.end(node)
+            self.cluster.speaks[name] = PROTOCOL_MIN
+            self.weather.start(node)
+            self.events["put back"] += 1
+
+    @operation
+    def overhaul(self, node: int, key: int) -> None:
+        """All nodes are updated but one, which is cut off meanwhile and returns."""
+        self.weather.partition(1 << self.names.index(self.at(node)))
+        self.cluster.advance(STRANDED_S)
+        for offset in range(1, len(self.names)):
+            self.weather.update(node + offset)
+        self.clients.put(0, node, key)
+        self.clients.put(1, node + 1, key)
+        self.cluster.advance(REPORTED_S)
+        self.weather.heal()
+        self.cluster.advance(REPORTED_S)
+
+    # Deletes that are compacted at the wrong moment.
+
+    @operation
+    def whisper(self, node: int, key: int) -> None:
+        """
+        A member writes concurrently with a delete, and only its vectors get out (H17).
+
+        The member receives everything, also the delete, but no other node receives
+        anything from it.  Then a single answer of it arrives, and no more for some
+        time.
+        """
+        name, at = self.at(node), self._least_replica(but=self.at(node))
+        if at is None or name not in self.cluster.nodes:
+            return
+        self.clients.put(0, at, key)
+        self.cluster.advance(HEARD_S)
+        others = [other for other in self.names if other != name]
+        for other in others:
+            self.weather.block(name, other, "one way")
+        self.clients.forget(1)
+        self.clients.put(1, node, key)
+        self.clients.until_answered(self.clients.sessions[1])
+        self._delete(at, key)
+        link = (name, self.at(at))
+        self.cluster.network.faults.cuts.discard(link)
+        self._until_said(link, "HelloAnswer")
+        self.weather.block(*link, "one way")
+        self.cluster.advance(self._forgets_s)
+        self.weather.heal()
+
+    @operation
+    def hearsay(self, node: int, key: int) -> None:
+        """
+        A replica about to seal a delete hears of a write that it cannot get (H18).
+
+        A client has made that write at a member that is cut off since then.
+        """
+        name, at = self.at(node), self._least_replica(but=self.at(node))
+        if at is None or name not in self.cluster.nodes:
+            return
+        self.clients.put(0, at, key)
+        self.cluster.advance(HEARD_S)
+        self._delete(at, key)
+        sealer = self.cluster.nodes.get(self.at(at))
+        if sealer is None:
+            return
+        known = sealer.replica.applied.vv
+        self.cluster.advance(
+            REPORTED_S, until=lambda: leq(known, sealer.compactor.stable)
+        )
+        self.weather.partition(1 << self.names.index(name))
+        self.clients.forget(1)
+        self.clients.put(1, node, key)
+        self.clients.until_answered(self.clients.sessions[1])
+        self.clients.put(1, at, key + 1)
+        self.cluster.advance(self._forgets_s)
+        self.weather.heal()
+
+    @operation
+    def backlog(self, node: int, key: int) -> None:
+        """
+        A proxy hears of a delete while it still stores an older write (H20).
+
+        The others must not compact the delete before they have that write.
+        """
+        index, at = self._proxy(node), self._least_replica()
+        if index is None or at is None:
+            return
+        proxy = self.cluster.nodes[self.names[index]]
+        self.clients.put(0, at, key)
+        self.cluster.advance(HEARD_S)
+        self.weather.partition(1 << index)
+        self.weather.slow(index, SLOW_DISK_MS)
+        self.clients.forget(1)
+        self.clients.put(1, index, key)
+        self.cluster.advance(AMBUSH_S, until=lambda: not proxy.replica.idle)
+        self.weather.heal()
+        self._delete(at, key, heard_s=0.0)
+        self.cluster.advance(self._forgets_s)
+        self.weather.slow(index, 0)
+
+    @operation
+    def blind(self, node: int, key: int) -> None:
+        """
+        A client finds no value at a proxy that is cut off, and writes one (R13).
+
+        Another client, which knows the value, has just written another key there.
+        """
+        index, at = self._proxy(node), self._least_replica()
+        if index is None or at is None:
+            return
+        self.clients.put(0, at, key)
+        self.cluster.advance(REPORTED_S / 2)
+        self.weather.partition(1 << index)
+        self.clients.put(0, index, key + 1)
+        self.clients.until_answered(self.clients.sessions[0])
+        self.clients.forget(1)
+        for ask in (self.clients.get, self.clients.put):
+            ask(1, index, key)
+            self.clients.until_answered(self.clients.sessions[1])
+        self.weather.heal()
+
+    @operation
+    def handover(self, node: int, key: int) -> None:
+        """
+        A proxy drops its own writes when all replicas but one have them (R12).
+
+        That replica is away meanwhile, and returns after the proxy has dropped them.
+        """
+        proxies = [n for n in self.names if self._is_running_proxy(n)]
+        at = self._least_replica()
+        if not proxies or at is None or len(self.names) < 3:
+            return
+        # Not the first proxy: it would replace the replica that is away.
+        index = self.names.index(proxies[-1 - node % len(proxies)])
+        self.clients.put(0, at, key)
+        self.cluster.advance(HEARD_S)
+        self.weather.partition(1 << index)
+        self.clients.forget(1)
+        self.clients.put(1, index, key)
+        self.clients.until_answered(self.clients.sessions[1])
+        self.clients.put(2, at, key)
+        self.cluster.advance(REPORTED_S / 2)
+        self.weather.heal()
+        self.weather.partition(1 << at)
+        self.cluster.advance(2 * RELIEVED_S + self.cluster.settings.demotion_s)
+        self.weather.heal()
+        self.cluster.advance(HEARD_S)
+
+    @operation
+    def relic(self, node: int, key: int) -> None:
+        """
+        A delete is sealed without a write that it had beaten, which is then shown (R9).
+
+        The member that has made the write was removed long before.  A reader of the
+        feed had received both from it, and is away until the seal is dropped (R26).
+        """
+        at = self._delete_without(node, key)
+        sealer = None if at is None else self.cluster.nodes.get(self.at(at))
+        if at is None or sealer is None:
+            return
+        self._leave(node)
+        seals = sealer.compactor.seals
+        self.weather.view(at, node)
+        self.cluster.advance(
+            self.cluster.settings.leaving_s + EXILE_S,
+            until=lambda: sealer.compactor.seals > seals,
+        )
+        self.weather.heal()
+        self.weather.join(at, node)
+        self.cluster.advance(EXILE_S)
+
+    @operation
+    def farewell(self, node: int, key: int) -> None:
+        """
+        A member is removed while its last write is on its way (R12).
+
+        The others had deleted the key later, and must go on to show that.
+        """
+        at = self._delete_without(node, key)
+        if at is None:
+            return
+        heir = self.cluster.nodes.get(self.at(at))
+        if heir is None:
+            return
+        heard_at = heir.members.peer(self.at(node)).heard_at
+        self.weather.view(at, node)
+        self.cluster.advance(self._forgets_s)
+        self.weather.heal()
+        self.cluster.advance(REPORTED_S)
+        late = self.cluster.clock.seconds() > heard_at + self.cluster.settings.leaving_s
+        if late or heir not in self.cluster.nodes.values():
+            return
+        known, name = heir.replica.durable.vv, self.clients.key(key)
+        excuse = self.witness.late.excuse_of_key(name, known)
+        if not self.witness.verdicts.judges("stability", excuse):
+            return
+        right = self.witness.oracle.winner(name, known, seals=False)
+        with checking("stability"):
+            assert right is self.witness.oracle.winner(name, known) or (
+                right and self.witness.oracle.may_hide(right)
+            ), f"a seal has replaced {right} before the last write of a removed member"
+
+    def _delete_without(self, node: int, key: int) -> int | None:
+        """
+        Delete a key at a replica that does not get the write of another member.
+
+        :returns: the replica; None if there is none.
+        """
+        name, at = self.at(node), self._least_replica(but=self.at(node))
+        if at is None or name not in self.cluster.nodes:
+            return None
+        self.clients.put(0, at, key)
+        self.cluster.advance(HEARD_S)
+        for other in self.names:
+            if other != name:
+                self.weather.block(name, other, "one way")
+        self.clients.forget(1)
+        self.clients.put(1, node, key)
+        self.clients.until_answered(self.clients.sessions[1])
+        self._delete(at, key)
+        return at
+
+    @operation
+    def relapse(self, node: int, key: int) -> None:
+        """
+        A node is restored from a backup with a key whose delete is compacted (R10).
+
+        A reader of the feed has that key, too, and was away meanwhile (R26).
+        """
+        self.clients.put(0, node, key)
+        self.cluster.advance(HEARD_S)
+        self.weather.backup(node)
+        self._leave(node)
+        self._delete(node, key)
+        self.cluster.advance(EXILE_S)
+        self.weather.restore(node)
+        self.cluster.advance(HEARD_S)
+
+    def _leave(self, at: int) -> None:
+        """Let a reader of the feed receive what a node has, and go away."""
+        for _ in range(PAGES):
+            self.clients.watch(WHOLE, at, False)
+            self.clients.readers.read()
+
+    @property
+    def _forgets_s(self) -> float:
+        """Time until a stable delete is sealed."""
+        return 2 * self.cluster.settings.compact_interval_s
+
+    def _proxy(self, node: int) -> int | None:
+        """Choose a proxy that runs."""
+        proxies = [n for n in self.names if self._is_running_proxy(n)]
+        return self.names.index(proxies[node % len(proxies)]) if proxies else None
+
+    def _is_running_proxy(self, name: Name) -> bool:
+        return name in self.cluster.nodes and self.scene.is_proxy(name)
+
+    def _least_replica(self, *, but: Name | None = None) -> int | None:
+        """Return the replica that writes seals, or would without ``but``."""
+        nodes = self.cluster.nodes.values()
+        replicas = [n.me for n in nodes if n.members.is_replica and n.me != but]
+        if not replicas:
+            return None
+        return self.names.index(min(replicas, key=name_order))
+
+    def _delete(self, at: int, key: int, *, heard_s: float = HEARD_S) -> None:
+        """Let a client read a key at a node and delete it."""
+        self.clients.get(2, at, key)
+        self.clients.advance(READ_MS)
+        self.clients.delete(2, at, key)
+        self.cluster.advance(heard_s)
+
+    def _until_said(self, link: tuple[Name, Name], *kinds: str) -> None:
+        """Wait for a message of one of these kinds over a link, but not forever."""
+        last_sent = self.cluster.network.last_sent
+        last_sent.pop(link, None)
+        self.cluster.advance(AMBUSH_S, until=lambda: last_sent.get(link) in kinds)

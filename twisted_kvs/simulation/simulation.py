@@ -1,0 +1,503 @@
+"""
+A storm: a cluster of real nodes with clients and every fault, and its checks.
+
+A run has two phases.  During the *storm* only safety is checked, and that every live
+node answers.  Then comes the *calm*: all faults end, the cluster must converge within
+ten seconds, and after that no answer may be flagged stale.
+
+A history is a list of small tuples, so that it shrinks well.  The numbers in it are
+taken modulo what exists.
+
+What is checked is in ``checkers``, what clients do in ``clients``, faults are in
+``weather`` and ``stories``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from twisted_kvs.core.causality import Name, VersionVector
+from twisted_kvs.core.errors import Overloaded, Removed
+from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.node import Node
+from twisted_kvs.web.answers import Answers
+
+from .checks.sessions import stamp_of
+from .excuses.events import Cause, Event
+from .excuses.promises import CONVERGE_S
+from .fault_kinds import FAULTS, Fault, Op
+from .faults.group_splits import Splitting
+from .faults.injector import Weather
+from .faults.joins import Joins
+from .faults.moves import Moves
+from .faults.primary_changes import Handovers
+from .faults.quiet_periods import Lulls
+from .model.oracle import Write
+from .scenarios.crdt_compaction import Forgetting
+from .scenarios.replication import Stories
+from .scenarios.returned_writes import Returns
+from .scenarios.ttl_renewal import Renewing
+from .testbed import OPERATIONS, Scene, spell
+from .violation import checking
+from .workloads.clients import PATIENCE_S, Clients
+from .workloads.crdt_clients import Counting
+from .workloads.overload import Overload
+from .workloads.pubsub import Messaging
+from .workloads.reconnecting import Reconnecting
+from .workloads.redis_races import Racing
+from .world.cluster import Died
+from .world.inspection import at_ease, still_kept
+
+PROVOKE_MS = 100
+"""Interval for checking whether a provoked fault has happened."""
+START_S = 0.4
+"""A healthy cluster serves after this."""
+PAST_US = 1_000_000
+"""An answer is at most so old."""
+TIDY_LOOKS = 8
+LOOK_S = 0.25
+"""Interval for checking whether the cluster has converged."""
+REST_BEATS = 12
+"""Passes of compaction for reports, a seal, dropping it, and retiring actors."""
+
+
+class FaultMissing(AssertionError):
+    """A planned fault did not happen, so the run proves less than it claims."""
+
+
+class Storm:
+    """One cluster, its clients and its faults."""
+
+    def __init__(
+        self,
+        settings: Settings | None = None,
+        *,
+        seed: int = 0,
+        nodes: int = 4,
+        k: int = 3,
+        keys: int = 2,
+        clients: int = 5,
+        older: bool = False,
+    ) -> None:
+        """
+        Start a healthy cluster of ``nodes`` nodes, the first ``k`` as replicas.
+
+        :param older: whether they run the program of the last release.
+        """
+        self.scene = scene = Scene(settings, seed=seed, nodes=nodes, k=k)
+        self.cluster, self.names = scene.cluster, scene.names
+        self.events, self.witness = scene.events, scene.witness
+        self.oracle = self.witness.oracle
+        self.clients = Clients(scene, keys=keys, clients=clients)
+        self.racing = Racing(scene, self.clients)
+        self.reconnecting = Reconnecting(scene, self.clients, self.racing)
+        self.messaging = Messaging(scene, self.racing)
+        self.overload = Overload(scene, self.clients, self.racing)
+        self.weather = Weather(scene, self.clients)
+        self.stories = Stories(scene, self.clients, self.weather)
+        self.returns = Returns(scene, self.clients, self.weather)
+        self.joins = Joins(scene, self.clients, self.weather)
+        self.renewing = Renewing(scene, self.weather, self.racing)
+        self.counting = Counting(scene, self.clients, self.racing)
+        self.forgetting = Forgetting(scene, self.weather, self.counting)
+        self.splitting = Splitting(scene, self.clients, self.weather)
+        self.moves = Moves(scene, self.clients, self.weather)
+        self.lulls = Lulls(scene, self.weather)
+        self.handovers = Handovers(
+            scene,
+            self.clients,
+            self.weather,
+            racing=self.racing,
+            moves=self.moves,
+            lulls=self.lulls,
+        )
+        self.operations = 0
+        self.converged_s = 0.0
+        """Time until the cluster had converged after the end of all faults."""
+        if older:
+            self.cluster.speaks = dict.fromkeys(self.names, PROTOCOL_MIN)
+        self.cluster.after_step = self._look
+        self.cluster.start(self.names)
+        self.cluster.advance(START_S)
+
+    def run(
+        self,
+        history: Iterable[Op],
+        planned: Iterable[str] = (),
+        *,
+        brief: bool = False,
+        afterwards: Sequence[Op] = (),
+    ) -> Storm:
+        """
+        Run a history, then end all faults and check that the cluster converges.
+
+        :param planned: names of faults that must happen at least once.
+        :param brief: leave out the clients of plain values after the calm.
+        :param afterwards: what clients do at the end, when no fault excuses anything.
+        :raises Violation: if a promise was broken.
+        :raises FaultMissing: if a planned fault did not happen.
+        """
+        for op in history:
+            self.step(op)
+        for name in planned:
+            self._provoke(FAULTS[name])
+        self.calm()
+        # Before new writes hide what readers have missed.
+        self.clients.readers.read_all()
+        if not brief:
+            self._go_on()
+        self._rest()
+        self.clients.readers.read_all()
+        if afterwards:
+            self._serve_again(afterwards)
+        self.messaging.check()
+        self._find_rot()
+        for name in planned:
+            if not self._happened(FAULTS[name]):
+                raise FaultMissing(f"a planned fault did not happen: {name}")
+        return self
+
+    def step(self, op: Op) -> None:
+        name, *arguments = op
+        self.operations += 1
+        method = OPERATIONS[str(name)]
+        redis = (self.reconnecting, self.racing, self.counting, self.messaging)
+        clients = (self.clients, *redis)
+        stories = (self.stories, self.returns, self.renewing, self.forgetting)
+        parts = (
+            *clients,
+            self.weather,
+            self.overload,
+            self.joins,
+            self.splitting,
+            self.moves,
+            self.lulls,
+            self.handovers,
+            *stories,
+        )
+        part = next(one for one in parts if method in vars(type(one)).values())
+        if self.clients.observe is not None:
+            self.clients.observe(f"* {spell(op)}")
+        with self.splitting.beside(str(name)):
+            method(part, *arguments)
+        self.clients.readers.read()
+
+    def _provoke(self, fault: Fault) -> None:
+        """Cause a planned fault that has not happened by itself."""
+        if self._happened(fault):
+            return
+        for op in fault.provoke:
+            name, *arguments = op
+            if name != "advance":
+                self.step(op)
+                continue
+            for _ in range(int(str(arguments[0])) // PROVOKE_MS):
+                self.step(("advance", PROVOKE_MS))
+                if self._happened(fault):
+                    return
+        if not (fault.at_end or self._happened(fault)):
+            raise FaultMissing(f"a planned fault did not happen: {fault.name}")
+
+    def _happened(self, fault: Fault) -> bool:
+        self._count_traffic()
+        return self.events[fault.event] > 0
+
+    def _count_traffic(self) -> None:
+        traffic = self.cluster.network.traffic
+        for kind in ("lost", "duplicated", "garbage", "cut", "delayed", "reordered"):
+            self.events[kind] = getattr(traffic, kind)
+        for cause, count in traffic.causes.items():
+            self.events[f"lost by: {cause}"] = count
+        disks = [disk for name in self.names for disk in self.scene.disks(name)]
+        for kind in ("refused", "slow"):
+            seen = sum(getattr(disk, kind) for disk in disks)
+            event = f"commits {kind}"
+            self.events[event] = max(self.events[event], seen)
+
+    def _look(self) -> None:
+        """Check what must hold after every step, and how long clients have waited."""
+        self.witness.look()
+        self.racing.look()
+        self.counting.look()
+        now = self.cluster.clock.seconds()
+        for session in self.clients.sessions:
+            asking = session.asking
+            if asking is None:
+                continue
+            process = self.cluster.process(asking.node)
+            if process is not None and process.paused_at is None:
+                self.witness.check_waiting(asking)
+            elif now - asking.since > PATIENCE_S:
+                self.clients.try_again(asking)
+        self.splitting.look()
+
+    # The calm.
+
+    def calm(self) -> None:
+        """End all faults, and check that the cluster converges within ten seconds."""
+        self.racing.finish()
+        self.counting.finish()
+        self.splitting.finish()
+        self.weather.heal()
+        self._count_traffic()
+        self.weather.quiet()
+        self.weather.revive()
+        began = self.cluster.clock.seconds()
+        if self.weather.regroup():
+            # The last member was added just now.
+            began = self.cluster.clock.seconds()
+        # Requests that were lost before fail only now, and their peer is then skipped.
+        self.cluster.advance(self.cluster.settings.read_try_s)
+        left = CONVERGE_S
+        while left > LOOK_S / 2 and not self._together():
+            self.cluster.advance(LOOK_S)
+            left = CONVERGE_S - (self.cluster.clock.seconds() - began)
+        self.converged_s = self.cluster.clock.seconds() - began
+        if not self._sure():
+            self.cluster.advance(max(left, LOOK_S))
+        self._let_commits_end()
+        with checking("convergence"):
+            self.demand_converged()
+        self.clients.converged_at = self.cluster.clock.seconds()
+
+    def _let_commits_end(self) -> None:
+        """Wait for commits and pushes that compaction may just have begun."""
+        for _ in range(100):
+            nodes, known = list(self.cluster.nodes.values()), self.scene.known()
+            if all(node.replica.idle for node in nodes) and all(
+                self._has_all(node, known) for node in nodes if node.members.is_replica
+            ):
+                break
+            self.cluster.advance(0.01)
+
+    def _together(self) -> bool:
+        """Return whether the cluster seems to have converged."""
+        nodes = list(self.cluster.nodes.values())
+        view, known = nodes[0].members.view, self.scene.known()
+        if view.members != set(self.names):
+            return False
+        replicas = nodes[0].members.replicas()
+        return all(
+            node.members.view == view
+            and node.members.replicas() == replicas
+            and node.members.k == nodes[0].members.k
+            and at_ease(node)
+            and node.protocol.agreed == PROTOCOL_VERSION
+            and (node.me not in replicas or self._has_all(node, known))
+            for node in nodes
+        )
+
+    def _has_all(self, node: Node, known: VersionVector) -> bool:
+        serves = node.standing.level is Standing.SERVING
+        durable, others = node.replica.durable, self.cluster.nodes.values()
+        # Only proxies may know of a cut (R28), if the process that made it has ended.
+        cut = {actor for other in others for actor in other.replica.durable.cuts}
+        return serves and durable.vv == known and cut <= durable.cuts.keys()
+
+    def _sure(self) -> bool:
+        """Return whether every node answers without the stale mark."""
+        for node in list(self.cluster.nodes.values()):
+            try:
+                answer = self.cluster.wait(
+                    Answers(node).get(self.clients.keys[0], EMPTY_PAYLOAD)
+                )
+            except (Died, Overloaded, Removed):
+                return False
+            if "KVS-Stale" in dict(answer.headers):
+                return False
+        return True
+
+    def demand_converged(self) -> None:
+        """
+        Check that all replicas know the same, and show the right winners.
+
+        :raises AssertionError: if they do not, or an acknowledged write is lost.
+        """
+        nodes = self.cluster.nodes
+        self.witness.given_up.settle(nodes.values())
+        view = nodes[self.names[0]].members.view
+        for node in nodes.values():
+            assert node.members.view == view, f"{node.me} has a different view"
+        order = view.order
+        assert sorted(order) == sorted(self.names), f"members {order}"
+        replicas = [nodes[n] for n in order if nodes[n].members.is_replica]
+        counts = {node.replica.membership.replica_count for node in nodes.values()}
+        assert len(counts) == 1, f"K: {counts}"
+        wanted = min(counts.pop().k, len(self.names))
+        roles = tuple(n.me for n in replicas)
+        assert roles == order[:wanted], f"replicas {roles} of {order}"
+        known = self.scene.known()
+        late, verdicts = self.witness.late, self.witness.verdicts
+        verdicts.judges("convergence")
+        with checking("renewals"):
+            self.witness.renewals.demand_no_return(
+                replicas,
+                lambda key: verdicts.judges(
+                    "renewals: no return", late.excuse_of_key(key, known)
+                ),
+            )
+        for key in filter(self.oracle.by_key.get, self.clients.keys):
+            self._check_seals(key, known)
+        shown: dict[str, Write | None] = {}
+        for node in replicas:
+            assert node.replica.durable.vv == known, f"{node.me} lacks writes"
+            assert node.replica.idle
+            for key in self.clients.keys:
+                version = node.replica.read(key, EMPTY_PAYLOAD).version
+                right = self.oracle.winner(key, known)
+                assert (version and version.dot) == (right and right.dot), (
+                    f"{node.me} shows {version}, wanted {right}"
+                )
+                shown[key] = right
+        hashes = {self.cluster.disks[n.me].result for n in replicas}
+        assert len(hashes) == 1, "equal VVs, but different checksums"
+        with checking("durability"):
+            for dot in self.witness.reads.acknowledged:
+                lost = Event.LOST_WRITE if dot in self.witness.lost else None
+                if not verdicts.judges("durability", lost):
+                    continue
+                assert known.get(dot[0], 0) >= dot[1], (
+                    f"{dot} was acknowledged but is lost"
+                )
+                kept = dot not in self.oracle.gone or self.witness.on_disk(dot)
+                kept = kept or dot in self.witness.beyond_return
+                assert kept, f"{dot} was given up but not lost"
+        for name, node in nodes.items():
+            used = node.protocol.agreed
+            assert used == PROTOCOL_VERSION, f"{name} uses protocol version {used}"
+        self._ask_all(shown)
+        # A former replica may just have begun another pull.
+        for _ in range(TIDY_LOOKS):
+            if all(at_ease(n) for n in nodes.values()):
+                break
+            self.cluster.advance(LOOK_S)
+        self._demand_tidy()
+
+    def _check_seals(self, key: str, known: VersionVector) -> None:
+        """Check that compaction has not changed what a key shows (R9)."""
+        excuse = self.witness.late.excuse_of_key(key, known)
+        if self.witness.verdicts.judges("convergence: final deletes", excuse):
+            right = self.oracle.winner(key, known)
+            asif = self.oracle.winner(key, known, seals=False)
+            expired = right is None and asif and self.oracle.may_hide(asif)
+            assert right is asif or expired, (
+                f"a seal changed {key}: {right}, not {asif}"
+            )
+
+    def _demand_tidy(self) -> None:
+        """Check that no request, unfinished delta or queued byte is left over."""
+        for name, node in self.cluster.nodes.items():
+            assert not node.replica_set.hash_mismatches, (
+                "equal VV, different data (R17)"
+            )
+            assert node.in_flight.count == 0
+            assert node.receiver.receiving is None
+            assert node.committer.waiting_bytes == 0
+            assert not node.committer.full
+            disk = self.cluster.disks[name]
+            assert disk.result.unfolded == 0
+            assert not disk._tally.filling, "a stage that will never be finished"
+
+    def _ask_all(self, shown: dict[str, Write | None]) -> None:
+        """
+        Check that every node, proxies too, gives the same answer without stale mark.
+        """
+        for name in self.names:
+            for key, right in shown.items():
+                node = self.cluster.nodes[name]
+                answer = self.cluster.wait(Answers(node).get(key, EMPTY_PAYLOAD))
+                with checking("staleness"):
+                    stale = "KVS-Stale" in dict(answer.headers)
+                    assert not stale, f"{name} flags its answer as stale"
+                if right is None or (right.expires and answer.status == 404):
+                    assert answer.status == 404
+                    assert right is None or self.oracle.may_hide(right)
+                    continue
+                assert right.value is not None
+                clocks = [self.cluster.wall_us(n) - PAST_US for n in self.names]
+                assert not 0 < right.expires < min(clocks), f"{right} has expired"
+                fields = msgspec.json.decode(answer.body)
+                origin = Name(right.actor.partition("#")[0])
+                told = (fields["value"], fields["node_id"], fields["timestamp"])
+                assert told == (
+                    msgspec.json.decode(right.value),
+                    node.members.view.numbers.get(origin, 0),
+                    stamp_of(right.ts),
+                ), f"{name} answers {told}, wanted {right}"
+
+    def _go_on(self) -> None:
+        """Let the clients of the storm go on: no answer may be flagged now."""
+        self.cluster.advance(0.01)
+        for client in range(len(self.clients.sessions)):
+            for offset in range(2):
+                self.clients.get(client, client + offset, client + offset)
+                self.cluster.advance(0.05)
+        for client in range(2):
+            self.clients.roam(client, self.clients.serial, client)
+            self.reconnecting.hop(client, client)
+        self.cluster.advance(0.3)
+
+    def _rest(self) -> None:
+        """
+        Check that a cluster at rest compacts its deletes, and shows the same as before.
+        """
+        merged = self.counting.conclude()
+        if not (merged or self.events["deleted"] or self.events["sealed"]):
+            return
+        interval_s = self.cluster.settings.compact_interval_s
+        keys = [*self.clients.keys, *merged]
+        # Only two sides that have compacted apart may leave versions behind.
+        apart = self.scene.timeline.find(
+            (Cause.REMOVED, Cause.OLD_DISK, Cause.TWIN, Cause.RAN_ALONE), since=0.0
+        )
+        forgot_apart = self.witness.invariants.forgot_apart
+        for _ in range(REST_BEATS):
+            self.cluster.advance(2 * interval_s + 0.6)
+            left = still_kept(
+                self.cluster, keys, lambda c: bool(apart) and forgot_apart(c)
+            )
+            if left is None:
+                break
+        # A replica may just have given up writes (R28), which only gossip spreads.
+        agreed_at = self.witness.given_up.last_at + CONVERGE_S
+        self.cluster.advance(
+            agreed_at - self.cluster.clock.seconds(), until=self._together
+        )
+        self._let_commits_end()
+        with checking("convergence"):
+            self.demand_converged()
+            # Not as of now: a value that has just expired gets a new seal.
+            assert left is None, f"not compacted: {left}"
+        self.events["rested"] += 1
+
+    def _serve_again(self, operations: Iterable[Op]) -> None:
+        """Check that the faults have left no harm: every promise holds again."""
+        self.lulls.settle()
+        for op in operations:
+            self.step(op)
+            self.clients.finish()
+        self.racing.finish()
+        self.counting.finish()
+
+    def _find_rot(self) -> None:
+        """
+        Check that gossip notices damaged data that the disk has not noticed (R17).
+        """
+        replicas = [n for n in self.cluster.nodes.values() if n.members.is_replica]
+        if not self.weather.rots or len(replicas) < 2:
+            return
+        rotten = [n for n in replicas if n.me in self.weather.rotten] or replicas
+        tally = self.cluster.disks[rotten[0].me]._tally
+        tally.live_hash ^= 1
+        self.events["disk damaged"] += 1
+        self.clients.everywhere(0)
+        self.cluster.advance(4)
+        told = sum(n.replica_set.hash_mismatches for n in replicas)
+        with checking("convergence"):
+            assert told, f"no replica noticed the damage at {rotten[0].me} (R17)"
+        tally.live_hash ^= 1

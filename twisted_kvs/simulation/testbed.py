@@ -1,0 +1,99 @@
+"""
+What the parts of a storm share: the cluster, and what has happened to it.
+
+An operation is a method with small numbers as arguments.  They are taken modulo what
+exists, so that any history can be run and shrunk.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.causality import Name, VersionVector
+from twisted_kvs.core.names import parse_name
+from twisted_kvs.core.settings import Settings
+
+from .checks.monitor import Witness
+from .fault_kinds import Op
+from .model.oracle import joined
+from .violation import Violation
+from .world.cluster import Died, Process, SimulatedCluster
+from .world.disk import SimulatedDisk
+
+DISK_S = (0.0002, 0.003)
+"""Shortest and longest time of a commit in a healthy cluster."""
+OPERATIONS: dict[str, Callable[..., Any]] = {}
+"""The methods that histories call, by name."""
+
+_Method = TypeVar("_Method", bound=Callable[..., Any])
+
+
+def operation(method: _Method) -> _Method:
+    """Let histories call a method by its name, with drawn arguments."""
+    assert method.__name__ not in OPERATIONS, f"two operations {method.__name__}"
+    OPERATIONS[method.__name__] = method
+    return method
+
+
+def spell(op: Op) -> str:
+    """Return an operation as text, with the names of its arguments."""
+    name, *arguments = op
+    code = OPERATIONS[str(name)].__code__
+    names = code.co_varnames[1 : code.co_argcount]
+    pairs = zip(names, arguments, strict=False)
+    return " ".join([str(name), *(f"{n}={a}" for n, a in pairs)])
+
+
+class Scene:
+    """A cluster, and what its clients, its faults and its checks need to know."""
+
+    def __init__(
+        self, settings: Settings | None, *, seed: int, nodes: int, k: int
+    ) -> None:
+        """Prepare a healthy cluster of ``nodes`` nodes, the first ``k`` as replicas."""
+        self.seed = seed
+        self.cluster = SimulatedCluster(seed, k=k, settings=settings, disk_s=DISK_S)
+        self.events: Counter[str] = Counter()
+        """Counts faults that have really had an effect."""
+        self.witness = Witness(self.cluster, self.events)
+        self.timeline, self.verdicts = self.witness.timeline, self.witness.verdicts
+        self.names = [parse_name(f"10.0.0.{i + 9}:8080") for i in range(nodes)]
+        self.recruits: list[Name] = []
+        """Nodes that were added later."""
+        self.pauses: dict[int, int] = {}
+        """How often each process was suspended, by boot id."""
+
+    def at(self, index: int) -> Name:
+        return self.names[index % len(self.names)]
+
+    def main(self, name: Name) -> Process | None:
+        """Return the process of a node that is not a twin; None if it does not run."""
+        node = self.cluster.nodes.get(name)
+        return None if node is None else self.cluster.process(node)
+
+    def is_proxy(self, name: Name) -> bool:
+        """Return whether a running node is a member, but no replica."""
+        members = self.cluster.nodes[name].members
+        return not members.is_replica and not members.removed
+
+    def known(self) -> VersionVector:
+        """Return the join of the durable VVs of all running nodes."""
+        nodes = self.cluster.nodes.values()
+        return joined(*(node.replica.durable.vv for node in nodes))
+
+    def disks(self, name: Name) -> list[SimulatedDisk]:
+        """Return the disks under a name: a twin has its own."""
+        disks = [self.cluster.disks[name]] if name in self.cluster.disks else []
+        twin = self.cluster.twins.get(name)
+        return disks if twin is None else [*disks, twin.disk]
+
+    def failed(self, failure: Failure) -> None:
+        """Keep an error from a callback, so that it ends the run."""
+        error = failure.value
+        if not isinstance(error, Violation):
+            error = Died(failure.getTraceback())
+        self.cluster.deaths.append(error)

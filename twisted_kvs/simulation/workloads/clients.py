@@ -1,0 +1,488 @@
+"""
+Clients of a simulated cluster: they change nodes, keep their payload, and try again.
+
+The witness checks every answer.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Container
+from random import Random
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.causality import Name, leq
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.gc.retired_actors import has_marker
+from twisted_kvs.core.messages.requests import (
+    NO_OPTIONS,
+    Hidden,
+    Operation,
+    RequestOptions,
+    Selection,
+    Write,
+)
+from twisted_kvs.core.replica.cuts import below
+from twisted_kvs.node import Node
+from twisted_kvs.simulation.checks.refusals import Requires
+from twisted_kvs.simulation.checks.sessions import Asking, Session
+from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.excuses.promises import CONVERGE_S, STALE
+from twisted_kvs.simulation.model.oracle import covered, joined
+from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.world.cluster import STEP_S, Process
+from twisted_kvs.simulation.world.inspection import tell
+from twisted_kvs.simulation.world.placement import SPARE_KEYS
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.api import Answer
+
+from .feed_readers import Readers
+
+ROAM_STEPS_MAX = 1000
+PATIENCE_S = 1.5
+"""Time after which a client without an answer tries the next node."""
+
+
+class Clients:
+    """The clients of a cluster."""
+
+    def __init__(self, scene: Scene, *, keys: int, clients: int) -> None:
+        """Create ``keys`` keys, and ``clients`` clients that have read nothing yet."""
+        self.scene = scene
+        self.cluster, self.names, self.at = scene.cluster, scene.names, scene.at
+        self.events, self.witness = scene.events, scene.witness
+        self.keys = [f"k{i}" for i in range(keys)]
+        self.sessions = [Session() for _ in range(clients)]
+        self.observe: Callable[[str], None] | None = None
+        """Called with a line of text for everything that happens."""
+        self.converged_at = -math.inf
+        """When the cluster was last seen to have converged, after all faults."""
+        self.readers = Readers(
+            self.cluster, self.witness.oracle, self.events, scene.verdicts, self._tell
+        )
+        self.serial = 0
+        self._ids = 0
+
+    def may_be_stale(self, since: float) -> Cause | None:
+        """Return what allows a stale answer to a request that was sent then."""
+        since = max(since - CONVERGE_S, math.nextafter(self.converged_at, math.inf))
+        return self.scene.timeline.find(STALE, since=since)
+
+    def _tell(self, line: str) -> None:
+        if self.observe is not None:
+            self.observe(line)
+
+    @operation
+    def advance(self, milliseconds: int) -> None:
+        self.cluster.advance(milliseconds / 1000)
+
+    @operation
+    def put(self, client: int, node: int, key: int) -> None:
+        self.serial += 1
+        write = Write(self.key(key), f'"{self.serial}"'.encode())
+        self._ask(client, self.at(node), Operation.PUT, write)
+
+    @operation
+    def lend(self, client: int, node: int, key: int, seconds: int) -> None:
+        """A client writes a value that expires soon."""
+        self.serial += 1
+        write = Write(self.key(key), f'"{self.serial}"'.encode(), ttl_s=seconds)
+        self._ask(client, self.at(node), Operation.PUT, write)
+
+    @operation
+    def get(self, client: int, node: int, key: int) -> None:
+        self._ask(client, self.at(node), Operation.GET, Write(self.key(key)))
+
+    @operation
+    def list(self, client: int, node: int, key: int) -> None:
+        """A client lists all keys, or those after one."""
+        selection = Selection(after=self.key(key) if key else "")
+        self._ask(
+            client,
+            self.at(node),
+            Operation.KEYS,
+            options=RequestOptions(selection=selection),
+        )
+
+    @operation
+    def recent(self, client: int, node: int, key: int) -> None:
+        """A client reads, and limits how stale the answer may be."""
+        options = RequestOptions(max_staleness_s=key)
+        write = Write(self.key(key))
+        self._ask(client, self.at(node), Operation.GET, write, options=options)
+
+    @operation
+    def delete(self, client: int, node: int, key: int) -> None:
+        self._ask(client, self.at(node), Operation.DELETE, Write(self.key(key)))
+
+    @operation
+    def repeat(self, client: int, node: int) -> None:
+        """A client repeats a write that was answered (R22)."""
+        at = self._serving(self.at(node))
+        able = [s for s in self.sessions if s.repeatable and s.asking is None]
+        if able and at is not None:
+            session = able[client % len(able)]
+            assert session.repeatable is not None
+            self._send(session, at, *session.repeatable)
+
+    @operation
+    def erase(self, client: int, key: int) -> None:
+        """A client reads and deletes a key; the nodes get time to compact it."""
+        self.get(client, client, key)
+        self.advance(60)
+        self.delete(client, client, key)
+        self.advance(4000)
+
+    @operation
+    def batch(self, client: int, node: int, key: int) -> None:
+        """A client writes all keys together, and deletes one of them."""
+        names = [*self.keys, SPARE_KEYS[0]]
+        writes = []
+        for at, name in enumerate(names):
+            self.serial += 1
+            deletes = at == key % len(names) and self.serial % 3 == 0
+            value = None if deletes else f'"{self.serial}"'.encode()
+            writes.append(Write(name, value))
+        self._ask(client, self.at(node), Operation.BATCH, *writes)
+
+    @operation
+    def reload(self, client: int, node: int, key: int) -> None:
+        """A client imports all keys, and one of them with siblings (R21)."""
+        name, writes = self.key(key), []
+        for one in self.keys:
+            self.serial += 1
+            deletes = one == name and self.serial % 3 == 0
+            writes.append(Write(one, None if deletes else f'"{self.serial}"'.encode()))
+        self.serial += 1
+        hidden = Hidden(f'"{self.serial}"'.encode()), Hidden()
+        options = RequestOptions(hidden={name: hidden})
+        self._ask(client, self.at(node), Operation.BATCH, *writes, options=options)
+
+    @operation
+    def stray(self, client: int, node: int, draw: int) -> None:
+        """A client reads, writes or deletes a key that may leave with a split."""
+        rng = Random(draw)
+        self.serial += 1
+        key = rng.choice(("k1", "k2", *SPARE_KEYS[:2]))
+        kind = rng.choice(
+            (Operation.PUT, Operation.PUT, Operation.DELETE, Operation.GET)
+        )
+        value = f'"{self.serial}"'.encode() if kind is Operation.PUT else None
+        self._ask(client, self.at(node), kind, Write(key, value))
+
+    @operation
+    def swap(self, client: int, node: int, key: int) -> None:
+        """A client writes only if a key is as this client has last read it."""
+        session, name = self.sessions[client % len(self.sessions)], self.key(key)
+        etag = session.etags.get(name)
+        self.serial += 1
+        write = Write(name, f'"{self.serial}"'.encode(), (etag,) if etag else ())
+        self._ask(client, self.at(node), Operation.PUT, write)
+
+    @operation
+    def contest(self, client: int, key: int) -> None:
+        """Clients at all nodes write a key at once, if it is as one node has it."""
+        node = self._serving(self.at(0))
+        if node is None:
+            return
+        name = self.key(key)
+        etag = node.replica.etag(name, wall_us=self.cluster.wall_us(node.me))
+        for index, at in enumerate(self.names):
+            self.serial += 1
+            write = Write(name, f'"{self.serial}"'.encode(), (etag,) if etag else ())
+            self._ask(client + index, at, Operation.PUT, write)
+
+    @operation
+    def burst(self, client: int, node: int, key: int) -> None:
+        """Two clients write and read at two nodes, almost at once."""
+        for offset in range(2):
+            self.put(client + offset, node + offset, key)
+            self.advance(2)
+            self.get(client + offset, node + 1 - offset, key)
+
+    @operation
+    def tie(self, client: int, node: int, key: int) -> None:
+        """Two clients write at two nodes at the same moment."""
+        self.put(client, node, key)
+        self.put(client + 1, node + 1, key)
+
+    @operation
+    def gather(self, client: int, node: int, key: int) -> None:
+        """All clients read at one node at the same moment, not all the same key."""
+        for offset in range(len(self.sessions)):
+            self.get(client + offset, node, key + offset)
+
+    @operation
+    def throng(self, client: int, node: int, draw: int) -> None:
+        """All clients write at one node in one turn, each in a way of its own (R3)."""
+        rng, names = Random(draw), [*self.keys, *SPARE_KEYS]
+        if draw % 2:
+            # In a partition, their payloads then name different missing writes.
+            for offset, session in enumerate(self.sessions):
+                self.put(offset, node + 1 + offset % 2, offset)
+                self.until_answered(session)
+        for offset in range(len(self.sessions)):
+            operation, writes = Operation.PUT, []
+            for name in rng.sample(names, rng.choice((1, 1, 1, 2))):
+                self.serial += 1
+                value = f'"{self.serial}"'.encode()
+                ways = Write(name, value), Write(name, value, ttl_s=5), Write(name)
+                writes += rng.choices((*ways, Write(name, value, ())), (4, 2, 1, 1))
+            if len(writes) > 1:
+                operation = Operation.BATCH
+            elif writes[0].value is None:
+                operation = Operation.DELETE
+            self._ask(client + offset, self.at(node), operation, *writes)
+
+    @operation
+    def roam(self, client: int, node: int, key: int) -> None:
+        """A client writes at one node, then reads at all others without a pause."""
+        session = self.sessions[client % len(self.sessions)]
+        self.until_answered(session)
+        self.put(client, node, key)
+        for offset in range(1, len(self.names)):
+            self.until_answered(session)
+            self.get(client, node + offset, key)
+
+    def finish(self) -> None:
+        """Wait for the answers to all clients."""
+        for session in self.sessions:
+            self.until_answered(session)
+
+    def until_answered(self, session: Session) -> None:
+        for _ in range(ROAM_STEPS_MAX):
+            if session.asking is None:
+                return
+            self.cluster.advance(STEP_S)
+
+    @operation
+    def everywhere(self, key: int) -> None:
+        """Clients without history write at every node."""
+        for index in range(len(self.names)):
+            self.forget(index)
+            self.put(index, index, key)
+
+    @operation
+    def forget(self, client: int) -> None:
+        """A client without history takes the place of another."""
+        index = client % len(self.sessions)
+        if self.sessions[index].asking is None:
+            self.sessions[index] = Session()
+
+    @operation
+    def watch(self, reader: int, node: int, waits: bool) -> None:
+        """A reader of the feed breaks off, and continues at a node if that serves."""
+        self.readers.move(reader, self._serving(self.at(node)), waits=waits)
+
+    def key(self, number: int) -> str:
+        return self.keys[number % len(self.keys)]
+
+    def narrow(self, foreign: Container[str]) -> None:
+        """Leave the keys of other groups to ``stray``: a machine has split."""
+        self.keys[:] = [key for key in self.keys if key not in foreign]
+
+    def _ask(
+        self,
+        client: int,
+        at: Name,
+        operation: Operation,
+        *writes: Write,
+        options: RequestOptions = NO_OPTIONS,
+    ) -> None:
+        node = self._serving(at)
+        free = [s for s in self.sessions if s.asking is None]
+        if free and (process := node and self.cluster.process(node)):
+            # A client of a machine that has split leaves the other groups' keys out.
+            writes = tuple(w for w in writes if w.key not in process.foreign) or writes
+            session = self.sessions[client % len(self.sessions)]
+            if session.asking is not None:
+                session = free[client % len(free)]
+            # Every other client gives its writes an id, and keeps it when it retries.
+            if not operation.reads and self.sessions.index(session) % 2:
+                self._ids += 1
+                options = replace(options, id=f"client-{self._ids}")
+            self._send(session, process.node, operation, writes, options)
+
+    def _serving(self, at: Name) -> Node | None:
+        """Choose the process that answers under a name; there may be two."""
+        nodes = [self.cluster.nodes[at]] if at in self.cluster.nodes else []
+        if at in self.cluster.twins:
+            nodes.append(self.cluster.twins[at].node)
+        if len(nodes) < 2:
+            return nodes[0] if nodes else None
+        return self.cluster.rng.choice(nodes)
+
+    def _send(
+        self,
+        session: Session,
+        node: Node,
+        operation: Operation,
+        writes: tuple[Write, ...],
+        options: RequestOptions,
+    ) -> None:
+        process = self.cluster.process(node)
+        assert process is not None
+        if any(write.key in process.foreign for write in writes):
+            return  # It goes to another group, or is refused for its slots.
+        asking = Asking(
+            session=session,
+            process=process,
+            operation=operation,
+            writes=writes,
+            options=options,
+            sent=self.cluster.clock.seconds(),
+            since=self.cluster.clock.seconds(),
+            given=session.payload,
+            token=session.token,
+            had=node.replica.durable.vv,
+            may_be_stale=self._lost_write(session, operation),
+            forwards=None,
+        )
+        session.asking = asking
+        if options.id:
+            session.repeatable = operation, writes, options
+        hidden = (options.hidden or {}).items()
+        siblings = [Write(key, one.value) for key, some in hidden for one in some]
+        self.witness.repeats.sent((*writes, *siblings), options.id)
+        for write in writes:
+            if write.expects is not None and write.value is not None:
+                self.witness.conditions[write.value] = write.expects
+        if self.observe is not None:
+            told = ", ".join(f"{w.key}={(w.value or b'-').decode()}" for w in writes)
+            what = f"{operation.lower()} {told}"
+            client = self.sessions.index(session)
+            self.observe(f"  client {client} asks {node.me}: {what}")
+        network = self.cluster.network
+        if not network.held_up(process.boot_id, lambda: self._arrive(asking)):
+            self._arrive(asking)
+
+    def _reads_itself(self, node: Node) -> bool:
+        spread = self.cluster.settings.spread
+        return node.standing.serves and not spread
+
+    def _lost_write(self, session: Session, operation: Operation) -> Event | None:
+        """Return the excuse of an answer that depends on a write which may be gone."""
+        causes = Cause.LOST_DISK, Cause.OLD_DISK, Cause.REMOVED, Cause.DOWN
+        if not self.scene.timeline.find(causes, since=0.0):
+            return None
+        if operation is Operation.KEYS and self.witness.lost:
+            # A page also depends on what the writers of its keys had read.
+            known, writes = self.scene.known(), self.witness.oracle.writes.values()
+            if not all(leq(w.past, known) for w in writes if covered(w, known)):
+                return Event.LOST_WRITE
+        return None if self._can_be_had(session) else Event.LOST_WRITE
+
+    def _can_be_had(self, session: Session) -> bool:
+        """
+        Return whether running nodes have all that a payload names, and can expand it.
+        """
+        nodes = list(self.cluster.nodes.values())
+        durable = [node.replica.durable for node in nodes]
+        had = joined(*(below(one.vv, one.cuts) for one in durable))
+        replicas = [node for node in nodes if node.members.is_replica]
+        for actor, counter in session.payload.vector.items():
+            # What one node has given up is missing at the others for a moment (R28).
+            if had.get(actor, 0) < counter and not all(
+                node.replica.durable.vv.get(actor, 0) >= counter for node in replicas
+            ):
+                return False
+        able = [
+            p for p in self.cluster.processes if p.slot_range.groups >= session.groups
+        ]
+        if not able:
+            return False
+        given = able[0].node.payloads.decode(session.token).vector
+        read = (node.replica.durable.retired.unpack(given) for node in nodes)
+        return not all(map(has_marker, read))
+
+    def _arrive(self, asking: Asking) -> None:
+        waiting = maybeDeferred(self._operate, asking)
+        waiting.addBoth(self._answered, asking).addErrback(self.scene.failed)
+
+    def _operate(self, asking: Asking) -> Deferred[Answer]:
+        node, payload = asking.node, asking.node.payloads.decode(asking.token)
+        operation, options = asking.operation, asking.options
+        if not operation.reads:
+            return Answers(node).change(operation, asking.writes, payload, options)
+        if self._reads_itself(node):
+            asking.forwards = self.cluster.network.forwards[node.me]
+        if operation is Operation.KEYS:
+            return Answers(node).look(operation, "", payload, options)
+        answer = Answers(node).get(asking.key, payload, options)
+        return answer if isinstance(answer, Deferred) else succeed(answer)
+
+    def _answered(self, result: Answer | Failure, asking: Asking) -> None:
+        if asking.session.asking is not asking or not self._runs(asking.node):
+            return  # Too late: the client has given up, or its node has died.
+        asking.session.asking = None
+        if self.observe is not None:
+            self.observe(f"  {asking.node.me} answers: {tell(result)}")
+        error = None
+        if isinstance(result, Failure):
+            result.trap(KVSError)
+            error = result.value
+            self.events[f"answered {type(error).__name__}"] += 1
+        self.witness.refusals.check(
+            asking.node.me,
+            error,
+            sent=asking.sent,
+            needs=_needs(asking),
+            what=asking.operation,
+        )
+        if not isinstance(result, Failure):
+            asking.may_be_stale = self.may_be_stale(asking.sent) or asking.may_be_stale
+            self.witness.answered(asking, result)
+
+    def _runs(self, node: Node) -> bool:
+        return self.cluster.process(node) is not None
+
+    def try_again(self, asking: Asking) -> None:
+        """Let a client that got no answer ask the next node the same."""
+        asking.session.asking = None
+        self.events["tried again"] += 1
+        start = self.names.index(asking.node.me) + 1
+        for name in (*self.names[start:], *self.names[:start]):
+            node = self.cluster.nodes.get(name)
+            if node is not None and node is not asking.node:
+                self._send(
+                    asking.session,
+                    node,
+                    asking.operation,
+                    asking.writes,
+                    asking.options,
+                )
+                return
+
+    def lost_with(self, process: Process) -> None:
+        """Let clients notice that their process has ended."""
+        for session in self.sessions:
+            asking = session.asking
+            if asking is not None and asking.node is process.node:
+                session.asking = None
+                self.events["request lost with its node"] += 1
+                # Every other client tries again.
+                if self.sessions.index(session) % 2:
+                    self.try_again(asking)
+
+    def is_asked(self, process: Process) -> bool:
+        """Return whether a client waits for this process."""
+        asked = [s.asking for s in self.sessions if s.asking is not None]
+        return any(asking.node is process.node for asking in asked)
+
+    def resumed(self, process: Process, paused_s: float) -> None:
+        """Do not count a pause of a process as time that its clients have waited."""
+        for session in self.sessions:
+            if session.asking is not None and session.asking.node is process.node:
+                session.asking.since += paused_s
+
+
+def _needs(asking: Asking) -> Requires:
+    needs = Requires.NOTHING if asking.operation.reads else Requires.DISK
+    if any(write.expects is not None for write in asking.writes):
+        needs = Requires.DECISION
+    if asking.session.groups > asking.process.slot_range.groups:
+        needs |= Requires.MORE_GROUPS
+    return needs

@@ -1,0 +1,107 @@
+"""Redis clients that send their pipelines side by side, until all are answered."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import count
+from typing import NamedTuple
+
+from twisted_kvs.simulation.checks.refusals import Requires
+from twisted_kvs.simulation.excuses.reply_limits import BUSY_S
+from twisted_kvs.simulation.model.linearizability import RaceCall
+from twisted_kvs.simulation.testbed import Scene
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.redis_calls import Racer
+from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
+
+from .redis_races import Racing
+
+LIMIT_S = 2 * BUSY_S
+"""For all calls of a crowd."""
+_HARMLESS = frozenset({"GET", "PUBLISH", "READONLY"})
+"""Commands that every running member must serve."""
+
+
+class _Client(NamedTuple):
+    process: Process
+    line: RedisLine
+    racer: Racer
+
+
+class Crowd:
+    """Some clients of one storm.  What they send to a busy process waits for it."""
+
+    def __init__(
+        self, scene: Scene, racing: Racing, tick: Callable[[], int] | None = None
+    ) -> None:
+        """:param tick: see ``Racer``; None: no call of another crowd is compared."""
+        self._scene, self._racing = scene, racing
+        self._tick = tick or count().__next__
+        self._clients: list[_Client] = []
+        self._sent: dict[Racer, float] = {}
+        self._unqueued: dict[Racer, object] = {}
+        """The error of a command in MULTI, which says why EXEC will be aborted."""
+
+    def awake(self) -> list[Process]:
+        """Return the processes that take a connection now; twins do not."""
+        processes = map(self._scene.main, self._scene.names)
+        return [one for one in processes if one is not None and one.paused_at is None]
+
+    def add(self, process: Process, pipelines: Iterable[Sequence[RaceCall]]) -> Racer:
+        """Connect a client; it may be given more pipelines while the crowd runs."""
+        racer = Racer(pipelines, self._tick)
+        self._clients.append(_Client(process, self._racing.line(process), racer))
+        return racer
+
+    def run(self, look: Callable[[], None]) -> None:
+        """
+        Let time pass until all calls have ended; then disconnect.
+
+        :param look: called after every step, before the clients send.
+        """
+        cluster = self._scene.cluster
+
+        def step() -> bool:
+            self._clients = [one for one in self._clients if self._receive(one)]
+            look()
+            for one in self._clients:
+                if one.racer.pipelines and not one.racer.awaited:
+                    self._send(one)
+            return not any(one.racer.awaited for one in self._clients)
+
+        if not (step() or cluster.advance(LIMIT_S, until=step)):
+            waiting = [one.process.name for one in self._clients if one.racer.awaited]
+            raise Violation("answers", f"no reply from {waiting} in {LIMIT_S} s")
+        for one in self._clients:
+            one.line.hang_up()
+        self._clients.clear()
+
+    def _send(self, one: _Client) -> None:
+        cluster = self._scene.cluster
+        self._sent[one.racer] = cluster.clock.seconds()
+        write = partial(one.line.write, one.racer.send())
+        if not cluster.network.held_up(one.process.boot_id, write):
+            write()
+            self._scene.witness.note()
+
+    def _receive(self, one: _Client) -> bool:
+        """Check the replies to a client; return whether it is still connected."""
+        for reply in one.line.received():
+            call = one.racer.receive(reply)
+            if call is None and isinstance(reply, RefusedCommand):
+                self._unqueued[one.racer] = reply
+            elif call is not None:
+                names = {words[0] for c in one.racer.sent for words in c.wire()}
+                self._scene.witness.refusals.check(
+                    one.process.name,
+                    self._unqueued.pop(one.racer, call.reply),
+                    sent=self._sent[one.racer],
+                    needs=Requires.NOTHING if names <= _HARMLESS else Requires.DECISION,
+                    what=call,
+                )
+        runs = one.process in self._scene.cluster.processes
+        if runs and one.line.closed:
+            one.line.hang_up()
+        return runs and not one.line.closed

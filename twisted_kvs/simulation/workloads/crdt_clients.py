@@ -1,0 +1,345 @@
+"""
+Clients of counters, hashes, sets and sorted sets; faults hit their commands under way.
+
+``checks/crdts.py`` judges what nodes make of the commands.  These clients check the
+rest:
+
+* Each command is answered within a second, and without an error while all is well.
+* An increment that was acknowledged counts once, one that got ``UNKNOWN`` or no reply
+  at most once, and one that got another error not at all.
+* In the end all nodes show the same, in lists too, and a delete leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import partial, reduce
+from operator import or_
+from random import Random
+
+import msgspec
+from twisted.internet.defer import maybeDeferred
+
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.requests import Operation, Write
+from twisted_kvs.core.versions import visible
+from twisted_kvs.simulation.checks.crdts import COUNTER, HASH, KEYS, SET, ZSET
+from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
+from twisted_kvs.simulation.checks.refusals import Requires
+from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.excuses.reply_limits import BUSY_S, reply_limit_s
+from twisted_kvs.simulation.model.crdt_spec import (
+    INCREMENTS_MAX,
+    WRITTEN,
+    Numbers,
+    number_of,
+    numbers_of,
+)
+from twisted_kvs.simulation.model.linearizability import Words
+from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.violation import Violation, checking
+from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.redis_calls import renews
+from twisted_kvs.simulation.world.redis_client import (
+    RedisLine,
+    RefusedCommand,
+    encode_command,
+)
+from twisted_kvs.web.answers import Answers
+
+from .clients import Clients
+from .redis_races import Racing
+
+FORMS = {
+    COUNTER: (*["INCRBY key power"] * 4, "SET key number"),
+    HASH: (*["HINCRBY key name power"] * 3, "HSET key name number", "HDEL key name"),
+    SET: (*["SADD key name"] * 3, *["SREM key name"] * 2),
+    ZSET: (*["ZINCRBY key power name"] * 3, "ZADD key number name", "ZREM key name"),
+}
+"""By key: the commands that are drawn; the first one adds something."""
+_READS = {
+    COUNTER: "GET key",
+    HASH: "HGETALL key",
+    SET: "SMEMBERS key",
+    ZSET: "ZRANGE key 0 -1 WITHSCORES",
+}
+
+_READING = {"EXISTS", *(form.split()[0] for form in _READS.values())}
+
+
+@dataclass(slots=True)
+class _Connection:
+    process: Process
+    line: RedisLine
+    awaited: deque[tuple[Words, Sequence[Words]]] = field(default_factory=deque)
+    """Each command that has no reply yet, with the commands that it runs."""
+    since: float = 0.0
+    pauses: int = 0
+    """How often its node had been suspended when it sent the commands."""
+    reply: object = None
+    began: float = 0.0
+    needs: Requires = Requires.NOTHING
+    """Of all its commands: they may run as one request."""
+
+
+class Counting:
+    """The clients of a storm that change values which merge."""
+
+    def __init__(self, scene: Scene, clients: Clients, racing: Racing) -> None:
+        """Use as many keys as ``clients``, and of other kinds for each seed."""
+        self._scene, self._clients, self._racing = scene, clients, racing
+        self._cluster, self._witness = scene.cluster, scene.witness
+        self.keys = Random(scene.seed).sample(KEYS, len(clients.keys[: len(KEYS)]))
+        self._idle: dict[Process, list[_Connection]] = {}
+        self._busy: list[_Connection] = []
+        self._powers: Counter[tuple[str, str]] = Counter()
+        self._replies: dict[Words, object] = {}
+        """Of each increment; None while it has none."""
+        self._token = ""
+        """The session that was last handed from one node to another."""
+
+    @operation
+    def change(self, node: int, draw: int) -> None:
+        """A client sends a command, a pipeline or a transaction, and does not wait."""
+        rng = Random(f"{node} {draw}")
+        commands = []
+        for key in rng.choices(self.keys, k=rng.choice((1, 1, 2, 3))):
+            forms = (*FORMS[key] * 3, "DEL key", "DEL key", "PEXPIRE key life")
+            commands.append(self._fill(rng.choice(forms), key, rng))
+        self._send(node, commands, together=rng.random() < 0.3)
+
+    @operation
+    def tally(self, draw: int) -> None:
+        """Clients at all nodes send commands at once, and wait for the replies."""
+        for node in range(len(self._scene.names)):
+            self.change(node, draw)
+        self.finish()
+
+    @operation
+    def carry(self, node: int, other: int, draw: int) -> None:
+        """A client adds something, and takes its session to another node."""
+        self.add(node, draw)
+        token = self.ask(node, "KVS.SESSION")
+        if isinstance(token, bytes):
+            self._token = token.decode()
+            self.ask(other, f"KVS.SESSION {self._token}")
+        self.change(other, draw)
+
+    @operation
+    def browse(self, node: int, draw: int) -> None:
+        """An HTTP client lists the keys at one node after the other, after a change."""
+        clients = self._clients
+        self.change(node, draw)
+        self.finish()
+        for offset in range(len(self._scene.names)):
+            clients.until_answered(clients.sessions[0])
+            clients.list(0, node + offset, 0)
+
+    @operation
+    def reset(self, node: int, key: int) -> None:
+        """An HTTP client with that session replaces the counter, or deletes a key."""
+        process, name = self._running(node), self.key(key)
+        if process is None:
+            return
+        words = self._fill("SET key number", name)
+        write = Write(name, f'"{words[2]}"'.encode() if name == COUNTER else None)
+        kind = Operation.PUT if write.value else Operation.DELETE
+        change = partial(Answers(process.node).change, kind, (write,))
+        asking = maybeDeferred(process.node.payloads.decode, self._token)
+        asking.addCallback(change)
+        asking.addErrback(lambda failure: failure.trap(KVSError))
+        asking.addErrback(self._scene.failed)
+        self._witness.note()
+
+    def key(self, number: int) -> str:
+        return self.keys[number % len(self.keys)]
+
+    def add(self, node: int, key: int, name: str = "x") -> object:
+        """Add to a value, and return the reply."""
+        form = FORMS[self.key(key)][0].replace("name", name)
+        return self.ask(node, form, self.key(key))
+
+    def ask(self, node: int, form: str, key: str = "") -> object:
+        """Send a command, and return its reply; None if the node does not run."""
+        self.finish()
+        connection = self._send(node, [self._fill(form, key)])
+        self.finish()
+        return connection and connection.reply
+
+    def finish(self) -> None:
+        """Wait for all replies."""
+        if self._busy:
+            self._cluster.advance(2 * BUSY_S, until=lambda: not self._busy)
+
+    def _fill(self, form: str, key: str, rng: Random | None = None) -> Words:
+        """Return a command in which no number is like that of another one."""
+        self._clients.serial += 1
+        name = rng.choice("xxy") if rng else form.partition("key ")[2].strip("power ")
+        words = {"key": key, "name": name, "number": self._clients.serial * WRITTEN}
+        if "life" in form:
+            words["life"] = self._clients.serial + (rng or Random(0)).choice(
+                (900, 10**7)
+            )
+        if "power" in form:
+            cell = key, name * (key != COUNTER)
+            if self._powers[cell] == INCREMENTS_MAX:
+                return "DEL", key
+            words["power"] = 2 ** self._powers[cell]
+            self._powers[cell] += 1
+        filled = tuple(str(words.get(word, word)) for word in form.split())
+        if "power" in form:
+            self._replies[filled] = None
+        return filled
+
+    def _running(self, node: int) -> Process | None:
+        process = self._scene.main(self._scene.at(node))
+        return process if process is not None and process.paused_at is None else None
+
+    def _send(
+        self, node: int, commands: list[Words], *, together: bool = False
+    ) -> _Connection | None:
+        process = self._running(node)
+        if process is None:
+            return None
+        idle = [one for one in self._idle.get(process, ()) if not one.line.closed]
+        self._idle[process] = idle
+        one = idle.pop() if idle else _Connection(process, self._racing.line(process))
+        if together:
+            one.awaited += [(words, ()) for words in (("MULTI",), *commands)]
+            one.awaited.append((("EXEC",), commands))
+        else:
+            one.awaited += [(words, [words]) for words in commands]
+        one.since, one.reply = self._cluster.clock.seconds(), None
+        one.began = one.since
+        one.needs = reduce(or_, (self._needs(process, words) for words in commands))
+        one.pauses = self._scene.pauses.get(process.boot_id, 0)
+        self._busy.append(one)
+        one.line.write(b"".join([encode_command(*words) for words, _ in one.awaited]))
+        self._witness.note()
+        return one
+
+    def _needs(self, process: Process, words: Words) -> Requires:
+        if words[0] == "KVS.SESSION":
+            lags = process.slot_range.groups < max(
+                self._cluster.groups.values(), default=1
+            )
+            return Requires.MORE_GROUPS if lags else Requires.NOTHING
+        if words[0] in _READING:
+            return Requires.NOTHING
+        return Requires.CRDT | Requires.RENEWAL if renews(words) else Requires.CRDT
+
+    def look(self) -> None:
+        """Take the replies of this step."""
+        if self._busy:
+            self._busy = [one for one in self._busy if self._receive(one)]
+
+    def _receive(self, one: _Connection) -> bool:
+        """Check the replies to a client; return whether it waits for more."""
+        process, now = one.process, self._cluster.clock.seconds()
+        # A pause may have passed without a step.
+        has_paused = self._scene.pauses.get(process.boot_id, 0) != one.pauses
+        if process not in self._cluster.processes or has_paused:
+            return False
+        for reply in one.line.received():
+            one.reply = reply
+            self._answered(one, one.awaited.popleft()[1])
+            one.since = now
+        if one.line.closed:
+            find = self._scene.timeline.find
+            if one.awaited and not find((Cause.STOP,), since=now, node=process.name):
+                raise Violation("answers", f"{process.name} hung up: {one.awaited[0]}")
+            return False
+        if not one.awaited:
+            self._idle[process].append(one)
+        elif now - one.since > ANSWER_S and now - one.since > SLACK_S + reply_limit_s(
+            self._scene.timeline, one.since, plain=False
+        ):
+            raise Violation("answers", f"{process.name} is late with {one.awaited[0]}")
+        return bool(one.awaited)
+
+    def _answered(self, one: _Connection, commands: Sequence[Words]) -> None:
+        line = f"Redis client of {one.process.name}: {commands} -> {one.reply!r}"
+        if commands and self._clients.observe is not None:
+            self._clients.observe(f"  {line}")
+        for words in self._replies.keys() & set(commands):
+            self._replies[words] = one.reply
+        self._scene.events["merging command"] += len(commands)
+        self._witness.renewals.answered(commands, one.reply)
+        if commands or isinstance(one.reply, RefusedCommand):
+            self._witness.refusals.check(
+                one.process.name,
+                one.reply,
+                sent=one.began,
+                needs=one.needs,
+                what=commands,
+            )
+
+    def conclude(self) -> list[str]:
+        """
+        Check a cluster that has converged, and delete all values.
+
+        :returns: the keys that had any.
+        """
+        keys = [key for key in KEYS if key in self._witness.oracle.by_key]
+        with checking("merging"):
+            for words, reply in self._replies.items():
+                self._check_count(words, reply)
+            for key in keys:
+                self._check_shown(key)
+        for key in keys:
+            # A value that shows nothing must go by itself.
+            if self.ask(0, "EXISTS key", key):
+                reply = self.ask(0, "DEL key", key)
+                assert reply in {0, 1}, f"{key} is not deleted: {reply!r}"
+        return keys
+
+    def _check_count(self, words: Words, reply: object) -> None:
+        """Check how often an increment was executed, and kept."""
+        witness, known = self._witness, self._scene.known()
+        made = witness.merges.executions.get(words, [])
+        kept = [w.dot for _, w in made if known.get(w.actor, 0) >= w.counter]
+        refused = isinstance(reply, RefusedCommand)
+        lost = any(write.dot in witness.lost for _, write in made)
+        if reply is not None and not refused:
+            assert kept or lost, f"{words} was acknowledged, and is lost"
+            self._scene.events["increment acknowledged"] += 1
+        limit = int(not refused or str(reply).startswith("UNKNOWN"))
+        # Of a request that arrives twice, its sender gets only one of the answers.
+        arguments = msgspec.msgpack.encode([word.encode() for word in words[1:]])
+        copies = sum(arguments in packed for packed in self._cluster.network.doubled)
+        excuse = Event.REPEATED_REQUEST if copies else None
+        witness.verdicts.judges(
+            "merging: increments", Event.LOST_WRITE if lost else excuse
+        )
+        processes = {process for process, write in made if write.dot in kept}
+        limit = min(limit + copies, len(processes))
+        assert len(kept) <= limit, f"{words} got {reply!r}, and counts in {kept}"
+
+    def _check_shown(self, key: str) -> None:
+        """Check that all nodes answer and list what the replicas store."""
+        nodes = [self._cluster.nodes[name] for name in self._scene.names]
+        antichains = next(n for n in nodes if n.members.is_replica).replica.antichains
+        shown = visible(antichains.durable(key))
+        listed = dict(antichains.lister(values=False)("")).get(key, ())
+        assert bool(visible(listed)) == bool(shown), f"a list is wrong about {key}"
+        for node in range(len(nodes)):
+            found = _numbers(key, self.ask(node, _READS[key], key))
+            expired = shown and 0 < shown.expires <= self._witness.oracle.latest_us()
+            wanted = numbers_of(shown.value if shown else None)
+            assert found == wanted or (expired and not found), (
+                f"{key}: {found} {wanted}"
+            )
+
+
+def _numbers(key: str, reply: object) -> Numbers:
+    """Return what the reply to a read shows."""
+    if isinstance(reply, bytes):
+        return {"": number_of(reply)}
+    assert isinstance(reply, list | None), f"{key}: {reply!r}"
+    words = reply or []
+    if key == SET:
+        return {name.decode(): 0 for name in words}
+    pairs = zip(words[::2], words[1::2], strict=True)
+    return {name.decode(): number_of(text) for name, text in pairs}

@@ -1,0 +1,212 @@
+"""
+Readers of the feed (R26): they follow a node, break off, and continue at another one.
+
+Each keeps a copy of the keys and its last checkpoint, and receives a page after every
+operation of a history.  It is away while its node is dead, suspended or not serving.
+
+Each time that a reader moves, another one with the same copy stays away.  At the end of
+a run, all of them continue at every replica.
+
+After a split a reader goes on with the keys of its group, so it needs their graves.
+
+What is checked:
+
+* At every live checkpoint the copy is what the node shows.
+* No key returns to an earlier state, except after a reset.
+* A reader must begin anew only if its node lacks a write that it may have received, or
+  a deletion that left no grave.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+
+from twisted_kvs.core.causality import EMPTY
+from twisted_kvs.core.payload import Checkpoint
+from twisted_kvs.core.queries.feed import Feed, FeedPage, for_reader, from_reader
+from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
+from twisted_kvs.core.versions import visible
+from twisted_kvs.node import Node
+from twisted_kvs.simulation.excuses.events import Verdicts
+from twisted_kvs.simulation.model.oracle import Oracle, covered
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
+
+PAGES_MAX = 1000
+"""Limit for the pages until a reader at a resting node is live."""
+
+
+@dataclass(slots=True)
+class Reader:
+    """A reader, its copy, and how much its pages hold."""
+
+    number: int
+    prefix: str = ""
+    examined_max: int = 100
+    bytes_max: int = PAGE_BYTES_MAX
+    copy: dict[str, bytes | None] = field(default_factory=dict)
+    checkpoint: Checkpoint | None = None
+    groups: int = 1
+    """Of the machine that has made the checkpoint."""
+    node: Node | None = None
+    """The node that it follows; None while it is away."""
+    feed: Feed = field(default_factory=lambda: Feed(""))
+    """Its place at that node."""
+    waits: bool = True
+    """Whether its node gets time to pull what the reader may have received."""
+
+
+class Readers:
+    """All readers of one cluster."""
+
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        oracle: Oracle,
+        events: Counter[str],
+        verdicts: Verdicts,
+        tell: Callable[[str], None],
+    ) -> None:
+        """
+        Start with readers that have received nothing.
+
+        :param events: counts what has happened.
+        :param tell: called with a line of text for every page.
+        """
+        self._cluster = cluster
+        self._oracle = oracle
+        self._events, self._verdicts = events, verdicts
+        self._tell = tell
+        self._readers = (
+            Reader(0, examined_max=1),
+            Reader(1, bytes_max=1),  # So each page has one key.
+            Reader(2, prefix="k"),
+        )
+        self._away: list[Reader] = []
+
+    def move(self, number: int, node: Node | None, *, waits: bool) -> None:
+        """
+        Let a reader continue at a node.
+
+        :param node: None: it breaks off.
+        :param waits: False: it gets pages even if the node lacks writes.
+        """
+        reader = self._readers[number % len(self._readers)]
+        if reader.checkpoint is not None:
+            self._away.append(_copy(reader))
+        self._follow(reader, node, waits=waits)
+
+    def _follow(self, reader: Reader, node: Node | None, *, waits: bool) -> None:
+        reader.node, reader.waits = node, waits
+        if process := node and self._cluster.process(node):
+            if process.slot_range.groups < reader.groups:
+                reader.checkpoint = None
+            reader.groups = process.slot_range.groups
+            for key in process.foreign:
+                reader.copy.pop(key, None)
+        since = reader.checkpoint
+        if since is not None and node is not None:
+            since = from_reader(since, node.replica.durable)
+        reader.feed = Feed(
+            reader.prefix,
+            since,
+            examined_max=reader.examined_max,
+            bytes_max=reader.bytes_max,
+        )
+
+    def read(self) -> None:
+        """Give a page to every reader whose node can."""
+        for reader in self._readers:
+            if reader.node is None:
+                continue
+            process = self._cluster.process(reader.node)
+            if process is None or not serves(reader.node):
+                reader.node = None
+            elif process.paused_at is None:
+                self._read(reader, reader.node)
+
+    def read_all(self) -> None:
+        """Let each reader continue at every replica, until it is live there."""
+        nodes = [node for node in self._cluster.nodes.values() if serves(node)]
+        for kept in (*self._readers, *self._away):
+            for node in nodes:
+                reader = _copy(kept)
+                self._follow(reader, node, waits=False)
+                with checking("feed"):
+                    assert any(self._read(reader, node) for _ in range(PAGES_MAX)), (
+                        f"the feed of {node.me} is never live"
+                    )
+
+    def _read(self, reader: Reader, node: Node) -> bool:
+        """Read a page; return whether the reader is live."""
+        replica = node.replica
+        if reader.waits and reader.feed.lacks(replica.durable.vv):
+            self._events["feed waited"] += 1
+            return False
+        page = reader.feed.read(replica.antichains, replica.durable)
+        kind = f"{'reset, ' * page.reset}{'live' if page.live else 'not live'}"
+        keys = " ".join(key for key, _ in page.keys)
+        self._tell(f"  reader {reader.number} at {node.me}: {kind} {keys}")
+        self._verdicts.judges("feed")
+        with checking("feed"):
+            self._apply(reader, page, node)
+        return page.live
+
+    def _apply(self, reader: Reader, page: FeedPage, node: Node) -> None:
+        since = reader.checkpoint
+        reader.checkpoint = for_reader(page.checkpoint, node.replica.durable)
+        if page.reset:
+            if since is not None:
+                self._demand_need(since, node)
+            reader.copy.clear()
+        received = EMPTY if page.reset or since is None else since.seen
+        for key, siblings in page.keys:
+            version = visible(siblings)
+            if key not in self._oracle.merging:
+                shown_dot = None if version is None else version.dot
+                self._oracle.demand_shown(key, received, shown_dot)
+            reader.copy.pop(key, None)
+            if version is not None:
+                reader.copy[key] = version.value
+        self._events["feed pages"] += 1
+        if page.live:
+            self._events["feed live"] += 1
+            shown = self._shown(node, reader.prefix)
+            assert reader.copy == shown, (
+                f"a reader at {node.me} has {reader.copy}, the node shows {shown}"
+            )
+
+    def _shown(self, node: Node, prefix: str) -> dict[str, bytes | None]:
+        keys = [key for key in self._oracle.by_key if key.startswith(prefix)]
+        found = [(key, visible(node.replica.antichains.durable(key))) for key in keys]
+        return {key: version.value for key, version in found if version is not None}
+
+    def _demand_need(self, since: Checkpoint, node: Node) -> None:
+        """Check that a reader could not continue at a node."""
+        writes, durable = self._oracle.writes.values(), node.replica.durable
+        if any(covered(w, since.seen) and not covered(w, durable.vv) for w in writes):
+            self._events["feed reset: write missing"] += 1
+            return
+        if from_reader(since, durable) is None:
+            self._events["feed reset: writes given up"] += 1
+            return
+        # Only these remove keys without a grave.
+        events, room = self._events, self._cluster.settings.graves_min
+        assert events["full join"] or events["sealed"] > room, (
+            f"{node.me} has a grave of each deletion and resets the feed"
+        )
+        assert any(
+            covered(w, durable.horizon) and not covered(w, since.done) for w in writes
+        ), f"{node.me} resets the feed of a reader that it can continue"
+        self._events["feed reset: graves missing"] += 1
+
+
+def _copy(reader: Reader) -> Reader:
+    return replace(reader, copy=dict(reader.copy))
+
+
+def serves(node: Node) -> bool:
+    """Return whether a node is a replica that feeds readers."""
+    return node.standing.serves and node.replica.holds_all

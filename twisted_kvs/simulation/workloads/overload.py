@@ -1,0 +1,116 @@
+"""
+Many clients with slow scripts, which hold their node for virtual time.
+
+A busy node is slow, not wrong.  The order and one winner hold, no command is refused,
+the node answers between its scripts, and no node is believed dead because of them.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from itertools import count
+from random import Random
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.simulation.checks.monitor import ANSWER_S
+from twisted_kvs.simulation.checks.refusals import ErrorKind, kind_of
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import BELIEVED_DEAD, NO_ORDER, SETTLED_S
+from twisted_kvs.simulation.model.linearizability import RaceCall, demand_order
+from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.redis_calls import Racer
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
+
+from .clients import Clients
+from .concurrent_clients import Crowd
+from .redis_races import Racing
+
+RIVALS = 6
+"""Clients that share a key; each one that gets no result may double the search."""
+
+
+class Overload:
+    """The clients of a storm that keep a node busy."""
+
+    def __init__(self, scene: Scene, clients: Clients, racing: Racing) -> None:
+        self._scene, self._clients, self._racing = scene, clients, racing
+        self._serial = count(1).__next__
+        self._suspected: set[tuple[Name, Name]] = set()
+        """Each node that has believed a running one dead under this load, and that."""
+
+    @operation
+    def busy(self, clients: int, ms: int, draw: int) -> None:
+        """
+        Redis clients run scripts of ``ms`` each, and race for locks meanwhile.
+
+        :param draw: decides their nodes, and how many scripts each one sends.
+        """
+        scene, rng = self._scene, Random(draw)
+        self._clients.finish()
+        self._racing.finish()
+        crowd = Crowd(scene, self._racing)
+        awake, since = crowd.awake(), scene.cluster.clock.seconds() - SETTLED_S
+        if not awake:
+            return
+        nodes = rng.choice((awake, awake, [rng.choice(awake)]))
+        rounds = rng.choice((1, 1, 2))
+        self._suspected.clear()
+        races: dict[str, list[Racer]] = {}
+        for first in range(0, clients, RIVALS):
+            key = f"busy{self._serial()}"
+            races[key] = [
+                crowd.add(rng.choice(nodes), self._script(key, ms, rounds))
+                for _ in range(min(RIVALS, clients - first))
+            ]
+        crowd.run(self._look)
+        for key, racers in races.items():
+            for process in crowd.awake()[:1]:
+                racers.append(crowd.add(process, self._script(key, 0, 1)))
+        crowd.run(self._look)
+        self._check([*races.values()], since)
+
+    def _check(self, races: Sequence[Sequence[Racer]], since: float) -> None:
+        find, judges = self._scene.timeline.find, self._scene.verdicts.judges
+        if judges("membership: alive under load", find(BELIEVED_DEAD, since=since)):
+            with checking("membership"):
+                assert not self._suspected, (
+                    f"load has let nodes believe others dead: {sorted(self._suspected)}"
+                )
+        if judges("order: under load", find(NO_ORDER, since=since)):
+            for racers in races:
+                with checking("order"):
+                    demand_order([_without_errors(one.calls) for one in racers])
+
+    def _script(self, key: str, ms: int, rounds: int) -> list[list[RaceCall]]:
+        """Return calls that count in a plain value, and then try to take a lock."""
+        adding = [("EVAL", "add", "1", key, str(ms))] * rounds
+        locking = ("SET", f"{key}.lock", f"holder {self._serial()}", "NX")
+        return [[RaceCall((words,))] for words in (*adding, locking)]
+
+    def _look(self) -> None:
+        scene, processes = self._scene, self._scene.cluster.processes
+        scene.timeline.note(Cause.BUSY)
+        busy = [process for process in processes if process.clock.lead_s > 0]
+        for process in busy:
+            with checking("answers"):
+                assert process.clock.lead_s < ANSWER_S, (
+                    f"one turn holds {process.name} for {process.clock.lead_s:.3f} s"
+                )
+        scene.events["held by work"] += bool(busy)
+        running = scene.cluster.nodes.keys()
+        for name, node in scene.cluster.nodes.items():
+            dead = (node.members.peers & running) - node.members.alive()
+            self._suspected.update((name, other) for other in dead)
+
+
+def _without_errors(calls: Sequence[RaceCall]) -> Sequence[RaceCall]:
+    """Mark a refused call as not run, and one with ``UNKNOWN`` as not answered."""
+    for call in calls:
+        if isinstance(call.reply, RefusedCommand):
+            if kind_of(call.reply) == ErrorKind.UNKNOWN:
+                call.answered = math.inf
+            else:
+                call.sent = math.inf
+    return calls

@@ -1,0 +1,183 @@
+"""
+Redis clients that publish and subscribe at all nodes (R36).
+
+Subscribers stay for the rest of a history, so they also get what comes late.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from itertools import count
+from random import Random
+
+from twisted_kvs.simulation.checks.deliveries import Message, demand_once_in_order
+from twisted_kvs.simulation.checks.refusals import Requires
+from twisted_kvs.simulation.excuses.promises import NO_DELIVERY, SETTLED_S, STALE
+from twisted_kvs.simulation.model.linearizability import RaceCall, Words
+from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.redis_calls import Racer
+from twisted_kvs.simulation.world.redis_client import RedisLine
+
+from .concurrent_clients import Crowd
+from .redis_races import Racing
+
+CHANNEL, PATTERN = "news", "n*"
+SUBSCRIPTIONS = (("SUBSCRIBE", CHANNEL), ("PSUBSCRIBE", PATTERN))
+PUBLISHERS, PIPELINES = 3, 3
+"""In a round, and of each publisher."""
+ARRIVAL_S = 0.5
+"""Limit for a message that its publisher does not wait for."""
+_FORMS = ("alone", "alone", "row", "after a write", "transaction", "spoilt", "script")
+
+
+@dataclass(slots=True)
+class _Subscription:
+    process: Process
+    line: RedisLine
+    heard: list[str] = field(default_factory=list)
+
+
+class Messaging:
+    """The publishers and subscribers of a storm."""
+
+    def __init__(self, scene: Scene, racing: Racing) -> None:
+        self._scene, self._racing = scene, racing
+        self._tick, self._serial = count().__next__, count(1).__next__
+        self._subscriptions: dict[tuple[int, Words], _Subscription] = {}
+        """By boot id and command."""
+        self._messages: dict[str, Message] = {}
+        self._readers: dict[Process, Racer] = {}
+        """These read the key that a message tells of, at its subscriber's node."""
+        self._reads: list[tuple[Message, RaceCall]] = []
+
+    @operation
+    def publish(self, draw: int) -> None:
+        """Clients at several nodes publish, and subscribers at all nodes listen."""
+        rng, crowd = Random(draw), Crowd(self._scene, self._racing, self._tick)
+        began, awake = self._scene.cluster.clock.seconds(), crowd.awake()
+        if not awake:
+            return
+        for one in self._subscriptions.values():
+            if one.line.closed and one.process in awake:
+                one.line.hang_up()  # Else its node would go on counting it.
+        for process in awake:
+            for words in SUBSCRIPTIONS[: rng.choice((1, 1, 2))]:
+                self._subscribe(process, words)
+            staying = [[RaceCall((("READONLY",),))]] * rng.choice((0, 1, 1))
+            self._readers[process] = crowd.add(process, staying)
+        earlier = len(self._messages)
+        for process in rng.choices(awake, k=PUBLISHERS):
+            client, forms = self._serial(), rng.choices(_FORMS, k=PIPELINES)
+            crowd.add(process, [self._draft(form, process, client) for form in forms])
+        crowd.run(self._listen)
+        self._check_round([*self._messages.values()][earlier:], began)
+        self._readers.clear()
+        self._reads.clear()
+        self.check()
+
+    def check(self) -> None:
+        """Check what holds whatever has happened."""
+        self._listen()
+        with checking("messages"):
+            heard = [one.heard for one in self._subscriptions.values()]
+            demand_once_in_order(self._messages, heard)
+
+    def _subscribe(self, process: Process, words: Words) -> None:
+        old = self._subscriptions.get((process.boot_id, words))
+        if old is not None and not old.line.closed:
+            return
+        line, sent = self._racing.line(process), self._scene.cluster.clock.seconds()
+        reply = line.ask(*words)
+        if not self._scene.witness.refusals.check(
+            process.name, reply, sent=sent, needs=Requires.NOTHING, what=words
+        ):
+            self._subscriptions[process.boot_id, words] = _Subscription(process, line)
+
+    def _draft(self, form: str, process: Process, client: int) -> list[RaceCall]:
+        """Return a pipeline that publishes one message, or three."""
+        if form == "row":
+            rows = [self._draft("alone", process, client) for _ in range(3)]
+            return [call for row in rows for call in row]
+        place = self._serial()
+        text, key = f"message {place}", f"note{place}"
+        write, publish = ("SET", key, text), ("PUBLISH", CHANNEL, text)
+        before: list[Words] = []
+        call = RaceCall((publish,), is_transaction=form == "spoilt")
+        if form == "after a write":
+            before = [write]
+        elif form == "spoilt":
+            before = [("WATCH", key), write]
+        elif form == "transaction":
+            call = RaceCall((write, publish), is_transaction=True)
+        elif form == "script":
+            call = RaceCall((("EVAL", "announce", "1", key, text, CHANNEL),))
+        note = None if form == "alone" else key
+        self._messages[text] = Message(text, call, process.boot_id, client, place, note)
+        return [*(RaceCall((words,)) for words in before), call]
+
+    def _listen(self) -> None:
+        """Take the messages of this step, and look up the keys that they tell of."""
+        for one in self._subscriptions.values():
+            for reply in one.line.received():
+                if not isinstance(reply, list) or not reply[0].endswith(b"message"):
+                    continue
+                one.heard.append(text := reply[-1].decode())
+                self._scene.verdicts.judges("messages: once, in order")
+                message, reader = (
+                    self._messages.get(text),
+                    self._readers.get(one.process),
+                )
+                if message and message.note and reader:
+                    self._reads.append((message, RaceCall((("GET", message.note),))))
+                    reader.pipelines.append([self._reads[-1][1]])
+
+    def _check_round(self, messages: list[Message], began: float) -> None:
+        """Check what holds while nothing has happened."""
+        scene, since = self._scene, began - SETTLED_S
+        excuse = scene.timeline.find(STALE, since=since)
+        if scene.verdicts.judges("messages: writes first", excuse):
+            for message, read in self._reads:
+                with checking("messages"):
+                    assert read.reply == message.text.encode(), (
+                        f"after {message.text!r}: {read}"
+                    )
+        sent = [message for message in messages if not message.has_failed]
+
+        def have_arrived() -> bool:
+            self._listen()
+            return all(m.text in one.heard for one in self._listening() for m in sent)
+
+        self._readers.clear()
+        if not (scene.timeline.find(NO_DELIVERY, since=since) or have_arrived()):
+            scene.cluster.advance(ARRIVAL_S, until=have_arrived)
+        excuse = scene.timeline.find(NO_DELIVERY, since=since)
+        if scene.verdicts.judges("messages: delivery", excuse):
+            for message in sent:
+                with checking("messages"):
+                    self._demand_delivered(message)
+
+    def _listening(self) -> list[_Subscription]:
+        processes = self._scene.cluster.processes
+        return [
+            one
+            for one in self._subscriptions.values()
+            if one.process in processes and not one.line.closed
+        ]
+
+    def _demand_delivered(self, message: Message) -> None:
+        counted = listening = self._listening()
+        missed = [
+            one.process.name for one in listening if message.text not in one.heard
+        ]
+        assert not missed, f"subscribers at {missed} have missed {message.call}"
+        if message.call.commands[0][0] == "EVAL":
+            return  # PUBLISH returns 0 in a script.
+        if self._scene.cluster.settings.redis_local:
+            counted = [
+                one for one in listening if one.process.boot_id == message.origin
+            ]
+        else:
+            message.is_awaited = True
+        assert message.count == len(counted), f"{len(counted)} have got {message.call}"

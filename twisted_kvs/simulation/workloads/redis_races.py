@@ -1,0 +1,337 @@
+"""
+Redis clients at all nodes that race for a key or two (R30, R31).
+
+While ``docs/guide/guarantees.md`` promises one order, ``model/linearizability.py`` must
+find it.  With faults, each command is still answered within a second, and plain ones
+without an error.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from itertools import count, dropwhile, takewhile
+from random import Random
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.simulation.checks.crdts import RACED_KEYS, RACED_SETS
+from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
+from twisted_kvs.simulation.checks.refusals import ErrorKind, Requires, kind_of
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import (
+    NO_ANSWER,
+    NO_ORDER,
+    NO_REPLICA,
+    SETTLED_S,
+)
+from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
+from twisted_kvs.simulation.model.linearizability import RaceCall, demand_order
+from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.violation import Violation, checking
+from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.redis_calls import (
+    Racer,
+    Scripts,
+    is_plain,
+    only_reads,
+    renews,
+)
+from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
+
+from .clients import Clients
+
+PIPELINES, POLLS = 4, 20
+"""Of each client in a race, and of the one that only reads."""
+RACE_S = 600.0
+"""Limit for a race; each reply has a limit of its own."""
+OWN_KEYS = ("r0", "r1")
+"""No HTTP client writes these."""
+SCRIPTED_KEYS = ("x0", "x1")
+"""Their values are copied, so a value that is written again proves nothing."""
+_OUTSIDERS = Cause.REMOVED, Cause.NOT_ADDED, Cause.PAUSE
+_INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA, Cause.STOP, Cause.REMOVED)
+"""
+These may leave a client without a result; ``checks/refusals.py`` checks each error.
+"""
+
+
+@dataclass(slots=True)
+class _Connected:
+    racer: Racer
+    process: Process
+    line: RedisLine
+    since: float
+    """When it last sent or received something."""
+    pauses: int
+    """How often its process had been suspended when it connected."""
+    sent: float = 0.0
+    """When it sent its last pipeline."""
+    lacked_at: float = -1.0
+    """When its node was last a proxy or a new replica, which may wait (R15)."""
+
+
+class Racing:
+    """The racing Redis clients of a storm; one race at a time."""
+
+    def __init__(self, scene: Scene, clients: Clients) -> None:
+        """Use the keys of ``clients``, and some more."""
+        self._scene, self._clients = scene, clients
+        self._cluster, self._witness = scene.cluster, scene.witness
+        self._tick = count().__next__
+        self._stages: deque[list[tuple[Name, Racer]]] = deque()
+        """Clients that begin when those before them are done, each with its node."""
+        self._connected: list[_Connected] = []
+        self._calls: list[list[RaceCall]] = []
+        """Of each client of this race; empty if its order is not checked."""
+        self._began = -ANSWER_S
+
+    @operation
+    def race(self, draw: int, key: int, apart: bool) -> None:
+        """
+        Redis clients at all nodes race for a key or two.
+
+        :param draw: decides the commands; every third one has increments.
+        :param apart: they use keys of their own, and the history goes on meanwhile.
+        """
+        self.finish()
+        clients = self._clients
+        rng = Random(f"{draw} {clients.serial}")
+        keys: Sequence[str] = OWN_KEYS if apart else (clients.key(key), OWN_KEYS[0])
+        counts = draw % 3 == 2
+        keys = (RACED_KEYS if counts else keys)[: rng.randint(1, 2)]
+        scripts = Scripts(rng, keys, self._serial, counts=counts)
+        if not apart:
+            # Plain HTTP writes are not part of the order.
+            clients.finish()
+        # Only a suspended node lets an HTTP client wait so long.
+        quiet = apart or not any(session.asking for session in clients.sessions)
+        self._begin(rng, scripts, apart=apart, quiet=quiet)
+
+    @operation
+    def script(self, draw: int, apart: bool) -> None:
+        """
+        Redis clients race with Lua scripts, locks, and commands across two keys.
+
+        :param draw: decides the commands; in every third race the keys hold sets.
+        :param apart: the history goes on meanwhile.
+        """
+        self.finish()
+        rng, sets = Random(f"{draw} {self._clients.serial}"), draw % 3 == 2
+        keys = RACED_SETS if sets else SCRIPTED_KEYS
+        scripts = Scripts(rng, keys, self._serial, scripts=True, sets=sets)
+        self._begin(rng, scripts, apart=apart, quiet=True)
+
+    def _begin(
+        self, rng: Random, scripts: Scripts, *, apart: bool, quiet: bool
+    ) -> None:
+        """:param quiet: whether no HTTP client writes the keys meanwhile."""
+        self._began, names = self._cluster.clock.seconds(), self._scene.names
+        members = self._members()
+        checked = not self._cluster.settings.redis_local and bool(members)
+        if checked and (excuse := self._excuse() if quiet else Cause.PAUSE):
+            checked = self._scene.verdicts.judges("order", excuse)
+        names = members if checked else names
+        stages = [[self._racer(name, scripts.draw(PIPELINES)) for name in names]]
+        pipelines = scripts.draw(PIPELINES, watches=False)
+        stages[0].append(self._racer(rng.choice(names), pipelines, readonly=True))
+        if checked:
+            stages[0].append(self._racer(rng.choice(names), scripts.polling(POLLS)))
+            stages.insert(0, [self._racer(rng.choice(names), scripts.opening())])
+            stages.append([self._racer(name, scripts.closing()) for name in names])
+            self._calls = [racer.calls for stage in stages for _, racer in stage]
+        self._stages += stages
+        self.look()
+        if apart:
+            self._cluster.advance(rng.choice((0.005, 0.02, 0.05)))
+        else:
+            self.finish()
+
+    @operation
+    def renew(self, key: int) -> None:
+        """Redis clients at all nodes give a value different times to live."""
+        for node in range(len(self._scene.names)):
+            self.ask(node, "EXPIRE key life", key)
+
+    def ask(self, node: int, form: str, key: int) -> object:
+        """Let a new client send one command; return its reply, if there is one."""
+        self.finish()
+        call = Scripts(Random(0), [self._clients.key(key)], self._serial).call(form)
+        self._began = self._cluster.clock.seconds()
+        self._stages.append([self._racer(self._scene.at(node), [[call]])])
+        self.look()
+        self.finish()
+        return call.reply
+
+    def finish(self) -> None:
+        """Wait for the end of the race."""
+        if self._connected:
+            self._cluster.advance(RACE_S, until=lambda: not self._connected)
+
+    def _serial(self) -> int:
+        self._clients.serial += 1
+        return self._clients.serial
+
+    def _racer(
+        self,
+        at: Name,
+        pipelines: Sequence[Sequence[RaceCall]],
+        *,
+        readonly: bool = False,
+    ) -> tuple[Name, Racer]:
+        return at, Racer(pipelines, self._tick, readonly=readonly)
+
+    def look(self) -> None:
+        """Take the replies of this step, and send what comes next."""
+        if not (self._connected or self._stages):
+            return
+        # All replies first: the next commands must see what these have shown.
+        self._connected = [one for one in self._connected if self._receive(one)]
+        while self._stages and not self._connected:
+            for name, racer in self._stages.popleft():
+                self._connect(name, racer)
+        for one in self._connected:
+            if not one.racer.awaited:
+                self._send(one)
+        if self._calls and not self._connected:
+            self._check_order()
+
+    def line(self, process: Process) -> RedisLine:
+        """Return a new connection to a process."""
+        return RedisLine(self._cluster, process.ports.redis)
+
+    def _connect(self, name: Name, racer: Racer) -> None:
+        process = self._scene.main(name)
+        if process is None or process.paused_at is not None:
+            return
+        line = self.line(process)
+        if line.closed:
+            line.hang_up()
+            return
+        if racer.readonly:
+            line.send("READONLY")
+            assert line.received() == ["OK"]
+        pauses = self._scene.pauses.get(process.boot_id, 0)
+        self._connected.append(_Connected(racer, process, line, self._began, pauses))
+
+    def _send(self, one: _Connected) -> None:
+        for call in one.racer.pipelines[0]:
+            for words in call.commands:
+                if not set(words).isdisjoint(SCRIPTED_KEYS):
+                    continue
+                self._witness.repeats.sent_command(words)
+                if renews(words):
+                    self._witness.renewals.sent(words)
+        one.since = one.sent = self._cluster.clock.seconds()
+        one.line.write(one.racer.send())
+        self._witness.note()
+
+    def _receive(self, one: _Connected) -> bool:
+        """Check the replies to a client; return whether it goes on."""
+        racer, process, now = one.racer, one.process, self._cluster.clock.seconds()
+        waited = now - one.since
+        if process not in self._cluster.processes:
+            return False  # Its timers have run out after its end; no client sees that.
+        if not self._scene.timeline.has_all_data(process):
+            one.lacked_at = now
+        for reply in one.line.received():
+            one.since = now
+            if call := racer.receive(reply):
+                self._answered(one, call)
+        # A pause may have passed without a step.
+        runs = self._scene.pauses.get(process.boot_id, 0) == one.pauses
+        if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
+            call = next(filter(None, racer.awaited))
+            plain = all(map(is_plain, racer.sent)) and one.lacked_at < one.since
+            limit_s = reply_limit_s(self._scene.timeline, one.since, plain=plain)
+            if waited > limit_s + SLACK_S:
+                late = f"{process.name} took {waited:.3f} s: {call}"
+                raise Violation("answers", late)
+        if runs and not one.line.closed and (racer.awaited or racer.pipelines):
+            return True
+        if runs:
+            one.line.hang_up()
+        return False
+
+    def _answered(self, one: _Connected, call: RaceCall) -> None:
+        name = one.process.name
+        if self._clients.observe is not None:
+            self._clients.observe(f"  Redis client of {name}, {call}")
+        self._scene.events["Redis command"] += 1
+        self._witness.renewals.answered(call.commands, call.reply)
+        needs = _needs(call)
+        # From its first write on, a pipeline may be one request.
+        shared = [*dropwhile(only_reads, one.racer.sent)]
+        if call in shared:
+            needs |= Requires.DISK
+            if any(Requires.ANSWER in _needs(other) for other in shared):
+                needs = Requires.DECISION
+        self._witness.refusals.check(
+            name, call.reply, sent=one.sent, needs=needs, what=call
+        )
+
+    def _members(self) -> list[Name]:
+        """Return the nodes that run, and that are members."""
+        now, find = self._cluster.clock.seconds(), self._scene.timeline.find
+        return [
+            name
+            for name in self._scene.names
+            if name in self._cluster.nodes
+            and not find(_OUTSIDERS, since=now, node=name)
+        ]
+
+    def _excuse(self) -> Cause | None:
+        """Return what has ended the order since this race began, or shortly before."""
+        return self._scene.timeline.find(NO_ORDER, since=self._began - SETTLED_S)
+
+    def _check_order(self) -> None:
+        clients, self._calls = self._calls, []
+        excuse = self._excuse()
+        executed = [_executed(calls) for calls in clients]
+        if excuse is None and (
+            None in executed or not all(map(_has_result, clients[0]))
+        ):
+            # The model needs the first values, and the results in between.
+            excuse = self._scene.timeline.find(
+                _INTERRUPTIONS, since=self._began - SETTLED_S
+            )
+            if excuse is None:
+                raise Violation(
+                    "order", "a command has no result, and nothing is wrong"
+                )
+        if self._scene.verdicts.judges("order", excuse):
+            (_, *opened), *others = (calls or [] for calls in executed)
+            # The reply to the first call depends on what the keys had before.
+            with checking("order"):
+                demand_order([opened, *others])
+            self._scene.events["order found"] += 1
+
+
+def _needs(call: RaceCall) -> Requires:
+    if is_plain(call):
+        return Requires.NOTHING if only_reads(call) else Requires.DISK
+    is_renewal = renews(call.commands[0]) and not call.is_transaction
+    return Requires.RENEWAL if is_renewal else Requires.DECISION
+
+
+def _executed(calls: Sequence[RaceCall]) -> list[RaceCall] | None:
+    """
+    Return the calls of a client that were executed, or may have been.
+
+    :returns: None if a call without a result comes before one with a result.
+    """
+    done = [*takewhile(_has_result, calls)]
+    for call in calls[len(done) :]:
+        if _has_result(call):
+            return None
+        refused = isinstance(call.reply, RefusedCommand) and (
+            kind_of(call.reply) in {ErrorKind.REMOVED, ErrorKind.TRY_AGAIN}
+        )
+        if call.sent < math.inf and not refused:
+            done.append(replace(call, reply=None, answered=math.inf))
+    return done
+
+
+def _has_result(call: RaceCall) -> bool:
+    return call.answered < math.inf and not isinstance(call.reply, RefusedCommand)

@@ -1,0 +1,501 @@
+"""
+A cluster in one process: real nodes, simulated disks, one clock and one network.
+
+One seed decides everything.  Time passes only in ``advance`` and ``wait``.
+"""
+
+from __future__ import annotations
+
+import functools
+import random
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import TypeVar, overload
+
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Seeds
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.replica.state import Commit, ReplicaState
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.groups.layout import first_view
+from twisted_kvs.node import Node
+from twisted_kvs.service.lifecycle import STOP_S, KVSService, Parts
+from twisted_kvs.service.variables import DRAIN_DEFAULT_S
+from twisted_kvs.slots import SlotRange
+from twisted_kvs.storage.api import START
+from twisted_kvs.web.answers import Answers
+from twisted_kvs.web.api import Answer
+
+from .clocks import ProcessClock, SimulatedClock
+from .disk import SimulatedDisk
+from .lifecycle import SimulatedGossip, SimulatedPorts, assemble
+from .lua import SimulatedLua
+from .network import Network
+from .placement import GroupPayloads, Placement
+
+_T = TypeVar("_T")
+STEP_S = 0.001
+EPOCH_US = 1_700_000_000_000_000
+STOPPED_S = DRAIN_DEFAULT_S + STOP_S
+"""A process that is told to stop ends within this time."""
+SECRETS = Secrets((DEFAULT_SECRET,))
+
+
+class Died(AssertionError):
+    """A node failed fatally, or an operation did not end in time."""
+
+
+@dataclass(slots=True, eq=False)
+class Process:
+    """One running process of a node."""
+
+    name: Name
+    boot_id: int
+    node: Node
+    clock: ProcessClock
+    disk: SimulatedDisk
+    service: KVSService
+    ports: SimulatedPorts
+    gossip: SimulatedGossip
+    foreign: frozenset[str]
+    """The keys of the other groups of its machine."""
+    paused_at: float | None = None
+    """Since when it is suspended; None if it runs."""
+    frozen: bool = False
+    """Whether its clock stands still meanwhile."""
+    busy_until: float = 0.0
+    """When its turn ends; 0 if no work holds it."""
+
+    @property
+    def slot_range(self) -> SlotRange:
+        return self.disk.slot_range
+
+
+class Client:
+    """A client that sends the latest payload with every request."""
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        self._cluster = cluster
+        self.token = ""
+        self.stale = False
+
+    def put(self, at: Name, key: str, value: object) -> Answer:
+        """Write a value that JSON can express; keep the payload of the answer."""
+        node = self._cluster.nodes[at]
+        payload = node.payloads.decode(self.token)
+        json = msgspec.json.encode(value)
+        return self._take(Answers(node).put(key, json, payload))
+
+    def delete(self, at: Name, key: str) -> Answer:
+        """Delete a key; keep the payload of the answer, also of a 404."""
+        node = self._cluster.nodes[at]
+        payload = node.payloads.decode(self.token)
+        return self._take(Answers(node).delete(key, payload))
+
+    def get(self, at: Name, key: str) -> str | None:
+        """Read a key; None if there is no such key."""
+        node = self._cluster.nodes[at]
+        payload = node.payloads.decode(self.token)
+        answer = self._take(Answers(node).get(key, payload))
+        if answer.status == 404:
+            return None
+        value: str = msgspec.json.decode(answer.body)["value"]
+        return value
+
+    def _take(self, waiting: Answer | Deferred[Answer]) -> Answer:
+        answer = self._cluster.wait(waiting)
+        headers = dict(answer.headers)
+        self.stale = "KVS-Stale" in headers
+        self.token = headers["KVS-Causal-Payload"]
+        return answer
+
+
+class SimulatedCluster:
+    """Nodes by name, to be killed and restarted, disconnected and reconnected."""
+
+    def __init__(
+        self,
+        seed: int,
+        *,
+        k: int = 3,
+        settings: Settings | None = None,
+        disk_s: tuple[float, float] = (0.0002, 0.003),
+    ) -> None:
+        """
+        Make an empty cluster.
+
+        :param seed: decides every draw of the network, the disks and the nodes.
+        :param disk_s: shortest and longest time that a commit takes.
+        """
+        self.rng = random.Random(seed)
+        self.clock = SimulatedClock()
+        self.network = Network(self.clock, self.rng)
+        self.settings = settings or Settings()
+        self.k = k
+        self.nodes: dict[Name, Node] = {}
+        self.disks: dict[Name, SimulatedDisk] = {}
+        self.processes: list[Process] = []
+        """All running processes in the order of their starts, twins among them."""
+        self.twins: dict[Name, Process] = {}
+        """Second processes under a name that is in use."""
+        self.disk_s = disk_s
+        self.skew_us: dict[Name, int] = {}
+        self.set_back: dict[Name, list[tuple[float, float]]] = {}
+        """When the wall clock of each node was set back, and by how many seconds."""
+        self.latest_us: dict[Name, int] = {}
+        """The latest time that the wall clock of each node has shown."""
+        self.k_given: dict[Name, int] = {}
+        """K of nodes that are started with another K than the rest."""
+        self.speaks: dict[Name, int] = {}
+        """Protocol versions of nodes that are started with an older program."""
+        self.seeds: dict[Name, tuple[Name, ...]] = {}
+        """``KVS_JOIN`` of nodes that are started with it."""
+        self.groups: dict[Name, int] = {}
+        """``KVS_GROUPS`` of machines that are started with it."""
+        self.placement = Placement(seed)
+        self.deaths: list[Exception] = []
+        """Fatal errors and failed checks; the first one is raised by the step in which
+        it came."""
+        self.after_step: Callable[[], None] = lambda: None
+        """Called after every step of time."""
+        self.committing: Callable[[Name, Commit], None] = lambda name, commit: None
+        """Called with every commit of a node when it begins."""
+        self.started: Callable[[Process], None] = lambda process: None
+        """Called with every new process."""
+        self.minted: Callable[..., None] = lambda process, batch, before: None
+        """Called with a process and the arguments of its ``on_minted``."""
+        self.ends: Callable[[Process, bool], None] = lambda process, keep_disk: None
+        """Called with every process just before it ends."""
+
+    def start(
+        self, names: Iterable[Name], *, view: Iterable[Name] | None = None
+    ) -> None:
+        """Start nodes with VIEW and K.  They use their disks from the last start."""
+        started = list(names)
+        first = tuple(started if view is None else view)
+        for name in started:
+            self._start(name, first, self.k_given.get(name, self.k))
+
+    def start_alone(self, name: Name) -> None:
+        """Start a node with neither VIEW nor K."""
+        self._start(name, (), None)
+
+    def start_twin(
+        self, name: Name, *, view: Iterable[Name], disk: SimulatedDisk | None
+    ) -> None:
+        """
+        Start a second process under a name, on a disk of its own.
+
+        :param disk: a copy of another one; None for an empty one.
+        """
+        disk = disk or self._new_disk(name)
+        k = self.k_given.get(name, self.k)
+        self.twins[name] = self._run(name, tuple(view), k, disk=disk, beside=True)
+
+    def _start(self, name: Name, view: Sequence[Name], k: int | None) -> None:
+        disk = self.disks.get(name)
+        if disk is None:
+            disk = self.disks[name] = self._new_disk(name)
+        beside = name in self.twins
+        self.nodes[name] = self._run(name, view, k, disk=disk, beside=beside).node
+
+    def _new_disk(self, name: Name) -> SimulatedDisk:
+        return SimulatedDisk(
+            self.clock,
+            self.rng,
+            delay_s=self.disk_s,
+            on_commit=functools.partial(self._commit_begins, name),
+        )
+
+    def _run(
+        self,
+        name: Name,
+        view: Sequence[Name],
+        k: int | None,
+        *,
+        disk: SimulatedDisk,
+        beside: bool,
+    ) -> Process:
+        boot_id = self.rng.getrandbits(64)
+        clock = ProcessClock(self.clock)
+        slot_range = self.placement.slot_range(self.groups.get(name, 1))
+        foreign = self.placement.foreign(slot_range.groups)
+        holds = (lambda key: key not in foreign) if foreign else None
+        if holds is not None and disk.slot_range != slot_range:
+            disk.narrow(slot_range, holds)
+        disk.clock = clock
+
+        def fatal(failure: Failure) -> None:
+            error = failure.value
+            if not isinstance(error, AssertionError):  # Those come from checkers.
+                error = Died(f"{name}: {failure.getTraceback()}")
+            self.deaths.append(error)
+
+        runtime = Runtime(
+            me=name,
+            boot_id=boot_id,
+            settings=self.settings,
+            clock=clock,
+            wall_us=lambda: self.wall_us(name),
+            cpu_s=lambda: clock.worked_s,
+            rng=random.Random(self.rng.getrandbits(64)),
+            speaks=self.speaks.get(name, PROTOCOL_VERSION),
+            holds=holds,
+        )
+        self.network.keys[boot_id] = SECRETS.labelled(slot_range.label).peer_keys
+        transport = self.network.transport(name, boot_id, clock)
+        gossip = SimulatedGossip()
+        opened: list[SimulatedPorts] = []
+
+        def make_parts(stored: ReplicaState | None) -> Parts:
+            node = Node(
+                runtime,
+                storage=disk,
+                stored=stored,
+                transport=transport,
+                payloads=GroupPayloads(slot_range, SECRETS),
+                first_view=first_view(view, slot_range, k),
+                replica_count=k,
+                fatal=fatal,
+                seeds=Seeds(self.seeds.get(name, ())),
+                on_minted=lambda batch, before: self.minted(process, batch, before),
+                lua=SimulatedLua(
+                    lambda seconds: self.work(process, seconds), self.settings
+                ),
+            )
+            opened.append(SimulatedPorts(node, self.network, beside=beside))
+            return assemble(opened[0], gossip, transport)
+
+        service = KVSService(
+            disk, make_parts, directory_given="", drain_s=DRAIN_DEFAULT_S, clock=clock
+        )
+        service.startService()
+        gossip.due_at = self.clock.seconds() + self.rng.random() * 0.5
+        [ports] = opened
+        process = Process(
+            name, boot_id, ports.node, clock, disk, service, ports, gossip, foreign
+        )
+        self.processes.append(process)
+        self.started(process)
+        return process
+
+    def _commit_begins(self, name: Name, commit: Commit) -> None:
+        self.committing(name, commit)
+
+    @property
+    def is_divided(self) -> bool:
+        """Whether running processes have different numbers of groups."""
+        return bool(self.groups) and len({p.slot_range for p in self.processes}) > 1
+
+    def wall_us(self, name: Name) -> int:
+        """Return a node's wall clock: virtual time and the skew of the node."""
+        passed = int(self.clock.seconds() * 1_000_000)
+        now = EPOCH_US + passed + self.skew_us.get(name, 0)
+        self.latest_us[name] = max(now, self.latest_us.get(name, 0))
+        return now
+
+    def set_skew(self, name: Name, skew_us: int) -> None:
+        """Set a node's wall clock to differ by so much from virtual time."""
+        back_s = (self.skew_us.get(name, 0) - skew_us) / 1_000_000
+        if back_s > 0:
+            self.set_back.setdefault(name, []).append((self.clock.seconds(), back_s))
+        self.skew_us[name] = skew_us
+
+    def process(self, node: Node) -> Process | None:
+        """Return the process of a node; None if it does not run."""
+        return next((p for p in self.processes if p.node is node), None)
+
+    def kill(self, name: Name, *, keep_disk: bool = True) -> None:
+        """
+        Kill a process, as by ``kill -9``: nothing more leaves the node.
+
+        Whether the commit under way becomes durable is drawn; no other node learns of
+        it.
+
+        :param keep_disk: False: the machine is lost, with everything that it has not
+            sent yet.
+        """
+        process = self.process(self.nodes.pop(name))
+        assert process is not None
+        self._end(process, keep_disk=keep_disk)
+        if not keep_disk:
+            del self.disks[name]
+
+    def stop(self, process: Process, *, drains: bool = True) -> Deferred[None]:
+        """
+        Tell a process to stop, as by SIGTERM; ``kill`` it when this fires.
+
+        :param drains: False: as with ``KVS_DRAIN_S=0``.
+        """
+        if not drains:
+            process.service.end_drain()
+        return process.service.stopService()
+
+    def kill_twin(self, name: Name) -> None:
+        """End a second process, and its machine with it."""
+        self._end(self.twins.pop(name), keep_disk=False)
+
+    def _end(self, process: Process, *, keep_disk: bool) -> None:
+        self.ends(process, keep_disk)
+        if keep_disk:
+            self.network.silence(process.name, process.boot_id)
+        else:
+            self.network.unplug(process.name, process.boot_id)
+        self.processes.remove(process)
+        process.node.halt()
+        if keep_disk:
+            if self.rng.random() < 0.5:
+                process.disk.flush()
+            process.disk.crash()
+        # Let all timeouts of the dead process expire, so that its operations end.
+        process.clock.run_out()
+
+    def work(self, process: Process, seconds: float) -> None:
+        """Hold a process in its turn: timers and messages wait, other nodes go on."""
+        process.clock.work(seconds)
+        process.busy_until = self.clock.seconds() + process.clock.lead_s
+        self.network.busy_until[process.name] = process.busy_until
+        self.network.pause(process.boot_id)
+
+    def pause(self, process: Process, *, frozen: bool = False) -> None:
+        """
+        Suspend a process: no timer fires, no message arrives, no commit ends.
+
+        :param frozen: whether its virtual machine is paused, and so its clock, too.
+        """
+        if process.paused_at is None:
+            process.paused_at, process.frozen = self.clock.seconds(), frozen
+            self.network.pause(process.boot_id)
+
+    def resume(self, process: Process) -> bool:
+        """
+        Resume a process.  What came meanwhile arrives at once, and its timers are late.
+
+        :returns: whether it has missed anything.
+        """
+        assert process.paused_at is not None
+        if process.frozen:
+            passed_s = self.clock.seconds() - process.paused_at
+            process.clock.has_stood(passed_s)
+            process.gossip.due_at += passed_s
+        process.paused_at = None
+        missed = process.clock.due() or process.gossip.due_at <= self.clock.seconds()
+        before = self.network.traffic.trace
+        # An event loop may see messages or timers first.
+        if self.rng.random() < 0.5:
+            self.network.resume(process.boot_id)
+            process.clock.run_due()
+        else:
+            process.clock.run_due()
+            self.network.resume(process.boot_id)
+        return missed or before != self.network.traffic.trace
+
+    def advance(
+        self, seconds: float, *, until: Callable[[], bool] = lambda: False
+    ) -> bool:
+        """
+        Let time pass; nodes gossip at their intervals.
+
+        :param until: checked after every step; ends the wait early.
+        :returns: whether ``until`` has ended it.
+        :raises Died: if a node failed fatally.
+        """
+        end = self.clock.seconds() + seconds
+        while self.clock.rightNow < end - STEP_S / 2:
+            self.clock.advance(self._step_s(end))
+            now = self.clock.rightNow
+            for process in tuple(self.processes):
+                if process.paused_at is None and process.busy_until <= now:
+                    if process.busy_until:
+                        process.busy_until = 0.0
+                        self.network.resume(process.boot_id)
+                    calls, behind_s = process.clock.calls, process.clock.behind_s
+                    if calls and calls[0].time + behind_s <= now:
+                        process.clock.run_due()
+                    if process.gossip.due_at <= now:
+                        self._beat(process, now)
+            if self.deaths:
+                raise self.deaths[0]
+            self.after_step()
+            if until():
+                return True
+        return False
+
+    def _beat(self, process: Process, now: float) -> None:
+        jitter = self.rng.uniform(0.8, 1.2)
+        process.gossip.due_at = now + self.settings.gossip_interval_s * jitter
+        process.node.beat()
+
+    def _step_s(self, end: float) -> float:
+        """
+        Return the time to the next event, at least a step; nothing happens in between.
+        """
+        coming = end
+        if self.clock.calls:
+            coming = min(coming, self.clock.calls[0].time)
+        for process in self.processes:
+            if process.paused_at is None and process.busy_until:
+                coming = min(coming, process.busy_until)
+            elif process.paused_at is None:
+                calls, behind_s = process.clock.calls, process.clock.behind_s
+                if calls and calls[0].time + behind_s < coming:
+                    coming = calls[0].time + behind_s
+                if process.gossip.due_at < coming:
+                    coming = process.gossip.due_at
+        return max(STEP_S, coming - self.clock.rightNow)
+
+    @overload
+    def wait(self, waiting: Answer | Deferred[Answer]) -> Answer: ...
+    @overload
+    def wait(self, waiting: Deferred[_T], *, limit_s: float = ...) -> _T: ...
+
+    def wait(self, waiting: object, *, limit_s: float = 1.0) -> object:
+        """
+        Let time pass until an operation ends, and return its result.
+
+        :raises Died: if it does not end in time; otherwise whatever the operation
+            raises.
+        """
+        if not isinstance(waiting, Deferred):
+            return waiting
+        results: list[object] = []
+        waiting.addBoth(results.append)
+        end = self.clock.seconds() + limit_s
+        while not results:
+            if self.clock.seconds() > end:
+                raise Died(f"an operation did not end within {limit_s} s")
+            self.advance(STEP_S)
+        result = results[0]
+        if isinstance(result, Failure):
+            result.raiseException()
+        return result
+
+    def client(self) -> Client:
+        return Client(self)
+
+    def versions(self, name: Name) -> dict[str, str | None]:
+        """Return what one node shows for every key that is on its disk."""
+        shown: dict[str, str | None] = {}
+        snapshot = self.disks[name].snapshot()
+        rows, _ = snapshot.missing({}, START, versions_max=10**9, bytes_max=10**12)
+        snapshot.close()
+        for key in sorted({version.key for version in rows}):
+            read = self.nodes[name].replica.read(key, EMPTY_PAYLOAD)
+            shown[key] = None
+            if read.version is not None and read.version.value is not None:
+                shown[key] = msgspec.json.decode(read.version.value)
+        return shown
+
+    def converged(self) -> bool:
+        """Return whether all replicas have the same VV."""
+        replicas = [n for n in self.nodes.values() if n.members.is_replica]
+        return all(
+            n.replica.durable.vv == replicas[0].replica.durable.vv for n in replicas
+        )

@@ -1,0 +1,247 @@
+"""What racing Redis clients send, at simulated and at real nodes, and what they get."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from random import Random
+
+from twisted_kvs.simulation.model.linearizability import (
+    LIFE_S,
+    NO_SUCH_KEY,
+    QUERIES,
+    SUMS_FROM,
+    RaceCall,
+    Words,
+)
+
+from .redis_client import RefusedCommand, encode_command
+
+READS = ("GET key", "TTL key", "MGET keys")
+WRITES = ("SET key value", "SET key value EX life", "MSET pairs", "DEL key", "DEL keys")
+RENEWALS = ("EXPIRE key life", "PERSIST key", "GETEX key EX life", "GETEX key PERSIST")
+DECISIONS = (
+    "SET key value NX",
+    "SET key value XX",
+    "SET key value GET",
+    "SET key value XX GET EX life",
+    "GETDEL key",
+)
+COUNTS = ("INCR key", "INCR key", "DECR key", "INCRBY key value")
+SCRIPTS = ("EVAL add 1 key", "EVAL shift 2 both value")
+ACROSS = (
+    "EXISTS keys",
+    "MSETNX pairs",
+    "RENAME both",
+    "RENAMENX both",
+    "COPY both",
+    "COPY both REPLACE",
+)
+SETS = (
+    *["SADD key member member"] * 2,
+    "SREM key member",
+    "SMEMBERS key",
+    "SMOVE both member",
+    "SUNIONSTORE key keys",
+    "SINTERSTORE key keys",
+    "SDIFFSTORE key both",
+    "RENAME both",
+    "DEL keys",
+)
+CONDITIONS = ("SET key value NX", "SET key value NX", "SET key value XX", "DEL key")
+"""What an HTTP client can do with ``If-None-Match: *`` and ``If-Match: *``."""
+_COMMANDS = (*READS, *WRITES, *RENEWALS, *DECISIONS)
+
+
+class Scripts:
+    """Draws the calls of clients; no value or time to live occurs twice."""
+
+    def __init__(
+        self,
+        rng: Random,
+        keys: Sequence[str],
+        serial: Callable[[], int],
+        *,
+        counts: bool = False,
+        scripts: bool = False,
+        sets: bool = False,
+    ) -> None:
+        """
+        :param serial: returns a new positive number each time.
+        :param counts: whether the clients increment, too.
+        :param scripts: whether they also use Lua, locks, and commands across keys.
+        :param sets: whether the keys hold sets, and nothing else.
+        """
+        self._rng, self._keys, self._serial = rng, keys, serial
+        self._scripts, self._sets = scripts and not sets, sets
+        forms = SETS if sets else _COMMANDS + (SCRIPTS * 2 + ACROSS) * scripts
+        self._forms = [one for one in forms if len(keys) > 1 or "both" not in one]
+        # An even mixture would overwrite most renewals at once.
+        self._weights = [rng.choice((0.1, 1, 1, 4)) for _ in self._forms]
+        if counts and not sets:
+            self._forms += COUNTS
+            self._weights += [4] * len(COUNTS)
+
+    def call(self, form: str) -> RaceCall:
+        """Return one command of a form, such as ``SET key value``."""
+        return RaceCall((self._fill(form),))
+
+    def opening(self) -> list[list[RaceCall]]:
+        """Return calls after which the keys do not depend on what they had before."""
+        first = "SADD key member" if self._sets else "SET key value"
+        return [[self.call("DEL keys")], [self.call(first)]]
+
+    def closing(self) -> list[list[RaceCall]]:
+        """Return calls that read all that is left."""
+        lives = [RaceCall((("TTL", key),)) for key in self._keys]
+        return [[*self._read_all(), *lives]]
+
+    def polling(self, count: int) -> list[list[RaceCall]]:
+        """Return reads; one of them may come just after a write at another node."""
+        return [self._read_all() for _ in range(count)]
+
+    def conditions(self, count: int) -> list[list[RaceCall]]:
+        """Return calls that an HTTP client can make as conditional writes."""
+        return [[self.call(form)] for form in self._rng.choices(CONDITIONS, k=count)]
+
+    def draw(self, count: int, *, watches: bool = True) -> list[list[RaceCall]]:
+        """Return at least ``count`` pipelines, most of them with one call."""
+        rng, pipelines = self._rng, []
+        for _ in range(count):
+            chance = rng.random()
+            if chance < 0.15 and watches and not self._sets:
+                pipelines.append([self.call(rng.choice(("WATCH key", "WATCH keys")))])
+            if chance < 0.22:
+                pipelines.append([RaceCall(self._commands(rng.randint(1, 3)), True)])
+            elif chance > 0.85 and self._scripts:
+                pipelines += self._lock()
+            elif chance > 0.75 and self._scripts and len(self._keys) > 1:
+                pipelines.append(self._flag())
+            else:
+                size = rng.choice((1, 1, 1, 2, 4))
+                pipelines.append([RaceCall((words,)) for words in self._commands(size)])
+        return pipelines
+
+    def _read_all(self) -> list[RaceCall]:
+        if self._sets:
+            return [RaceCall((("SMEMBERS", key),)) for key in self._keys]
+        return [self.call("MGET keys")]
+
+    def _lock(self) -> list[list[RaceCall]]:
+        """Return calls that take a lock, and release it if it is still held."""
+        taking = self._fill("SET key value NX EX life")
+        releasing = ("EVAL", "release", "1", *taking[1:3])
+        return [[RaceCall((taking,))], [RaceCall((releasing,))]]
+
+    def _flag(self) -> list[RaceCall]:
+        """Return a pipeline that sets one key, and then looks at another."""
+        own, other, value = self._fill("both value")
+        return [RaceCall((("SET", own, value),)), RaceCall((("GET", other),))]
+
+    def _commands(self, count: int) -> tuple[Words, ...]:
+        forms = self._rng.choices(self._forms, self._weights, k=count)
+        return tuple(map(self._fill, forms))
+
+    def _value(self) -> str:
+        return str(self._serial() + SUMS_FROM * self._scripts)
+
+    def _fill(self, form: str) -> Words:
+        words: list[str] = []
+        for word in form.split():
+            match word:
+                case "key":
+                    words.append(self._rng.choice(self._keys))
+                case "keys":
+                    words += self._keys
+                case "both":
+                    words += self._rng.sample(self._keys, 2)
+                case "member":
+                    words.append(self._rng.choice("abcd"))
+                case "value":
+                    words.append(self._value())
+                case "life":
+                    words.append(str(self._serial() * LIFE_S))
+                case "pairs":
+                    for key in self._keys:
+                        words += key, self._value()
+                case _:
+                    words.append(word)
+        return tuple(words)
+
+
+def only_reads(call: RaceCall) -> bool:
+    """Return whether a call writes nothing."""
+    return all(words[0] in QUERIES for words in call.commands)
+
+
+def renews(words: Words) -> bool:
+    """Return whether a command changes only a time to live."""
+    return words[0] in {"EXPIRE", "PEXPIRE", "PERSIST", "GETEX"}
+
+
+def is_plain(call: RaceCall) -> bool:
+    """Return whether a call is one read, or one write that depends on no value."""
+    words = call.commands[0]
+    blind = words[0] in {"SET", "MSET", "DEL"} and not {"NX", "XX", "GET"} & set(words)
+    return not call.is_transaction and (blind or only_reads(call))
+
+
+class Racer:
+    """One client: it sends a pipeline when the last one is answered."""
+
+    def __init__(
+        self,
+        pipelines: Iterable[Sequence[RaceCall]],
+        tick: Callable[[], int],
+        *,
+        readonly: bool = False,
+    ) -> None:
+        """
+        Prepare the calls.
+
+        :param tick: returns a greater number each time, to all clients of a race.
+        :param readonly: whether its connection has said READONLY.
+        """
+        self.pipelines = deque(pipelines)
+        self.calls = [call for pipeline in self.pipelines for call in pipeline]
+        self.awaited: deque[RaceCall | None] = deque()
+        """For each reply that is to come, the call that it ends."""
+        self.sent: Sequence[RaceCall] = ()
+        """The last pipeline."""
+        self.readonly = readonly
+        self._tick = tick
+
+    def send(self) -> bytes:
+        """Return the next pipeline, which must be sent now."""
+        data, now = [], self._tick()
+        self.sent = self.pipelines.popleft()
+        for call in self.sent:
+            call.sent = -math.inf if self.readonly and only_reads(call) else now
+            commands = [encode_command(*words) for words in call.wire()]
+            self.awaited += [*[None] * (len(commands) - 1), call]
+            data += commands
+        return b"".join(data)
+
+    def receive(self, reply: object) -> RaceCall | None:
+        """Take the next reply; return the call that it ends."""
+        call = self.awaited.popleft()
+        if call is not None:
+            if call.is_transaction and isinstance(reply, list):
+                pairs = zip(call.commands, reply, strict=True)
+                call.reply = [_as_modelled(words, one) for words, one in pairs]
+            else:
+                call.reply = _as_modelled(call.commands[0], reply)
+            call.answered = self._tick()
+        return call
+
+
+def _as_modelled(words: Words, reply: object) -> object:
+    """Return a reply in the form that ``model/linearizability.py`` gives it."""
+    if isinstance(reply, RefusedCommand) and str(reply) == NO_SUCH_KEY:
+        return NO_SUCH_KEY
+    if words[0] == "SMEMBERS" and isinstance(reply, list):
+        return sorted(reply)
+    if words[0] == "TTL" and isinstance(reply, int) and reply > 0:
+        return round(reply / LIFE_S) * LIFE_S
+    return reply
