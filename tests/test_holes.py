@@ -31,7 +31,7 @@ from twisted_kvs.core.versions import (
     rank,
     winner,
 )
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client
 
 A, B, C = (make_actor(parse_name(f"10.0.0.{n}:80"), n) for n in (1, 2, 3))
@@ -126,23 +126,23 @@ class PartTests(ReplicaCase):
 
     def test_h02_a_transfer_that_breaks_off_shows_nothing_of_itself(self) -> None:
         """Cut in the middle of a delta, a node flags its answers; later it has all."""
-        storm = Storm(nodes=2, k=2, settings=self.settings())
-        one, two = storm.names
-        storm.cluster.network.cut(one, two)
-        writer = storm.cluster.client()
+        simulation = Simulation(nodes=2, k=2, settings=self.settings())
+        one, two = simulation.names
+        simulation.cluster.network.cut(one, two)
+        writer = simulation.cluster.client()
         for key, value in (("k0", "a"), ("k1", "old"), ("k1", "new"), ("k2", "b")):
             writer.put(one, key, value)
-        storm.weather.heal()
-        receiver = storm.cluster.nodes[two].receiver
+        simulation.injector.heal()
+        receiver = simulation.cluster.nodes[two].receiver
         for _ in range(9000):
-            storm.cluster.advance(0.001)
+            simulation.cluster.advance(0.001)
             if receiver.received:
                 break
         self.assertEqual((receiver.receiving, receiver.received), (one, 1))
-        storm.cluster.network.cut(one, two)
+        simulation.cluster.network.cut(one, two)
         self.assertIsNone(writer.get(two, "k1"))
         self.assertTrue(writer.stale)
-        storm.calm()
+        simulation.end_faults()
         self.assertEqual(writer.get(two, "k1"), "new")
         self.assertFalse(writer.stale)
 
@@ -214,18 +214,18 @@ class PayloadTests(ReplicaCase):
 
     def test_h06_forged_payloads_touch_nothing(self) -> None:
         """A token that was changed, or comes from elsewhere, is refused at the door."""
-        storm = Storm(nodes=2, k=2)
-        client, forger = storm.cluster.client(), storm.cluster.client()
-        client.put(storm.names[0], "k", "v")
+        simulation = Simulation(nodes=2, k=2)
+        client, forger = simulation.cluster.client(), simulation.cluster.client()
+        client.put(simulation.names[0], "k", "v")
         good = client.token
-        before_it = storm.cluster.nodes[storm.names[1]].replica.applied
+        before_it = simulation.cluster.nodes[simulation.names[1]].replica.applied
         for index in range(3, len(good)):
             other = "A" if good[index] != "A" else "B"
             forger.token = good[:index] + other + good[index + 1 :]
-            self.assertRaises(BadPayload, forger.put, storm.names[1], "k", "x")
+            self.assertRaises(BadPayload, forger.put, simulation.names[1], "k", "x")
         forger.token = good[:-1]
-        self.assertRaises(BadPayload, forger.get, storm.names[1], "k")
-        after_it = storm.cluster.nodes[storm.names[1]].replica.applied
+        self.assertRaises(BadPayload, forger.get, simulation.names[1], "k")
+        after_it = simulation.cluster.nodes[simulation.names[1]].replica.applied
         self.assertEqual(before_it, after_it)
 
     def test_h06_peers_cannot_bring_counters_out_of_range(self) -> None:
@@ -255,15 +255,15 @@ class PayloadTests(ReplicaCase):
 
     def test_h08_reads_under_load_need_no_pull(self) -> None:
         """A client that reads around while others write is never sent fetching."""
-        storm = Storm(nodes=3)
-        reader, writer = storm.cluster.client(), storm.cluster.client()
-        writer.put(storm.names[0], "k", "v")
-        storm.cluster.advance(0.1)
+        simulation = Simulation(nodes=3)
+        reader, writer = simulation.cluster.client(), simulation.cluster.client()
+        writer.put(simulation.names[0], "k", "v")
+        simulation.cluster.advance(0.1)
         for turn in range(6):
-            writer.put(storm.names[turn % 3], f"busy{turn}", "v")
-            self.assertEqual(reader.get(storm.names[turn % 3], "k"), "v")
+            writer.put(simulation.names[turn % 3], f"busy{turn}", "v")
+            self.assertEqual(reader.get(simulation.names[turn % 3], "k"), "v")
             self.assertFalse(reader.stale)
-        fetches = [n.fetch.fetches for n in storm.cluster.nodes.values()]
+        fetches = [n.fetch.fetches for n in simulation.cluster.nodes.values()]
         self.assertEqual(fetches, [0, 0, 0])
 
     def test_h19_a_read_is_not_before_the_write_that_it_returns(self) -> None:
@@ -290,15 +290,17 @@ class PayloadTests(ReplicaCase):
 
     def test_h19_nodes_send_their_l(self) -> None:
         """A client without history reads at another node, after the write."""
-        storm = Storm(nodes=3)
-        writer = storm.cluster.client()
+        simulation = Simulation(nodes=3)
+        writer = simulation.cluster.client()
         for _ in range(3):
-            writer.put(storm.names[0], "k", "v")
-        wrote = storm.cluster.nodes[storm.names[0]].payloads.decode(writer.token)
-        for name in storm.names[1:]:
-            reader = storm.cluster.client()
+            writer.put(simulation.names[0], "k", "v")
+        wrote = simulation.cluster.nodes[simulation.names[0]].payloads.decode(
+            writer.token
+        )
+        for name in simulation.names[1:]:
+            reader = simulation.cluster.client()
             reader.get(name, "k")
-            got = storm.cluster.nodes[name].payloads.decode(reader.token)
+            got = simulation.cluster.nodes[name].payloads.decode(reader.token)
             self.assertEqual(got.vector, wrote.vector)
             self.assertGreater(got.lamport, wrote.lamport)
 
@@ -347,74 +349,78 @@ class DeltaTests(ReplicaCase):
 
     def test_h05_a_late_delta_reaches_a_node_that_lost_its_disk(self) -> None:
         """On the network: a delta that was under way arrives after the restart."""
-        storm = Storm(nodes=2, k=2)
-        one, two = storm.names
-        client = storm.cluster.client()
+        simulation = Simulation(nodes=2, k=2)
+        one, two = simulation.names
+        client = simulation.cluster.client()
         client.put(one, "k0", "a")
-        storm.cluster.advance(1)
-        storm.cluster.network.cut(one, two)
+        simulation.cluster.advance(1)
+        simulation.cluster.network.cut(one, two)
         client.put(one, "k1", "b")
-        late = self.late_delta(storm)
+        late = self.late_delta(simulation)
         self.assertEqual(len(late.versions), 1)
-        self.deliver(storm, late)
-        storm.calm()
+        self.deliver(simulation, late)
+        simulation.end_faults()
         self.assertEqual([client.get(two, "k0"), client.get(two, "k1")], ["a", "b"])
 
     def test_h05_a_late_delta_of_a_proxy_has_a_base_too(self) -> None:
         """A proxy's second write does not hide its first from a node that lost that."""
-        storm, client = self.proxy_that_wrote()
-        two = storm.names[1]
-        storm.cluster.network.cut(*storm.names)
-        storm.cluster.advance(1)
+        simulation, client = self.proxy_that_wrote()
+        two = simulation.names[1]
+        simulation.cluster.network.cut(*simulation.names)
+        simulation.cluster.advance(1)
         client.put(two, "k1", "b")
-        self.assertFalse(storm.cluster.nodes[two].replica.holds_all)
-        late = self.late_delta(storm, sender=1)
+        self.assertFalse(simulation.cluster.nodes[two].replica.holds_all)
+        late = self.late_delta(simulation, sender=1)
         self.assertEqual(len(late.versions), 1)
-        self.deliver(storm, late, receiver=0)
-        storm.calm()
+        self.deliver(simulation, late, receiver=0)
+        simulation.end_faults()
         self.assertEqual([client.get(two, "k0"), client.get(two, "k1")], ["a", "b"])
 
     def test_h05_a_late_empty_delta_of_a_proxy_has_a_base_too(self) -> None:
         """A proxy has nothing new for a replica, which then loses everything."""
-        storm, client = self.proxy_that_wrote()
-        late = self.late_delta(storm, sender=1)
+        simulation, client = self.proxy_that_wrote()
+        late = self.late_delta(simulation, sender=1)
         self.assertEqual(late.versions, [])
-        storm.cluster.network.cut(*storm.names)
-        self.deliver(storm, late, receiver=0)
-        storm.calm()
-        self.assertEqual(client.get(storm.names[0], "k0"), "a")
+        simulation.cluster.network.cut(*simulation.names)
+        self.deliver(simulation, late, receiver=0)
+        simulation.end_faults()
+        self.assertEqual(client.get(simulation.names[0], "k0"), "a")
 
-    def proxy_that_wrote(self) -> tuple[Storm, Client]:
+    def proxy_that_wrote(self) -> tuple[Simulation, Client]:
         """Let a cut-off proxy write k0, and the replica pull it."""
-        storm = Storm(nodes=2, k=1)
-        storm.cluster.network.cut(*storm.names)
-        storm.cluster.advance(1)
-        client = storm.cluster.client()
-        client.put(storm.names[1], "k0", "a")
+        simulation = Simulation(nodes=2, k=1)
+        simulation.cluster.network.cut(*simulation.names)
+        simulation.cluster.advance(1)
+        client = simulation.cluster.client()
+        client.put(simulation.names[1], "k0", "a")
         self.assertTrue(client.stale)
-        storm.weather.heal()
-        storm.cluster.advance(6)
-        self.assertFalse(storm.cluster.nodes[storm.names[1]].members.is_replica)
-        self.assertEqual(client.get(storm.names[0], "k0"), "a")
-        return storm, client
+        simulation.injector.heal()
+        simulation.cluster.advance(6)
+        self.assertFalse(
+            simulation.cluster.nodes[simulation.names[1]].members.is_replica
+        )
+        self.assertEqual(client.get(simulation.names[0], "k0"), "a")
+        return simulation, client
 
-    def late_delta(self, storm: Storm, *, sender: int = 0) -> Delta:
+    def late_delta(self, simulation: Simulation, *, sender: int = 0) -> Delta:
         """Make what one of two nodes would send the other now."""
-        source, target = storm.names[sender], storm.names[1 - sender]
-        had = storm.cluster.nodes[target].replica.durable.vv
-        delta = storm.cluster.nodes[source].sender.make(target, had, one_part=True)
+        source, target = simulation.names[sender], simulation.names[1 - sender]
+        had = simulation.cluster.nodes[target].replica.durable.vv
+        delta = simulation.cluster.nodes[source].sender.make(target, had, one_part=True)
         assert delta is not None
         self.assertNotEqual(dict(had), {})
         return delta
 
-    def deliver(self, storm: Storm, delta: Delta, *, receiver: int = 1) -> None:
+    def deliver(
+        self, simulation: Simulation, delta: Delta, *, receiver: int = 1
+    ) -> None:
         """Let a node lose its disk, restart, and then get this."""
-        storm.weather.kill(receiver, False)
-        storm.weather.start(receiver)
-        node = storm.cluster.nodes[storm.names[receiver]]
-        peer = storm.names[1 - receiver]
+        simulation.injector.kill(receiver, False)
+        simulation.injector.start(receiver)
+        node = simulation.cluster.nodes[simulation.names[receiver]]
+        peer = simulation.names[1 - receiver]
         taking = ensureDeferred(node.receiver.take(peer, delta))
-        self.assertFalse(storm.cluster.wait(taking))
+        self.assertFalse(simulation.cluster.wait(taking))
 
 
 class ClosedPastTests(ReplicaCase):
@@ -467,33 +473,33 @@ class ClosedPastTests(ReplicaCase):
 
     def test_h07_a_proxy_follows_clocks_not_vectors_alone(self) -> None:
         """A proxy hears a replica that has y and not x; its own write replaces none."""
-        storm = Storm(nodes=4, seed=3)
-        n0, n1, n2, n3 = storm.names
-        network, client = storm.cluster.network, storm.cluster.client()
+        simulation = Simulation(nodes=4, seed=3)
+        n0, n1, n2, n3 = simulation.names
+        network, client = simulation.cluster.network, simulation.cluster.client()
         network.partition([n0], [n1, n2], [n3])
         client.put(n0, "k0", "x")
         client.put(n1, "k0", "y")
-        storm.cluster.advance(1)
-        x, y = storm.oracle.writes
-        held = storm.cluster.nodes[n2].replica.durable.vv
+        simulation.cluster.advance(1)
+        x, y = simulation.oracle.writes
+        held = simulation.cluster.nodes[n2].replica.durable.vv
         self.assertEqual(held, {y[0]: 1})
         network.heal()
         network.partition([n0], [n1], [n2, n3])
-        hearing = storm.cluster.nodes[n3].exchanges.start(n2)
-        self.assertTrue(storm.cluster.wait(hearing))
+        hearing = simulation.cluster.nodes[n3].exchanges.start(n2)
+        self.assertTrue(simulation.cluster.wait(hearing))
         network.partition([n2], [n3])
-        storm.weather.skew(3, -1000)
-        storm.cluster.advance(1.2)
-        storm.cluster.client().put(n3, "k0", "z")
-        z = list(storm.oracle.writes.values())[-1]
+        simulation.injector.skew(3, -1000)
+        simulation.cluster.advance(1.2)
+        simulation.cluster.client().put(n3, "k0", "z")
+        z = list(simulation.oracle.writes.values())[-1]
         self.assertEqual(z.actor.partition("#")[0], n3)
-        heard = storm.cluster.nodes[n3].replica.applied.clock
+        heard = simulation.cluster.nodes[n3].replica.applied.clock
         self.assertTrue(leq({x[0]: 1, y[0]: 1}, heard))
         self.assertEqual(z.past, {})
-        storm.calm()
+        simulation.end_faults()
         # The clock of the proxy is slow.
         self.assertEqual(
-            {storm.cluster.client().get(n, "k0") for n in storm.names}, {"y"}
+            {simulation.cluster.client().get(n, "k0") for n in simulation.names}, {"y"}
         )
 
 

@@ -12,7 +12,7 @@ from tests.core.replica_case import ReplicaCase, Station
 from twisted_kvs.core.causality import join
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.versions import maximal
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 
@@ -228,13 +228,13 @@ class ReportTests(DeleteCase):
 
     def test_h17_nor_from_who_has_dropped_what_is_not_here(self) -> None:
         """A proxy has dropped a write that both others had; a third comes back."""
-        storm = Storm(nodes=4, k=2)
-        cluster, names = storm.cluster, storm.names
-        storm.weather.partition(0b1000)
+        simulation = Simulation(nodes=4, k=2)
+        cluster, names = simulation.cluster, simulation.names
+        simulation.injector.partition(0b1000)
         cluster.advance(4)
         cluster.client().put(names[3], "k", "v")
-        storm.weather.heal()
-        storm.weather.partition(0b0001)
+        simulation.injector.heal()
+        simulation.injector.partition(0b0001)
         cluster.advance(cluster.settings.demotion_s + 10)
         first, proxy = cluster.nodes[names[0]], cluster.nodes[names[3]]
         told = proxy.messenger.vectors(names[0])
@@ -242,7 +242,7 @@ class ReportTests(DeleteCase):
         first.replica_set.learn_report(names[3], told)
         self.assertFalse(first.replica_set.of(names[3]).report)
         self.assertFalse(proxy.messenger.header().whole)
-        storm.weather.heal()
+        simulation.injector.heal()
         cluster.advance(5)
         self.assertEqual(
             first.replica_set.of(names[3]).report, proxy.replica.durable.clock

@@ -17,7 +17,7 @@ from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import ORDINARY
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.simulation.world.inspection import still_kept
@@ -36,7 +36,7 @@ class LostWriteCase(ClusterCase):
         for key in ("key", "other", "gone"):
             self.client().put(self.names[0], key, "old")
         self.cluster.advance(1)
-        self.storm.weather.partition(alone)
+        self.simulation.injector.partition(alone)
         self.cluster.advance(4)
         client = self.client()
         client.get(self.names[nodes - 1], "key")
@@ -47,18 +47,18 @@ class LostWriteCase(ClusterCase):
     def replace_disk(self) -> SimulatedDisk:
         """Start the last of three nodes with an empty disk; return the old one."""
         disk = self.cluster.disks[self.names[2]].copied()
-        self.storm.weather.kill(2, False)
-        self.storm.weather.heal()
-        self.storm.weather.start(2)
+        self.simulation.injector.kill(2, False)
+        self.simulation.injector.heal()
+        self.simulation.injector.start(2)
         self.cluster.advance(2)
         return disk
 
     def put_back(self, disk: SimulatedDisk) -> None:
         """Start the last of three nodes with its old disk."""
-        self.storm.weather.kill(2, True)
+        self.simulation.injector.kill(2, True)
         self.cluster.disks[self.names[2]] = disk
-        self.storm.events["restored"] += 1
-        self.storm.weather.start(2)
+        self.simulation.events["restored"] += 1
+        self.simulation.injector.start(2)
         self.cluster.advance(10)
 
     def remove(self, *gone: Name) -> None:
@@ -69,7 +69,7 @@ class LostWriteCase(ClusterCase):
 
     def come_back(self, *gone: Name) -> None:
         """Let removed members return."""
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(3)
         for name in gone:
             self.change_view(0, "add", name)
@@ -121,9 +121,9 @@ class GivenUpTests(LostWriteCase):
         client = self.lose()
         client.put(self.names[0], "mail", "sent")
         self.cluster.advance(2 * AFTER_S)
-        self.storm.weather.kill(2, False)
-        self.storm.weather.heal()
-        self.storm.weather.start(2)
+        self.simulation.injector.kill(2, False)
+        self.simulation.injector.heal()
+        self.simulation.injector.start(2)
         self.cluster.advance(AFTER_S - 1)
         self.assertEqual([node.lost_writes.given_up for node in self.nodes()], [0] * 3)
         self.cluster.advance(HEALED_S)
@@ -148,22 +148,22 @@ class GivenUpTests(LostWriteCase):
         self.assertTrue(self.flags(client))
         replica = self.node(1).replica
         self.cluster.advance(HEALED_S, until=lambda: bool(replica.cuts.known))
-        lost = list(self.storm.oracle.writes)[-2:]
+        lost = list(self.simulation.oracle.writes)[-2:]
         self.assertEqual([covers(replica.applied.vv, dot) for dot in lost], [True] * 2)
 
     def test_h12_dropped_writes_of_a_proxy(self) -> None:
         """They are on no disk, and the proxy names them for ever."""
         self.start(2, k=1, lost_after_s=AFTER_S, demotion_s=2.0)
         one, proxy = self.names
-        self.storm.weather.partition(0b10)
+        self.simulation.injector.partition(0b10)
         self.cluster.advance(4)
         client = self.client()
         client.put(proxy, "key", "alone")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10)
         self.assertEqual(self.node(1).replica.durable.vv, {})
-        self.storm.weather.kill(0, False)
-        self.storm.weather.start(0)
+        self.simulation.injector.kill(0, False)
+        self.simulation.injector.start(0)
         self.cluster.advance(2)
         client.put(one, "other", "old")
         self.client().delete(one, "other")
@@ -229,9 +229,9 @@ class ReturnTests(LostWriteCase):
         disk = self.replace_disk()
         self.cluster.advance(HEALED_S)
         self.client().put(self.names[0], "key", "newer")
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         self.put_back(disk)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.node(2).exchanges.pull(self.names[0])
         self.cluster.advance(10)
         siblings = self.cluster.disks[self.names[0]].versions("key")
@@ -244,14 +244,14 @@ class ReturnTests(LostWriteCase):
         for value in ("old", "kept"):
             self.client().put(self.names[0], "-", value)
         self.cluster.advance(5)
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         client.put(gone, "key", "lost")
-        self.storm.weather.restart(2)
+        self.simulation.injector.restart(2)
         self.client().put(gone, "key", "later")
         client.put(self.names[0], "other", "names the lost write")
         self.remove(gone)
         self.come_back(gone)
-        self.assertEqual(self.storm.events["returned"], 1)
+        self.assertEqual(self.simulation.events["returned"], 1)
         self.assertEqual(self.shown("-"), {"kept"})
         self.assertEqual(self.shown("key"), {"later"})
         replica = self.node(0).replica
@@ -262,10 +262,18 @@ class ReturnTests(LostWriteCase):
 
     def test_a_copy_replaces_no_write_that_another_key_names(self) -> None:
         """Found by `kvs simulate --groups`: an acknowledged increment was lost."""
-        history: list[Op] = [("change", 0, 0), ("mute", 1, 0), ("browse", 1, 890)]
-        history += [("carry", 0, 0, 0), ("throng", 0, 0, 0), ("revenant", 0, 0)]
-        storm = Storm(ORDINARY, seed=3194, nodes=2, k=2, keys=1)
-        self.assertGreater(storm.run(history, brief=True).events["returned"], 0)
+        history: list[Op] = [
+            ("change_crdt", 0, 0),
+            ("cut_one_way", 1, 0),
+            ("list_crdts", 1, 890),
+        ]
+        history += [
+            ("move_crdt_session", 0, 0, 0),
+            ("write_in_one_turn", 0, 0, 0),
+            ("return_deleted_write", 0, 0),
+        ]
+        simulation = Simulation(ORDINARY, seed=3194, nodes=2, k=2, keys=1)
+        self.assertGreater(simulation.run(history, brief=True).events["returned"], 0)
 
     def test_one_of_several_nodes_writes_again(self) -> None:
         """Else there would be as many copies of each write; here two sides part."""
@@ -282,12 +290,12 @@ class ReturnTests(LostWriteCase):
     def test_h26_a_reader_of_the_feed_begins_anew(self) -> None:
         """It has received a value that no node has any more."""
         self.lose()
-        self.storm.clients.watch(0, 2, True)
-        self.storm.clients.readers.read()
+        self.simulation.clients.watch(0, 2, True)
+        self.simulation.clients.readers.read()
         self.replace_disk()
         self.client().put(self.names[0], "mail", "sent")
         self.cluster.advance(HEALED_S)
-        self.storm.clients.readers.read_all()
+        self.simulation.clients.readers.read_all()
 
 
 class DeletedMeanwhileTests(LostWriteCase):
@@ -323,8 +331,8 @@ class DeletedMeanwhileTests(LostWriteCase):
         """The tombstone itself says how long it is kept."""
         self.delete_and_remove(self.lose())
         for index in range(3):
-            self.storm.weather.skew(index, 89 * DAY_S)
-            self.storm.weather.restart(index)
+            self.simulation.injector.skew(index, 89 * DAY_S)
+            self.simulation.injector.restart(index)
         self.cluster.advance(HEALED_S)
         self.come_back(self.names[2])
         self.assertEqual(self.shown("key"), {None})
@@ -332,10 +340,10 @@ class DeletedMeanwhileTests(LostWriteCase):
     def test_the_delete_is_compacted_after_90_days(self) -> None:
         """By the clocks of all members."""
         self.delete_and_remove(self.lose())
-        self.storm.weather.skew(0, 90 * DAY_S)
+        self.simulation.injector.skew(0, 90 * DAY_S)
         self.cluster.advance(HEALED_S)
         self.assertEqual([version.value for version in self.stored("key")], [None])
-        self.storm.weather.skew(1, 90 * DAY_S)
+        self.simulation.injector.skew(1, 90 * DAY_S)
         self.cluster.advance(HEALED_S)
         self.assertEqual(self.stored("key"), ())
 
@@ -351,7 +359,7 @@ class DeletedMeanwhileTests(LostWriteCase):
     def test_the_delete_is_compacted_if_the_value_arrives(self) -> None:
         """Nothing was given up, so nothing can return."""
         self.lose().delete(self.names[1], "key")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(HEALED_S)
         self.assertEqual(self.stored("key"), ())
 
@@ -369,12 +377,12 @@ class DeletedMeanwhileTests(LostWriteCase):
         """The limit in the guarantees: its node writes the whole key again."""
         self.start(3, lost_after_s=AFTER_S, leaving_s=AFTER_S)
         for other in (0, 1):
-            self.storm.weather.mute(2, other)
+            self.simulation.injector.cut_one_way(2, other)
         client = self.client()
         client.put(self.names[2], "key", "lost")
         self.client().put(self.names[0], "key", "sibling")
         self.cluster.advance(1)
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         self.client().delete(self.names[0], "key")
         client.put(self.names[0], "mail", "sent")
         self.remove(self.names[2])
@@ -396,18 +404,18 @@ class ClonedMachineTests(ClusterCase):
         for number in range(3):
             self.client().put(name, f"before{number}", "kept")
         self.cluster.advance(1)
-        self.storm.weather.partition(0b010)
-        self.storm.weather.kill(1)
+        self.simulation.injector.partition(0b010)
+        self.simulation.injector.kill(1)
         self.cluster.disks[name] = disk
-        self.storm.events["restored"] += 1
-        self.storm.events["twin"] += 1
-        self.storm.weather.start(1)
+        self.simulation.events["restored"] += 1
+        self.simulation.events["twin"] += 1
+        self.simulation.injector.start(1)
         self.node(1).replica.writers = kept
         # The checkers do not let a dot be minted twice.
         self.cluster.after_step = lambda: None
         self.cluster.committing = lambda name, commit: None
         self.client().put(name, "order", "paid")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10)
         for key in ("order", "before0", "before1", "before2"):
             wanted = "paid" if key == "order" else "kept"

@@ -20,7 +20,7 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.writers import Writer
 from twisted_kvs.core.versions import Version, insert
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.web.answers import Answers
 
@@ -51,23 +51,23 @@ class ProxyTests(ReplicaCase):
 
     def test_h09_a_cut_off_proxy_hands_over_what_it_took(self) -> None:
         """On the network: what a proxy wrote alone counts by its own time."""
-        storm = Storm(nodes=3, k=2)
-        one, _, proxy = storm.names
-        storm.weather.partition(0b100)
-        storm.cluster.advance(1)
-        client = storm.cluster.client()
+        simulation = Simulation(nodes=3, k=2)
+        one, _, proxy = simulation.names
+        simulation.injector.partition(0b100)
+        simulation.cluster.advance(1)
+        client = simulation.cluster.client()
         client.put(proxy, "k0", "old")
         client.put(proxy, "k1", "only")
         self.assertTrue(client.stale)
-        storm.cluster.advance(0.1)
-        storm.cluster.client().put(one, "k0", "new")
-        storm.calm()
-        for name in storm.names:
-            reader = storm.cluster.client()
+        simulation.cluster.advance(0.1)
+        simulation.cluster.client().put(one, "k0", "new")
+        simulation.end_faults()
+        for name in simulation.names:
+            reader = simulation.cluster.client()
             self.assertEqual(
                 [reader.get(name, "k0"), reader.get(name, "k1")], ["new", "only"]
             )
-        self.assertEqual(len(storm.oracle.writes), 3)
+        self.assertEqual(len(simulation.oracle.writes), 3)
 
 
 class IdentityTests(ReplicaCase):
@@ -94,46 +94,48 @@ class IdentityTests(ReplicaCase):
 
     def test_h10_a_process_that_was_set_back_takes_another_name(self) -> None:
         """A restored image of a running process meets its own later writes."""
-        storm = Storm(nodes=3)
-        one = storm.names[0]
-        client = storm.cluster.client()
+        simulation = Simulation(nodes=3)
+        one = simulation.names[0]
+        client = simulation.cluster.client()
         client.put(one, "k0", "1")
-        actor = storm.cluster.nodes[one].replica.actor
+        actor = simulation.cluster.nodes[one].replica.actor
         client.put(one, "k0", "2")
-        storm.cluster.advance(0.5)
-        storm.weather.kill(0, False)
-        storm.weather.start(0)
-        replica = storm.cluster.nodes[one].replica
+        simulation.cluster.advance(0.5)
+        simulation.injector.kill(0, False)
+        simulation.injector.start(0)
+        replica = simulation.cluster.nodes[one].replica
         replica.writers.first = Writer(actor, 1)
-        storm.cluster.advance(1.5)
+        simulation.cluster.advance(1.5)
         self.assertNotEqual(replica.actor, actor)
         client.put(one, "k0", "3")
-        storm.calm()
-        self.assertEqual(storm.cluster.client().get(storm.names[2], "k0"), "3")
+        simulation.end_faults()
+        self.assertEqual(
+            simulation.cluster.client().get(simulation.names[2], "k0"), "3"
+        )
         self.flushLoggedErrors()
 
     def test_h10_a_pull_shows_who_was_set_back(self) -> None:
         """The first word of its later writes may be the answer to a causal read."""
-        storm = Storm(nodes=2, k=2)
-        one, two = storm.names
-        client = storm.cluster.client()
+        simulation = Simulation(nodes=2, k=2)
+        one, two = simulation.names
+        client = simulation.cluster.client()
         for value in ("1", "2", "3"):
             client.put(one, "k0", value)
-        node = storm.cluster.nodes[one]
+        node = simulation.cluster.nodes[one]
         actor = node.replica.actor
-        storm.weather.kill(0, False)
-        storm.weather.partition(0b01)
-        storm.weather.start(0)
-        storm.cluster.advance(1)
-        node = storm.cluster.nodes[one]
+        simulation.injector.kill(0, False)
+        simulation.injector.partition(0b01)
+        simulation.injector.start(0)
+        simulation.cluster.advance(1)
+        node = simulation.cluster.nodes[one]
         node.replica.writers.first = Writer(actor, 1)
         node.standing.level = Standing.SERVING
-        storm.weather.heal()
+        simulation.injector.heal()
         node.members.answered(two)
         self.assertEqual(client.get(one, "k0"), "3")
         client.put(one, "k0", "4")
-        storm.calm()
-        self.assertEqual(storm.cluster.client().get(two, "k0"), "4")
+        simulation.end_faults()
+        self.assertEqual(simulation.cluster.client().get(two, "k0"), "4")
         self.flushLoggedErrors()
 
     def test_h14_ties_are_decided_by_name_and_not_by_place(self) -> None:
@@ -147,25 +149,25 @@ class IdentityTests(ReplicaCase):
 
     def test_h14_removing_a_node_changes_no_winner(self) -> None:
         """After the view shifts, all still show the same of two equal stamps."""
-        storm = Storm(nodes=4)
-        n0, n1, n2, n3 = storm.names
-        storm.weather.partition(0b1011)
+        simulation = Simulation(nodes=4)
+        n0, n1, n2, n3 = simulation.names
+        simulation.injector.partition(0b1011)
         writes = [
-            Answers(storm.cluster.nodes[name]).put(
+            Answers(simulation.cluster.nodes[name]).put(
                 "k0", f'"{name}"'.encode(), EMPTY_PAYLOAD
             )
             for name in (n1, n2)
         ]
         for write in writes:
-            storm.cluster.wait(write)
-        stamps = {write.ts for write in storm.oracle.writes.values()}
+            simulation.cluster.wait(write)
+        stamps = {write.ts for write in simulation.oracle.writes.values()}
         self.assertEqual(len(stamps), 1)
-        storm.weather.heal()
-        storm.cluster.advance(8)
-        storm.cluster.wait(storm.cluster.nodes[n3].update_view("remove", n0))
-        storm.cluster.advance(2)
+        simulation.injector.heal()
+        simulation.cluster.advance(8)
+        simulation.cluster.wait(simulation.cluster.nodes[n3].update_view("remove", n0))
+        simulation.cluster.advance(2)
         for name in (n1, n2, n3):
-            self.assertEqual(storm.cluster.client().get(name, "k0"), n2)
+            self.assertEqual(simulation.cluster.client().get(name, "k0"), n2)
 
 
 class RepairTests(SynchronousTestCase):
@@ -173,13 +175,13 @@ class RepairTests(SynchronousTestCase):
 
     def test_h12_lost_writes_flag_answers_and_cost_one_wait(self) -> None:
         """The only copy is gone: reads say so, and do not wait for it each time."""
-        storm = Storm(nodes=3)
-        one, two, _ = storm.names
-        storm.weather.partition(0b110)
-        client = storm.cluster.client()
+        simulation = Simulation(nodes=3)
+        one, two, _ = simulation.names
+        simulation.injector.partition(0b110)
+        client = simulation.cluster.client()
         client.put(one, "k0", "gone")
-        storm.weather.kill(0, False)
-        waited = [self.read_s(storm, client, two) for _ in range(4)]
+        simulation.injector.kill(0, False)
+        waited = [self.read_s(simulation, client, two) for _ in range(4)]
         self.assertLess(waited[0], 0.6)
         self.assertLess(max(waited[1:]), 0.01)
         client.put(two, "k0", "again")
@@ -187,90 +189,92 @@ class RepairTests(SynchronousTestCase):
         self.assertFalse(client.stale)
         self.assertIsNone(client.get(two, "k1"))
         self.assertTrue(client.stale)
-        storm.calm()
-        waited = [self.read_s(storm, client, two, "k1") for _ in range(4)]
+        simulation.end_faults()
+        waited = [self.read_s(simulation, client, two, "k1") for _ in range(4)]
         self.assertLess(max(waited[1:]), 0.01)
 
-    def read_s(self, storm: Storm, client: Client, at: Name, key: str = "k0") -> float:
+    def read_s(
+        self, simulation: Simulation, client: Client, at: Name, key: str = "k0"
+    ) -> float:
         """Read something that is not there; tell how long it took."""
-        since = storm.cluster.clock.seconds()
+        since = simulation.cluster.clock.seconds()
         self.assertIsNone(client.get(at, key))
         self.assertTrue(client.stale)
-        return storm.cluster.clock.seconds() - since
+        return simulation.cluster.clock.seconds() - since
 
     def test_h13_a_healed_partition_is_noticed(self) -> None:
         """Both sides think the other dead; once healed, they meet within seconds."""
-        storm = Storm(nodes=4, seed=5)
-        one, _, three, _ = storm.names
-        storm.weather.partition(0b1100)
-        storm.cluster.advance(30)
-        for name, side in ((one, storm.names[:2]), (three, storm.names[2:])):
-            alive = storm.cluster.nodes[name].members.alive()
+        simulation = Simulation(nodes=4, seed=5)
+        one, _, three, _ = simulation.names
+        simulation.injector.partition(0b1100)
+        simulation.cluster.advance(30)
+        for name, side in ((one, simulation.names[:2]), (three, simulation.names[2:])):
+            alive = simulation.cluster.nodes[name].members.alive()
             self.assertEqual(alive, frozenset(side))
-            storm.cluster.client().put(name, "k0", name)
-            storm.cluster.client().put(name, name, name)
-        storm.weather.heal()
-        storm.cluster.advance(4)
-        for node in storm.cluster.nodes.values():
-            self.assertEqual(node.members.alive(), frozenset(storm.names))
-        storm.cluster.advance(3)
-        storm.demand_converged()
-        for name in storm.names:
-            reader = storm.cluster.client()
+            simulation.cluster.client().put(name, "k0", name)
+            simulation.cluster.client().put(name, name, name)
+        simulation.injector.heal()
+        simulation.cluster.advance(4)
+        for node in simulation.cluster.nodes.values():
+            self.assertEqual(node.members.alive(), frozenset(simulation.names))
+        simulation.cluster.advance(3)
+        simulation.demand_converged()
+        for name in simulation.names:
+            reader = simulation.cluster.client()
             self.assertEqual(reader.get(name, one), one)
             self.assertEqual(reader.get(name, three), three)
 
     def test_h15_an_empty_node_answers_with_the_clusters_data(self) -> None:
         """A replica that lost its disk, just started, does not say 404 for old keys."""
-        storm = Storm(nodes=3)
-        storm.cluster.client().put(storm.names[0], "k0", "old")
-        storm.cluster.advance(1)
-        for name in storm.names:
-            index = storm.names.index(name)
-            storm.weather.kill(index, False)
-            storm.weather.start(index)
-            reader = storm.cluster.client()
+        simulation = Simulation(nodes=3)
+        simulation.cluster.client().put(simulation.names[0], "k0", "old")
+        simulation.cluster.advance(1)
+        for name in simulation.names:
+            index = simulation.names.index(name)
+            simulation.injector.kill(index, False)
+            simulation.injector.start(index)
+            reader = simulation.cluster.client()
             self.assertEqual(reader.get(name, "k0"), "old")
             self.assertFalse(reader.stale)
-            storm.cluster.advance(3)
+            simulation.cluster.advance(3)
 
     def test_h15_a_promoted_proxy_answers_with_the_clusters_data(self) -> None:
         """A proxy that takes a dead replica's place forwards until it has caught up."""
-        storm = Storm(nodes=4)
-        storm.cluster.client().put(storm.names[0], "k0", "old")
-        storm.weather.kill(0)
-        proxy = storm.cluster.nodes[storm.names[3]]
+        simulation = Simulation(nodes=4)
+        simulation.cluster.client().put(simulation.names[0], "k0", "old")
+        simulation.injector.kill(0)
+        proxy = simulation.cluster.nodes[simulation.names[3]]
         for _ in range(600):
-            reader = storm.cluster.client()
-            self.assertEqual(reader.get(storm.names[3], "k0"), "old")
+            reader = simulation.cluster.client()
+            self.assertEqual(reader.get(simulation.names[3], "k0"), "old")
             self.assertFalse(reader.stale)
-            storm.cluster.advance(0.01)
+            simulation.cluster.advance(0.01)
         self.assertTrue(proxy.members.is_replica)
 
     def test_h15_an_added_node_answers_with_the_clusters_data(self) -> None:
         """A node that was just added, and knows nothing yet, answers for old keys."""
-        storm = Storm(nodes=3)
-        client = storm.cluster.client()
-        client.put(storm.names[0], "k0", "old")
-        storm.weather.kill(1)
+        simulation = Simulation(nodes=3)
+        client = simulation.cluster.client()
+        client.put(simulation.names[0], "k0", "old")
+        simulation.injector.kill(1)
         fresh = parse_name("10.0.0.99:8080")
-        storm.cluster.start_alone(fresh)
-        adding = storm.cluster.nodes[storm.names[0]].update_view("add", fresh)
-        storm.cluster.wait(adding)
-        self.assertTrue(storm.cluster.nodes[fresh].members.is_replica)
-        for reader in (storm.cluster.client(), client):
+        simulation.cluster.start_alone(fresh)
+        adding = simulation.cluster.nodes[simulation.names[0]].update_view("add", fresh)
+        simulation.cluster.wait(adding)
+        self.assertTrue(simulation.cluster.nodes[fresh].members.is_replica)
+        for reader in (simulation.cluster.client(), client):
             self.assertEqual(reader.get(fresh, "k0"), "old")
             self.assertFalse(reader.stale)
 
     def test_h15_who_reaches_nobody_says_so(self) -> None:
         """An empty node that is cut off answers, and flags what it does not know."""
-        storm = Storm(nodes=3)
-        storm.cluster.client().put(storm.names[0], "k0", "old")
-        storm.weather.kill(2, False)
-        storm.weather.partition(0b100)
-        storm.weather.start(2)
-        reader = storm.cluster.client()
-        self.assertIsNone(reader.get(storm.names[2], "k0"))
+        simulation = Simulation(nodes=3)
+        simulation.cluster.client().put(simulation.names[0], "k0", "old")
+        simulation.injector.kill(2, False)
+        simulation.injector.partition(0b100)
+        simulation.injector.start(2)
+        reader = simulation.cluster.client()
+        self.assertIsNone(reader.get(simulation.names[2], "k0"))
         self.assertTrue(reader.stale)
-        storm.calm()
-        self.assertEqual(reader.get(storm.names[2], "k0"), "old")
+        simulation.end_faults()
+        self.assertEqual(reader.get(simulation.names[2], "k0"), "old")

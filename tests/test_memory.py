@@ -20,7 +20,10 @@ from twisted_kvs.metrics import WriteAges
 from twisted_kvs.requests.write import executor
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
-from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+)
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 
@@ -62,7 +65,7 @@ class SteadyLoad:
         """Send ``COMMANDS`` so often; return the blocks that Python then has in use."""
         rng = self._rng
         for _ in range(rounds):
-            line = RedisLine(self.cluster, rng.choice(self._ports))
+            line = SimulatedRedisClient(self.cluster, rng.choice(self._ports))
             few, other, new = rng.randrange(5), rng.randrange(5), rng.getrandbits(40)
             for command in COMMANDS:
                 line.send(*command.format(few=few, other=other, new=new).split())

@@ -26,7 +26,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
@@ -62,10 +62,10 @@ class ProxyTests(SynchronousTestCase):
         _, self.replica, self.proxy = self.cluster.nodes.values()
         self.assertEqual(self.proxy.protocol.version, self.speaks)
 
-    def connect(self, node: Node) -> RedisLine:
+    def connect(self, node: Node) -> SimulatedRedisClient:
         """Connect a Redis client."""
         state = PortState(node.settings, node.runtime.clock)
-        return RedisLine(self.cluster, RedisPort(node, state=state))
+        return SimulatedRedisClient(self.cluster, RedisPort(node, state=state))
 
     def write(self, node: Node, *writes: Write, name: str = "") -> Answer:
         """Write one key, or a batch."""

@@ -23,7 +23,7 @@ from twisted_kvs.core.replica.executed import forwarding_id
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import SETTINGS
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.web.answers import Answers
@@ -398,23 +398,25 @@ class RepeatedRequestTests(SynchronousTestCase):
 
     def test_a_request_is_not_executed_a_third_time(self) -> None:
         """Found by `kvs simulate`: a delta did not name the second execution."""
-        storm = Storm(SETTINGS["small limits"], seed=5000377, nodes=4, k=2, keys=2)
-        storm.run(
+        simulation = Simulation(
+            SETTINGS["small limits"], seed=5000377, nodes=4, k=2, keys=2
+        )
+        simulation.run(
             [
-                ("roam", 0, 0, 0),
-                ("hop", 3, 0),
-                ("burst", 2, 0, 0),
+                ("read_own_write", 0, 0, 0),
+                ("reconnect_and_read", 3, 0),
+                ("concurrent_requests", 2, 0, 0),
                 ("repeat", 0, 2),
-                ("divorce", 2, 3),
+                ("give_up_on_both_sides", 2, 3),
                 ("repeat", 1, 0),
-                ("lend", 0, 2, 1, 1),
-                ("tie", 0, 1, 1),
-                ("divorce", 0, 1),
+                ("put_with_ttl", 0, 2, 1, 1),
+                ("write_at_same_time", 0, 1, 1),
+                ("give_up_on_both_sides", 0, 1),
                 ("batch", 0, 1, 0),
                 ("repeat", 1, 3),
             ]
         )
-        self.assertGreater(storm.events["write repeated"], 0)
+        self.assertGreater(simulation.events["write repeated"], 0)
 
 
 class RemovalTests(ClusterCase):
@@ -422,8 +424,8 @@ class RemovalTests(ClusterCase):
 
     def test_a_confirmation_with_other_cuts(self) -> None:
         """Found by `kvs simulate`: its view counted, although its VV did not."""
-        self.start(3, k=2).weather.partition(0b100)
-        self.storm.weather.view(0, 2)
+        self.start(3, k=2).injector.partition(0b100)
+        self.simulation.injector.view(0, 2)
         self.cluster.advance(1)
         node, removed = self.node(0), self.names[2]
         node.lost_writes.learn(self.names[1], {Actor(f"{A}#0123456789abcdef"): 0})
@@ -444,21 +446,33 @@ class OvertakenHeaderTests(SynchronousTestCase):
 
     def test_one_replica_decides_in_a_new_cluster(self) -> None:
         """Found by seed 152: a late answer said that the first one had no place."""
-        storm = Storm(SETTINGS["small limits"], seed=152, nodes=5, k=3, keys=1)
-        nodes = storm.cluster.nodes.values()
+        simulation = Simulation(
+            SETTINGS["small limits"], seed=152, nodes=5, k=3, keys=1
+        )
+        nodes = simulation.cluster.nodes.values()
         self.assertEqual(sum(node.primary_order.is_first() for node in nodes), 1)
 
     def test_only_proxies_know_of_a_cut(self) -> None:
         """Found by seed 610879: the check began before the replica had heard of it."""
-        history: list[Op] = [("lend", 0, 2, 0, 1), ("lend", 0, 0, 1, 1), ("quiet",)]
-        history += [("twin", 4, False), ("gather", 0, 3, 2), ("mute", 2, 1)]
-        history += [("advance", 200), ("pause", 0, 40), ("freeze", 2, 0)]
-        history += [("batch", 1, 2, 0), ("rewind", 4, 60), ("double", 10)]
+        history: list[Op] = [
+            ("put_with_ttl", 0, 2, 0, 1),
+            ("put_with_ttl", 0, 0, 1, 1),
+            ("end_noise",),
+        ]
+        history += [
+            ("twin", 4, False),
+            ("read_in_one_turn", 0, 3, 2),
+            ("cut_one_way", 2, 1),
+        ]
+        history += [("advance", 200), ("pause", 0, 40), ("suspend_vm", 2, 0)]
+        history += [("batch", 1, 2, 0), ("rewind", 4, 60), ("duplicate", 10)]
         history += [("advance", 200), ("watch", 1, 3, True), ("fill", 1)]
-        history += [("reset", 4, 1), ("delete", 0, 3, 1)]
+        history += [("overwrite_crdt", 4, 1), ("delete", 0, 3, 1)]
 
         def returns(seed: int) -> int:
-            storm = Storm(SETTINGS["small limits"], seed=seed, nodes=4, k=1, keys=3)
-            return storm.run(history, ["full-disk"]).events["returned"]
+            simulation = Simulation(
+                SETTINGS["small limits"], seed=seed, nodes=4, k=1, keys=3
+            )
+            return simulation.run(history, ["full-disk"]).events["returned"]
 
         self.assertTrue(some_seed_shows(returns, 40))

@@ -30,7 +30,7 @@ from .checks import SETTLES_S, Figures, check_file
 from .clients import Client, Request, ask
 from .history import Agreed, Began, Done, Generations, History, Late, Phase
 from .host_case import HostCase
-from .weather import Weather, draw_plan
+from .weather import FaultInjector, draw_plan
 
 MINUTES = float(os.environ.get("KVS_HOST_MINUTES", "2"))
 STORMS = 2
@@ -66,8 +66,8 @@ class ChaosTests(HostCase):
             run = Run(self, first + len(seen))
             run.do()
             seen.append(self.assert_promises_kept(run))
-            cuts += run.weather.cuts
-            dropped += run.weather.dropped
+            cuts += run.injector.cuts
+            dropped += run.injector.dropped
         print(summary(seen))
         self.assertEqual(cuts > 0, dropped > 0, "a cut that cut nothing off")
 
@@ -99,13 +99,15 @@ class Run:
         self._k = case.k
         self._rng = random.Random(seed)
         processes = {node.name: node for node in case.nodes}
-        self.weather = Weather(case.network, processes, case.clocks, self.history)
+        self.injector = FaultInjector(
+            case.network, processes, case.clocks, self.history
+        )
         self._keys = [f"key{n}" for n in range(KEYS)]
         self._clients = [
             Client(
                 f"c{n}",
                 self.history,
-                self.weather.way,
+                self.injector.way,
                 keys=self._keys,
                 deleted=self._keys[:DELETED],
                 seed=f"{seed} {n}",
@@ -119,7 +121,7 @@ class Run:
         self._let_ask("quiet", partial(time.sleep, QUIET_S))
         for storm in range(STORMS):
             plan = draw_plan(self._rng, len(self._hosts), STORM_S, clocks=clocks)
-            self._let_ask("storm", partial(self.weather.storm, plan))
+            self._let_ask("storm", partial(self.injector.storm, plan))
             self.history.add(Done(at=self.history.now(), what="calm", nodes=[]))
             if not self._agree(storm):
                 break
@@ -177,7 +179,7 @@ class Run:
         request = Request(
             key=key, value=None, payload="", session=session, phase="sweep"
         )
-        ways = map(self.weather.way_to, self._hosts)
+        ways = map(self.injector.way_to, self._hosts)
         answers = [ask(self.history, way, request) for way in ways]
         if any(answer is None or answer.stale for answer in answers):
             return False

@@ -86,7 +86,7 @@ def _draw_fault(rng: random.Random, kind: str, hosts: int, length_s: float) -> F
     )
 
 
-class Weather:
+class FaultInjector:
     """Does to hosts what was planned, and notes it."""
 
     def __init__(

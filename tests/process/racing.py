@@ -20,7 +20,7 @@ from random import Random
 
 from twisted_kvs.simulation.model.linearizability import RaceCall, demand_order
 from twisted_kvs.simulation.workloads.redis_races import PIPELINES, POLLS
-from twisted_kvs.simulation.world.redis_calls import Racer, Scripts
+from twisted_kvs.simulation.world.redis_calls import CallGenerator, RacingClient
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     encode_command,
@@ -95,7 +95,7 @@ class _RedisClient:
         self._starts = 0
         self._data = b""
 
-    def run(self, racer: Racer) -> None:
+    def run(self, racer: RacingClient) -> None:
         """Send the calls of a client, until they end or the connection does."""
         try:
             line = self._line or self._connect()
@@ -134,7 +134,7 @@ class _RedisClient:
                 self._data = self._data[end:]
                 return reply
 
-    def _take(self, racer: Racer, reply: object) -> None:
+    def _take(self, racer: RacingClient, reply: object) -> None:
         call = racer.receive(reply)
         if call is None or not _is_error(call):
             return
@@ -150,7 +150,7 @@ class _HttpClient:
     def __init__(self, server: Server, errors: list[str], pause_s: float) -> None:
         self._server, self._errors, self._pause_s = server, errors, pause_s
 
-    def run(self, racer: Racer) -> None:
+    def run(self, racer: RacingClient) -> None:
         """Send the calls of a client, until they end or one of them fails."""
         while racer.pipelines:
             starts = self._server.starts
@@ -196,8 +196,8 @@ class _HttpClient:
 @dataclass(slots=True)
 class _History:
     seed: int
-    scripts: Scripts
-    racers: list[Racer]
+    scripts: CallGenerator
+    racers: list[RacingClient]
 
 
 class Races:
@@ -222,7 +222,7 @@ class Races:
         rng, servers = Random(seed), self._members()
         keys = [f"r{seed}-{n}" for n in range(rng.choice((1, 2, 2)))]
         sets = seed % 6 == 5
-        scripts = Scripts(
+        scripts = CallGenerator(
             rng, keys, count(1).__next__, counts=seed % 3 == 1, scripts=True, sets=sets
         )
         racing = [self._redis(one, "race", scripts.draw(PIPELINES)) for one in servers]
@@ -232,7 +232,9 @@ class Races:
         for one in rng.sample(servers, 2):
             if one.http is not None and not sets:
                 client = _HttpClient(one, self.errors, rng.uniform(0, ARRIVAL_S))
-                racing.append((client.run, Racer(scripts.conditions(2), self._tick)))
+                racing.append(
+                    (client.run, RacingClient(scripts.conditions(2), self._tick))
+                )
         history = _History(seed, scripts, [])
         self._together(history, racing)
         self._read(history, servers)
@@ -263,11 +265,11 @@ class Races:
 
     def _redis(
         self, server: Server, role: str, pipelines: Sequence[Sequence[RaceCall]]
-    ) -> tuple[Callable[[Racer], None], Racer]:
+    ) -> tuple[Callable[[RacingClient], None], RacingClient]:
         readonly = role == "readonly"
         new = _RedisClient(server, self.errors, readonly=readonly)
         client = self._clients.setdefault((server, role), new)
-        return client.run, Racer(pipelines, self._tick, readonly=readonly)
+        return client.run, RacingClient(pipelines, self._tick, readonly=readonly)
 
     def _read(self, history: _History, servers: Sequence[Server]) -> None:
         closing = history.scripts.closing
@@ -276,7 +278,7 @@ class Races:
     def _together(
         self,
         history: _History,
-        clients: Sequence[tuple[Callable[[Racer], None], Racer]],
+        clients: Sequence[tuple[Callable[[RacingClient], None], RacingClient]],
     ) -> None:
         history.racers += [racer for _, racer in clients]
         for running in [self._pool.submit(work, racer) for work, racer in clients]:

@@ -21,7 +21,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.simulation.world.cluster import EPOCH_US, SimulatedCluster
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.storage.api import STORE_FORMAT
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
@@ -79,7 +79,7 @@ class Opened(SimulatedCluster):
         """Return the ``repr`` of a node's reply to each command."""
         node, replies = self.nodes[name], {}
         state = PortState(node.settings, node.runtime.clock)
-        line = RedisLine(self, RedisPort(node, state=state))
+        line = SimulatedRedisClient(self, RedisPort(node, state=state))
         for command in commands:
             database, words = parse_command(command)
             line.ask("SELECT", database)

@@ -13,14 +13,14 @@ class AcksTests(ChangeCase):
     def test_each_write_counts_the_copies_of_its_own(self) -> None:
         """A replica can confirm one write of a commit while it lacks the other."""
         elsewhere = self.client()
-        self.storm.weather.partition(0b0010)
+        self.simulation.injector.partition(0b0010)
         elsewhere.put(self.names[1], "elsewhere", "1")
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         self.ask(0, PUT, Write("k", b"1"), token=elsewhere.token)
         self.cluster.advance(1)
         # No other replica has that write when the next ones are pushed.
-        self.storm.weather.heal()
-        self.storm.weather.partition(0b0010)
+        self.simulation.injector.heal()
+        self.simulation.injector.partition(0b0010)
         for name in self.names:
             self.node(0).members.answered(name)
         named = self.send(0, PUT, Write("k", b"2"), token=elsewhere.token)

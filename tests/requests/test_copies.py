@@ -73,14 +73,14 @@ class CopyTests(OrderCase):
 
     def test_judged_by_a_write_that_was_rolled_back(self) -> None:
         """That verdict was never sent, and is forgotten."""
-        [disk] = self.storm.scene.disks(self.names[self.first])
+        [disk] = self.simulation.testbed.disks(self.names[self.first])
         usual, disk.delay_s = disk.delay_s, (0.1, 0.1)
-        self.storm.weather.full(self.first, True)
+        self.simulation.injector.full(self.first, True)
         self.lines[self.first].send("SET", "k", "lost")
         self.cluster.advance(0.01)
         self.cluster.wait(self.put_if(()))
         disk.delay_s = usual
-        self.storm.weather.full(self.first, False)
+        self.simulation.injector.full(self.first, False)
         self.cluster.advance(10)
         unwritten = self.node(self.first).writes._executor._unwritten
         self.assertIsNone(unwritten.get(self.forwards[0][1].options.id))

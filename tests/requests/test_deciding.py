@@ -27,9 +27,9 @@ class RaceTests(ChangeCase):
 
     def stop(self, at: int) -> Deferred[None]:
         """Tell a node to stop, without a drain."""
-        process = self.storm.scene.main(self.names[at])
+        process = self.simulation.testbed.main(self.names[at])
         assert process is not None
-        self.storm.scene.timeline.stops(process)
+        self.simulation.testbed.timeline.stops(process)
         return self.cluster.stop(process, drains=False)
 
     def test_one_of_several_wins(self) -> None:
@@ -42,9 +42,9 @@ class RaceTests(ChangeCase):
         """Exactly one write succeeds, even while the nodes of the cluster start."""
         for after_ms in range(0, 60, 3):
             for at in range(4):
-                self.storm.weather.kill(at)
+                self.simulation.injector.kill(at)
             for at in range(4):
-                self.storm.weather.start(at)
+                self.simulation.injector.start(at)
             self.cluster.advance(after_ms / 1000)
             key = f"k{after_ms}"
             self.assertEqual(self.race(key), {201: 1, 412: 3}, after_ms)
@@ -75,8 +75,8 @@ class RaceTests(ChangeCase):
                 won = self.race(f"k{number}", at=others)
                 self.assertEqual(won, {201: 1, 412: 2})
             self.assertTrue(stopping.called)
-            self.storm.weather.kill(restarting)
-            self.storm.weather.start(restarting)
+            self.simulation.injector.kill(restarting)
+            self.simulation.injector.start(restarting)
             for _ in range(60):
                 number += 1
                 self.assertEqual(self.race(f"k{number}"), {201: 1, 412: 3})
@@ -85,7 +85,7 @@ class RaceTests(ChangeCase):
     def test_a_full_disk(self) -> None:
         """If the disk of the deciding replica is full, the next replica decides."""
         for full in (True, False):
-            self.storm.weather.full(0, full)
+            self.simulation.injector.full(0, full)
             for number in range(40):
                 key = f"{full}{number}"
                 self.assertEqual(self.race(key), {201: 1, 412: 3}, key)
@@ -100,7 +100,7 @@ class RaceTests(ChangeCase):
             self.assertIn(put.status, (200, 201), number)
             tag = str(header(put, "ETag")).strip('"')
             if number % 50 == 20:
-                self.storm.weather.full(0, number % 100 == 20)
+                self.simulation.injector.full(0, number % 100 == 20)
 
     def test_next_replica_knows_earlier_decisions(self) -> None:
         """The deciding replica may stop right after its answer."""
@@ -111,8 +111,8 @@ class RaceTests(ChangeCase):
             self.stop(first)
             other = (first + 1 + number % 2) % 3
             self.assertEqual(self.ask(other, PUT, two).status, 412)
-            self.storm.weather.kill(first)
-            self.storm.weather.start(first)
+            self.simulation.injector.kill(first)
+            self.simulation.injector.start(first)
             self.cluster.advance(1)
 
     def test_a_push_that_is_late(self) -> None:

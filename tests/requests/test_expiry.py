@@ -81,10 +81,10 @@ class ExpiryTests(ChangeCase):
         """A new value is kept, even if it is concurrent with the old one's removal."""
         self.lend(0, "k", 2)
         self.cluster.advance(1)
-        self.storm.weather.partition(0b0100)
+        self.simulation.injector.partition(0b0100)
         self.ask(2, PUT, Write("k", b'"renewed"'))
         self.cluster.advance(30)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10)
         self.assertEqual(self.shown("k"), ["renewed"] * 4)
 
@@ -111,7 +111,7 @@ class ExpiryTests(ChangeCase):
 
     def test_what_cannot_be_removed_is_not_read_again(self) -> None:
         """While a member's disk is full, each expired value is checked only once."""
-        self.storm.weather.full(2, True)
+        self.simulation.injector.full(2, True)
         looked: list[str] = []
         compact = Replica.compact
 

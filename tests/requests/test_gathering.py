@@ -68,7 +68,7 @@ class TurnTests(ChangeCase):
 
     def test_a_missing_write_concerns_one_client(self) -> None:
         """Other clients do not come after a write that only one of them has seen."""
-        self.storm.weather.partition(0b010)
+        self.simulation.injector.partition(0b010)
         token = fields(self.ask(1, PUT, Write("far", b"1")))["causal_payload"]
         self.busy()
         node = self.node(0)
@@ -96,7 +96,7 @@ class TurnTests(ChangeCase):
             )
             for key, left in (("gone", lambda: True), ("stays", lambda: False))
         ]
-        self.storm.weather.pause(0, 300)
+        self.simulation.injector.pause(0, 300)
         self.cluster.advance(0.5)
         self.failureResultOf(gone, Overloaded)
         self.assertEqual(self.successResultOf(stays).status, 201)

@@ -85,7 +85,7 @@ class ListTests(LookupCase):
         client = self.client()
         client.put(self.names[0], "a", "old")
         self.cluster.advance(1)
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         client.put(self.names[0], "a", "new")
         client.put(self.names[1], "b", "after the new a")
         self.keys(1)
@@ -116,12 +116,12 @@ class VersionsTests(LookupCase):
     def test_conflict_is_explained(self) -> None:
         """The winner of two concurrent writes is listed first, with the reason."""
         self.start(2, k=2)
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         left = self.put(0, "k", b'"left"')
         self.cluster.advance(0.5)
         self.assertEqual(self.fate(1, left), ("unknown", []))
         right = self.put(1, "k", b'"right"')
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         fields = self.look(0, Operation.VERSIONS, "k")
         self.assertEqual(fields["decided_by"], "timestamp")
@@ -203,7 +203,7 @@ class StalenessTests(LookupCase):
     def test_read_includes_what_another_node_has_just_acknowledged(self) -> None:
         """With a limit of 0, a read includes a write that its node did not have yet."""
         self.start(2, k=2)
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         self.put(1, "k", b"1")
         self.cluster.network.heal()
         self.assertEqual(self.read(0, "k").status, 404)
@@ -213,7 +213,7 @@ class StalenessTests(LookupCase):
     def test_a_proxy_that_has_dropped_its_writes(self) -> None:
         """Found by seed 42: its answer to a pull does not say what it acknowledged."""
         self.start(2, k=1)
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         self.put(1, "k", b"1")
         self.cluster.network.heal()
         proxy = self.cluster.nodes[self.names[1]].replica
@@ -227,7 +227,7 @@ class StalenessTests(LookupCase):
         """The read does not wait, and reports how long the member was not reached."""
         self.start()
         self.assertFalse(self.staleness(0, PROXY)[1])
-        self.storm.weather.partition(0b0100)
+        self.simulation.injector.partition(0b0100)
         self.cluster.advance(10)
         began = self.cluster.clock.seconds()
         late_s, stale = self.staleness(1)
@@ -242,7 +242,7 @@ class StalenessTests(LookupCase):
         process = self.cluster.processes[0]
         self.cluster.pause(process, frozen=True)
         self.cluster.advance(20)
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         self.cluster.resume(process)
         self.assertGreater(self.staleness(60)[0], 19)
 

@@ -151,7 +151,7 @@ class SharedGetTests(ProxyCase):
 
     def test_a_replica_that_does_not_answer(self) -> None:
         """The proxy answers in time, and says that the answer may be stale."""
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         began = self.cluster.clock.seconds()
         reading = [self.get("a"), self.get("b")]
         for each in reading:
@@ -190,13 +190,13 @@ class SeveralReplicasTests(ProxyCase):
 
     def test_a_slow_replica_costs_one_more_message(self) -> None:
         """The next replica answers all GETs before the first one has timed out."""
-        self.storm.weather.pause(0, 1000)
+        self.simulation.injector.pause(0, 1000)
         self.assertLess(self.read(10), self.cluster.settings.read_try_s)
         self.assertEqual(self.kinds(), ["ForwardGets", "ForwardGets"])
 
     def test_a_slow_replica_is_asked_again_if_the_next_cannot_answer(self) -> None:
         """Its answer is late, but better than that of the proxy itself."""
-        self.storm.weather.pause(0, 250)
+        self.simulation.injector.pause(0, 250)
         self.node(1).in_flight.refuse()
         self.read(2)
 

@@ -171,9 +171,9 @@ class WatchTests(ClusterCase):
     def test_reader_gets_its_own_writes(self) -> None:
         """The node fetches the writes in the reader's payload, as for a read."""
         self.start()
-        self.storm.weather.partition(0b0100)
+        self.simulation.injector.partition(0b0100)
         payload = self.put(0, "k", b"1")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         reader = Reader(self, 2, payload=payload, ends=True)
         self.assertEqual(reader.copy, {"k": 1})
         self.assertNotIn("stale", reader.lines[-1])
@@ -181,7 +181,7 @@ class WatchTests(ClusterCase):
     def test_missing_writes_of_another_reader(self) -> None:
         """Only readers whose payload names missing writes get stale checkpoints."""
         self.start()
-        self.storm.weather.partition(0b0010)
+        self.simulation.injector.partition(0b0010)
         payload = self.put(1, "lost", b"1")
         readers = [
             Reader(self, 0, since=NOW, payload=given)
@@ -215,7 +215,7 @@ class WatchTests(ClusterCase):
     def test_isolated_proxy_refuses(self) -> None:
         """A proxy that reaches no replica refuses readers."""
         self.start()
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.cluster.advance(5)
         with self.assertRaises(NotServing):
             Reader(self, PROXY)

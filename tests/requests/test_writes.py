@@ -109,7 +109,7 @@ class ConditionTests(ChangeCase):
         client.token = str(header(refused, "KVS-Causal-Payload"))
         self.assertIsNone(client.get(self.names[1], "k"))
         self.assertTrue(client.stale, "the payload covers the value")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(2)
         self.assertEqual(client.get(self.names[1], "k"), "v")
         missing = self.ask(0, PUT, Write("none", b"1", ANY_VALUE))
@@ -150,7 +150,7 @@ class ConditionTests(ChangeCase):
         self.cluster.network.partition(self.names[:1], self.names[1:])
         one = str(header(self.ask(0, PUT, Write("k", b"1")), "ETag")).strip('"')
         other = str(header(self.ask(1, PUT, Write("k", b"2")), "ETag")).strip('"')
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         for at in (0, 1):
             refused = self.ask(at, PUT, Write("k", b"3", (one, other)))
@@ -160,15 +160,15 @@ class ConditionTests(ChangeCase):
 
     def test_a_node_that_may_lack_writes_checks_no_condition(self) -> None:
         """An isolated proxy answers 503, and so does a replica that restarts alone."""
-        self.storm.weather.isolate(0)
+        self.simulation.injector.isolate(0)
         with self.assertRaises(NotServing):
             self.ask(3, PUT, Write("k", b"1", NO_VALUE))
         self.assertEqual(self.ask(3, PUT, Write("k", b"1")).status, 201)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(3)
-        self.storm.weather.kill(0)
+        self.simulation.injector.kill(0)
         self.cluster.network.partition(self.names[:1], self.names[1:])
-        self.storm.weather.start(0)
+        self.simulation.injector.start(0)
         for write in (Write("k", b"2", NO_VALUE), Write("k", b"2", ANY_VALUE)):
             with self.assertRaises(NotServing):
                 self.ask(0, PUT, write)
@@ -176,12 +176,12 @@ class ConditionTests(ChangeCase):
 
     def test_a_condition_without_an_answer_is_in_doubt(self) -> None:
         """The answer is a 504, and the same request gets its result later."""
-        self.storm.weather.cut(0, 3, False)
+        self.simulation.injector.cut(0, 3, False)
         began = self.cluster.clock.seconds()
         with self.assertRaises(Unanswered):
             self.ask(3, PUT, Write("k", b"1", NO_VALUE), id="7")
         self.assertLess(self.cluster.clock.seconds() - began, 0.9)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(1)
         put = self.ask(3, PUT, Write("k", b"1", NO_VALUE), id="7")
         self.assertEqual((put.status, header(put, "KVS-Repeated")), (201, "true"))
@@ -233,10 +233,10 @@ class RepeatedTests(ChangeCase):
 
     def test_a_proxy_that_stood_in_for_a_replica(self) -> None:
         """A proxy that has dropped its data asks a replica for the first answer."""
-        self.storm.weather.kill(2)
+        self.simulation.injector.kill(2)
         self.cluster.advance(5)
         first = self.ask(0, PUT, Write("k", b"1"), id="7")
-        self.storm.weather.start(2)
+        self.simulation.injector.start(2)
         self.cluster.advance(40)
         self.assertEqual(self.node(3).replica.applied.vv, {})
         again = self.ask(3, PUT, Write("k", b"1"), id="7")
@@ -319,12 +319,12 @@ class RepeatedTests(ChangeCase):
 
     def test_a_write_that_found_the_disk_full(self) -> None:
         """Another replica executes the write, and this one does not repeat it later."""
-        self.storm.weather.full(0, True)
+        self.simulation.injector.full(0, True)
         first = self.ask(0, PUT, Write("k", b"1"), id="7")
         self.assertEqual(first.status, 201)
         self.assertNotEqual(self.dot(first), self.names[0])
         for full in (True, False):
-            self.storm.weather.full(0, full)
+            self.simulation.injector.full(0, full)
             self.cluster.advance(2)
             again = self.ask(0, PUT, Write("k", b"1"), id="7")
             self.assertEqual(header(again, "KVS-Dot"), header(first, "KVS-Dot"))
@@ -337,11 +337,11 @@ class RepeatedTests(ChangeCase):
             (DELETE, Write("gone"), 200),
         ):
             first = self.first_asked()
-            self.storm.weather.cut(first, 3, False)
+            self.simulation.injector.cut(first, 3, False)
             answer = self.ask(3, operation, write)
             self.assertEqual(answer.status, status)
             self.assertEqual(self.dot(answer), self.names[first])
-            self.storm.weather.heal()
+            self.simulation.injector.heal()
             self.cluster.advance(3)
 
 
@@ -421,7 +421,7 @@ class BatchTests(ChangeCase):
                     self.assertEqual(len(values), 1, values)
                     seen[at] |= values
                 if lost and sent.called:
-                    self.storm.weather.heal()
+                    self.simulation.injector.heal()
                 if value in seen[0] & seen[1]:
                     break
             self.assertIn(value, seen[1])
@@ -448,7 +448,7 @@ class BatchTests(ChangeCase):
         keys = [f"k{number}" for number in range(5)]
         self.ask(0, BATCH, *(Write(key, b'"left"') for key in keys))
         self.ask(1, BATCH, *(Write(key, b'"right"') for key in reversed(keys)))
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         for at in range(4):
             self.assertEqual({self.value(at, key) for key in keys}, {"right"})
@@ -469,7 +469,7 @@ class AcksTests(ChangeCase):
 
     def test_a_dead_replica(self) -> None:
         """The answer comes within a second and has the real number of replicas."""
-        self.storm.weather.kill(2)
+        self.simulation.injector.kill(2)
         for at, from_s in ((0, 0.7), (3, 0.2)):
             began = self.cluster.clock.seconds()
             answer = self.ask(at, PUT, Write("k", b"1"), copies=3)
@@ -492,7 +492,7 @@ class FullDiskTests(ChangeCase):
         """With its payload, a client reads the write, or a stale answer."""
         self.ask(0, PUT, Write("k", b'"0"'))
         self.cluster.advance(2)
-        self.storm.weather.full(0, True)
+        self.simulation.injector.full(0, True)
         for repeated in (None, "true"):
             answer = self.ask(0, PUT, Write("k", b'"1"'), id="7")
             self.assertEqual(header(answer, "KVS-Repeated"), repeated)
@@ -503,7 +503,7 @@ class FullDiskTests(ChangeCase):
 
     def test_requests_that_find_the_disk_full_together_are_one(self) -> None:
         """Requests with the same id are forwarded, but only the first is executed."""
-        self.storm.weather.full(0, True)
+        self.simulation.injector.full(0, True)
         sent = [self.send(0, PUT, Write("k", b"1"), id="7") for _ in range(4)]
         answers = [self.cluster.wait(answering) for answering in sent]
         self.assertEqual(len({header(a, "KVS-Dot") for a in answers}), 1)

@@ -8,8 +8,11 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.node import Node
 from twisted_kvs.resp.port import RedisPort
-from twisted_kvs.simulation.simulation import Storm
-from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+)
 
 
 class RedisCase(ClusterCase):
@@ -26,7 +29,7 @@ class RedisCase(ClusterCase):
     options: dict[str, Any] = {}
     """Of the ports."""
 
-    def start(self, nodes: int = 4, k: int = 3, **tuned: object) -> Storm:
+    def start(self, nodes: int = 4, k: int = 3, **tuned: object) -> Simulation:
         """Start a healthy cluster, in place of an earlier one."""
         self.ports: dict[Node, RedisPort] = {}
         return super().start(nodes, k, **tuned)
@@ -39,9 +42,9 @@ class RedisCase(ClusterCase):
             self.ports[node] = RedisPort(node, state=state, **self.options)
         return self.ports[node]
 
-    def connect(self, at: int = 0) -> RedisLine:
+    def connect(self, at: int = 0) -> SimulatedRedisClient:
         """Connect to a node."""
-        return RedisLine(self.cluster, self.port_of(at))
+        return SimulatedRedisClient(self.cluster, self.port_of(at))
 
     def assert_refused(self, reply: object, text: str) -> None:
         """Check that a command got an error with this text."""

@@ -13,7 +13,10 @@ from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
 
 from .redis_case import RedisCase
 
@@ -43,7 +46,7 @@ class BusyCase(RedisCase):
 
         self.patch(owner, name, slow)
 
-    def lines(self, count: int, at: int = 0) -> list[RedisLine]:
+    def lines(self, count: int, at: int = 0) -> list[SimulatedRedisClient]:
         lines = [self.connect(at) for _ in range(count)]
         for line in lines:
             line.send("EXISTS", "first")
@@ -51,7 +54,9 @@ class BusyCase(RedisCase):
         self.assertEqual([line.received() for line in lines], [[0]] * count)
         return lines
 
-    def replies(self, lines: list[RedisLine], each: int = 1) -> list[list[Any]]:
+    def replies(
+        self, lines: list[SimulatedRedisClient], each: int = 1
+    ) -> list[list[Any]]:
         """Wait for the replies, and note the longest time without a poll."""
         found: list[list[Any]] = [[] for _ in lines]
         clock = self.cluster.clock
@@ -76,7 +81,7 @@ class ScriptTests(BusyCase):
         super().setUp()
         self.slow_down(self.node(0).lua, "run", SCRIPT_S)
 
-    def crowd(self, lines: list[RedisLine]) -> list[RedisLine]:
+    def crowd(self, lines: list[SimulatedRedisClient]) -> list[SimulatedRedisClient]:
         for line in lines:
             line.send("EVAL", COUNT, 1, "n")
         return lines
@@ -171,7 +176,7 @@ class ScriptTests(BusyCase):
         lines = self.crowd(self.lines(30))
         self.cluster.advance(5 * SCRIPT_S)
         [before] = self.node(0).replica.antichains.applied("n")
-        self.storm.weather.pause(0, 10_000)
+        self.simulation.injector.pause(0, 10_000)
         self.cluster.advance(12)
         [after] = self.node(0).replica.antichains.applied("n")
         self.assertEqual(after.dot, before.dot)
@@ -183,7 +188,7 @@ class LargeValueTests(BusyCase):
 
     KEYS = tuple(f"set{n}" for n in range(24))
 
-    def fill(self, line: RedisLine) -> None:
+    def fill(self, line: SimulatedRedisClient) -> None:
         for key in self.KEYS:
             line.send("SADD", key, *range(100))
         self.assertEqual(self.replies([line], len(self.KEYS)), [[100] * len(self.KEYS)])
@@ -226,7 +231,7 @@ class LargeValueTests(BusyCase):
         """DEL does not look at the members of a set; a concurrent one stays."""
         [line], [other] = self.lines(1), self.lines(1, 2)
         line.ask("SADD", "k", *range(100))
-        self.storm.weather.partition(0b0100)
+        self.simulation.injector.partition(0b0100)
         self.cluster.advance(5)
         self.assertEqual(other.ask("SADD", "k", "new"), 1)
         decoding = self.patch(state, "unpack_content", None)

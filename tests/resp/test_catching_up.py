@@ -98,7 +98,7 @@ class CatchingUpTests(RedisCase):
         """A proxy does not take replicas that are slow for a partition."""
         self.begin(4, k=3)
         for at in range(3):
-            self.storm.weather.pause(at, 2000)
+            self.simulation.injector.pause(at, 2000)
         line = self.connect(3)
         self.assertEqual(line.ask("GET", "text", limit_s=3), b"old")
 
@@ -106,6 +106,6 @@ class CatchingUpTests(RedisCase):
         """The node answers from its own store once it believes the others dead."""
         for k in (1, 2, 3):
             self.begin(k + 1, k=k)
-            self.storm.weather.partition(1 << k)
+            self.simulation.injector.partition(1 << k)
             self.assertIsNone(self.connect(k).ask("GET", "text", limit_s=4))
             self.assertEqual(self.connect(k).ask("INCR", "fresh", limit_s=1), 1)

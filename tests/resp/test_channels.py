@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted_kvs.resp import channels, connection
 from twisted_kvs.resp.channels import CHANNELS_MAX
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import RedisCase
 
@@ -18,7 +18,9 @@ class ChannelTests(RedisCase):
         self.start(4, k=3)
         self.cluster.advance(2)
 
-    def subscribed(self, at: int, *names: str, command: str = "SUBSCRIBE") -> RedisLine:
+    def subscribed(
+        self, at: int, *names: str, command: str = "SUBSCRIBE"
+    ) -> SimulatedRedisClient:
         """Return a client that has subscribed."""
         line = self.connect(at)
         for number, name in enumerate(names):
@@ -68,7 +70,7 @@ class ChannelTests(RedisCase):
         self.connect(1).ask("SET", "k", "1")
         self.cluster.advance(5)
         self.assertEqual(line.received(), [])
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         message = [b"message", f"{KEYS}k".encode(), b"set"]
         self.assertIn(message, line.received())

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.resp.master import PROBE_KEPT_S
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import OneNodeCase
 from .test_master import MasterCase, announced, default
@@ -97,7 +97,7 @@ class ShardTests(ShardCase):
         for frozen in (False, True):
             self.open()
             if frozen:
-                self.storm.weather.pause(0, 20_000)
+                self.simulation.injector.pause(0, 20_000)
             else:
                 self.cluster.kill(self.names[0])
             for _ in range(2):
@@ -112,7 +112,7 @@ class ShardTests(ShardCase):
         self.cluster.advance(5)
         self.assert_shard(1, 0, 1)
         self.assert_shard(3, 2, 3)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assert_shard(3, 0, 1, 2, 3)
 
@@ -132,7 +132,7 @@ class ShardTests(ShardCase):
         """A client that has lost its master is not sent to it again."""
         self.open()
         self.assert_shard(1, 0, 1, 2, 3)
-        self.storm.weather.kill(0)
+        self.simulation.injector.kill(0)
         self.cluster.advance(0.015)
         self.assert_shard(1, 1, 2, 3)
 
@@ -154,7 +154,7 @@ class OwnWritesTests(ShardCase):
     random node, over the connections that it keeps to all of them.
     """
 
-    def connect_all(self) -> list[RedisLine]:
+    def connect_all(self) -> list[SimulatedRedisClient]:
         """Return a connection to each node, none of which is new."""
         lines = [self.connect(at) for at in range(4)]
         for line in lines:
@@ -162,7 +162,7 @@ class OwnWritesTests(ShardCase):
         self.cluster.advance(1)
         return lines
 
-    def count_misses(self, lines: list[RedisLine]) -> int:
+    def count_misses(self, lines: list[SimulatedRedisClient]) -> int:
         """Write at each node and read at each one; count the reads of old values."""
         misses = 0
         for turn in range(10 * len(lines) ** 2):
@@ -193,7 +193,7 @@ class OwnWritesTests(ShardCase):
         self.open()
         lines = self.connect_all()
         for at in (1, 2):
-            self.storm.weather.cut(0, at)
+            self.simulation.injector.cut(0, at)
         self.assertEqual(lines[2].ask("SET", "k", "new"), "OK")
         self.assertEqual(lines[0].ask("GET", "k"), b"old")
 
@@ -202,7 +202,7 @@ class OwnWritesTests(ShardCase):
         for at, command in product((1, 3), (["GET", "k"], ["GETSET", "k", "newer"])):
             self.open()
             lines = self.connect_all()
-            self.storm.weather.cut(0, 1)
+            self.simulation.injector.cut(0, 1)
             self.assertEqual(lines[0].ask("SET", "k", "new"), "OK")
             self.cluster.kill(self.names[0])
             # Across the cut, no refused connection tells the next one of the death.
@@ -213,7 +213,7 @@ class OwnWritesTests(ShardCase):
         """The same holds if the next replica has given up on the master before."""
         self.open()
         lines = self.connect_all()
-        self.storm.weather.cut(0, 1)
+        self.simulation.injector.cut(0, 1)
         self.assertEqual(lines[1].ask("GET", "k"), b"old")
         self.assertEqual(lines[0].ask("SET", "k", "new"), "OK")
         self.cluster.kill(self.names[0])

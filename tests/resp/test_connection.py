@@ -8,8 +8,8 @@ from twisted_kvs.limits.connection_limit import SURPLUS_MAX
 from twisted_kvs.resp.connection import COMMAND_S, RedisConnection
 from twisted_kvs.resp.overload_wait import PATIENCE_S
 from twisted_kvs.simulation.world.redis_client import (
-    RedisLine,
     RefusedCommand,
+    SimulatedRedisClient,
     encode_command,
 )
 
@@ -234,7 +234,7 @@ class DiskTests(RedisCase):
         self.cluster.advance(2)
         line = self.connect(0)
         self.assertEqual(line.ask("SET", "a", "1"), "OK")
-        self.storm.weather.full(0, True)
+        self.simulation.injector.full(0, True)
         for value in ("2", "3"):
             self.assertEqual(line.ask("SET", "a", value), "OK")
             self.assertEqual(line.ask("GET", "a"), value.encode())
@@ -244,7 +244,7 @@ class DiskTests(RedisCase):
         self.assert_refused(refused[-1], "MISCONF")
         # It could not store what the other one has written.
         self.assertEqual(line.ask("GET", "a"), b"1")
-        self.storm.weather.full(0, False)
+        self.simulation.injector.full(0, False)
         self.cluster.advance(2)
         self.assertEqual(line.ask("SET", "a", "5"), "OK")
 
@@ -257,7 +257,9 @@ class EndTests(OneNodeCase):
         self.assertEqual(self.ask("QUIT"), "OK")
         self.assertTrue(self.line.closed)
 
-    def send_and_close(self, *, only_its_side: bool, first: bytes = b"") -> RedisLine:
+    def send_and_close(
+        self, *, only_its_side: bool, first: bytes = b""
+    ) -> SimulatedRedisClient:
         """Let a new client send ten writes, and close before any reply."""
         line = self.connect()
         assert isinstance(line.protocol, RedisConnection)

@@ -12,13 +12,13 @@ from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation, WatchOptions
 from twisted_kvs.core.messages.results import Listed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 ODD = (b"", b"\0", b"\xac\xed\0\x05t", b"\x01a", b"update_view", b"x" * 4096)
 NAMES = st.binary(max_size=6) | st.text(max_size=4).map(str.encode)
 
 
-def scan(line: RedisLine, *options: str | bytes | int) -> list[bytes]:
+def scan(line: SimulatedRedisClient, *options: str | bytes | int) -> list[bytes]:
     """Return all keys of a SCAN."""
     found, cursor = [], b"0"
     while True:

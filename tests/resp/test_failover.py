@@ -13,7 +13,10 @@ from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.requests.catching_up import Postponed
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.simulation.world.cluster import STOPPED_S, Process
-from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
 
 
 class FailoverCase(OrderCase):
@@ -37,7 +40,7 @@ class FailoverCase(OrderCase):
         """Check that clients of the other nodes get each number once, and no error."""
         lines = [self.lines[at] for at in NODES if at != without]
         numbers: list[object] = []
-        waiting: set[RedisLine] = set()
+        waiting: set[SimulatedRedisClient] = set()
 
         def count(again: bool) -> bool:
             self.assertLessEqual(len(self.primaries()), 1)
@@ -62,7 +65,7 @@ class HandoverTests(FailoverCase):
     """In a whole network there is one primary, and it has all earlier writes."""
 
     def stop(self, at: int, *, drains: bool = False) -> Deferred[None]:
-        self.storm.scene.timeline.stops(self.process(at))
+        self.simulation.testbed.timeline.stops(self.process(at))
         return self.cluster.stop(self.process(at), drains=drains)
 
     def test_a_stop(self) -> None:
@@ -73,7 +76,7 @@ class HandoverTests(FailoverCase):
     def test_a_removal(self) -> None:
         """The same while an operator removes it, at another node."""
         change_view, name = (
-            self.storm.scene.timeline.change_view,
+            self.simulation.testbed.timeline.change_view,
             self.names[self.first],
         )
         self.count_during(
@@ -84,7 +87,7 @@ class HandoverTests(FailoverCase):
     def test_a_move(self) -> None:
         """The same while it becomes a proxy; its own clients go on, too."""
         change_view, name = (
-            self.storm.scene.timeline.change_view,
+            self.simulation.testbed.timeline.change_view,
             self.names[self.first],
         )
         self.count_during(lambda: change_view(self.node(3), "last", name), without=-1)
@@ -95,14 +98,14 @@ class HandoverTests(FailoverCase):
         self.hold_pushes(self.first)
         self.assertEqual(self.lines[self.first].ask("SETNX", "lock", "one"), 1)
         self.cluster.wait(self.stop(self.first), limit_s=STOPPED_S)
-        self.storm.weather.end(self.first)
+        self.simulation.injector.end(self.first)
         self.assertEqual(self.lines[3].ask("SETNX", "lock", "two"), 0)
 
     def test_writes_that_only_a_removed_primary_has(self) -> None:
         """Found by `kvs simulate`: it had stepped down, so it was not asked."""
         self.hold_pushes(self.first)
         self.assertEqual(self.lines[self.first].ask("SETNX", "lock", "one"), 1)
-        self.storm.weather.view(self.first, self.first)
+        self.simulation.injector.view(self.first, self.first)
         self.cluster.advance(0.02)
         self.assertEqual(self.lines[self.other].ask("SETNX", "lock", "two"), 0)
 
@@ -133,7 +136,7 @@ class HandoverTests(FailoverCase):
     def test_no_member_reaches_the_primary(self) -> None:
         """Its own messages still arrive, so it is not believed dead."""
         for at in set(NODES) - {self.first}:
-            self.storm.weather.mute(at, self.first)
+            self.simulation.injector.cut_one_way(at, self.first)
         self.assertEqual(self.lines[3].ask("SETNX", "lock", "one", limit_s=7), 1)
 
 
@@ -182,7 +185,7 @@ class SlownessTests(FailoverCase):
         """A proxy asks them again instead of passing on their refusal."""
         self.lines[3].ask("SET", "k", "v")
         self.cluster.advance(0.1)
-        self.storm.weather.partition(1 << self.first)
+        self.simulation.injector.partition(1 << self.first)
 
         async def refuse(*_: object) -> Refused:
             return Refused(503, "overloaded")
@@ -199,7 +202,7 @@ class SlownessTests(FailoverCase):
 
     def test_a_short_pause(self) -> None:
         """No other replica decides meanwhile."""
-        self.storm.weather.pause(self.first, 900)
+        self.simulation.injector.pause(self.first, 900)
         self.assertEqual(self.lines[3].ask("INCR", "n"), 1)
         self.assertEqual(self.primaries(), [self.first])
 
@@ -207,7 +210,7 @@ class SlownessTests(FailoverCase):
 class RepeatTests(FailoverCase):
     """The primary dies with a command that it has not answered."""
 
-    def die_with(self, *commands: str, is_pushed: bool = False) -> RedisLine:
+    def die_with(self, *commands: str, is_pushed: bool = False) -> SimulatedRedisClient:
         """Kill the primary when it has stored commands of the proxy's client."""
         line, replica = self.lines[3], self.node(self.first).replica
         before = replica.durable.vv
@@ -218,7 +221,7 @@ class RepeatTests(FailoverCase):
         self.patch(self.node(self.first).pushes, "acknowledged", lambda _: Deferred())
         line.write(b"".join([encode_command(*one.split()) for one in commands]))
         self.cluster.advance(0.1, until=lambda: replica.durable.vv != before)
-        self.storm.weather.kill(self.first)
+        self.simulation.injector.kill(self.first)
         return line
 
     def test_what_cannot_count_twice(self) -> None:
@@ -237,7 +240,7 @@ class RepeatTests(FailoverCase):
         self.assertEqual((len(counting), lock), (3, 1))
         for reply in counting:
             self.assert_refused(reply, "UNKNOWN")
-        self.storm.weather.start(self.first)
+        self.simulation.injector.start(self.first)
         self.cluster.advance(3)
         replies = self.pipeline(line, "GET n", "SCARD set", "ZSCORE z a")
         self.assertEqual(replies, [b"1", 1, b"1"])
@@ -253,7 +256,7 @@ class RepeatTests(FailoverCase):
         """The client must not hear that another one holds its own lock."""
         line = self.die_with("SETNX lock me")
         self.cluster.pause(self.process(3))
-        self.storm.weather.start(self.first)
+        self.simulation.injector.start(self.first)
         self.cluster.advance(0.9)
         self.cluster.resume(self.process(3))
         self.assert_refused(line.answer(), "UNKNOWN")
@@ -263,7 +266,7 @@ class RepeatTests(FailoverCase):
         node = self.node(3)
 
         async def postpone(request: KeyRequest) -> NoReturn:
-            self.storm.weather.view(3, 3)
+            self.simulation.injector.view(3, 3)
             raise Postponed(replace(request, unanswered_at=node.runtime.now()))
 
         self.patch(node.writes, "_ask_others", postpone)
@@ -273,12 +276,12 @@ class RepeatTests(FailoverCase):
         """The command runs at the next primary when the first one is believed dead."""
         self.lines[3].send("SETNX", "lock", "me")
         self.cluster.advance(0.1, until=lambda: not self.node(self.first).replica.idle)
-        self.storm.weather.partition(1 << self.first)
+        self.simulation.injector.partition(1 << self.first)
         self.assertEqual(self.lines[3].answer(limit_s=5), 1)
 
     def test_a_client_that_has_left(self) -> None:
         """Its command is not repeated: it may have written a newer value since."""
-        self.storm.weather.partition(1 << self.first)
+        self.simulation.injector.partition(1 << self.first)
         self.lines[3].send("GETSET", "k", "old")
         self.cluster.advance(1.5)
         self.lines[3].hang_up()

@@ -11,7 +11,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import RedisCase
 
@@ -43,10 +43,10 @@ class MasterCase(RedisCase):
         self.cluster.advance(3)
         self.assertEqual(self.node(3).primary_order.queue()[0], self.names[0])
 
-    def connect(self, at: int = 0, host: str = "") -> RedisLine:
+    def connect(self, at: int = 0, host: str = "") -> SimulatedRedisClient:
         """Connect to a node at its default address, or at another one."""
         address = IPv4Address("TCP", host or f"10.1.0.{at}", 6379)
-        return RedisLine(self.cluster, self.port_of(at), at=address)
+        return SimulatedRedisClient(self.cluster, self.port_of(at), at=address)
 
     def master(self, at: int, host: str = "") -> str | None:
         """Return what a node names, within the time that clients allow."""
@@ -117,7 +117,7 @@ class QuestionTests(MasterCase):
         for frozen in (False, True):
             self.open()
             if frozen:
-                self.storm.weather.pause(0, 10_000)
+                self.simulation.injector.pause(0, 10_000)
             else:
                 self.cluster.kill(self.names[0])
             self.assertEqual(self.master(2), "10.1.0.2:6379")
@@ -148,7 +148,7 @@ class QuestionTests(MasterCase):
 class SwitchTests(MasterCase):
     """What clients such as Jedis wait for: they do not ask again by themselves."""
 
-    def subscribe(self, at: int, host: str = "") -> RedisLine:
+    def subscribe(self, at: int, host: str = "") -> SimulatedRedisClient:
         """Return a subscriber that has heard nothing while all was well."""
         line = self.connect(at, host)
         line.ask("SUBSCRIBE", "+switch-master")
@@ -156,7 +156,7 @@ class SwitchTests(MasterCase):
         self.assertEqual(line.received(), [])
         return line
 
-    def heard(self, line: RedisLine, seconds: float) -> list[str]:
+    def heard(self, line: SimulatedRedisClient, seconds: float) -> list[str]:
         """Return the hosts of the new masters that a subscriber hears of."""
         self.cluster.advance(seconds)
         messages: list[Any] = line.received()
@@ -180,7 +180,7 @@ class SwitchTests(MasterCase):
         self.cluster.kill(self.names[0])
         # A refused connection would name the next decider at once.
         for at in (1, 2, 3):
-            self.storm.weather.cut(0, at)
+            self.simulation.injector.cut(0, at)
         self.cluster.advance(2.1)
         told = [b"+switch-master", b"kvs 10.1.0.0 6379 10.1.0.2 6379"]
         self.assertEqual(line.received(), [[b"message", *told]])
@@ -192,14 +192,14 @@ class SwitchTests(MasterCase):
         """A decider that is silent without closing its connections is replaced, too."""
         self.open()
         line = self.subscribe(2)
-        self.storm.weather.pause(0, 20_000)
+        self.simulation.injector.pause(0, 20_000)
         self.assertEqual(self.heard(line, 5)[-1:], ["10.1.0.1"])
 
     def test_short_stall(self) -> None:
         """A decider that is slow for a moment stays."""
         self.open()
         line = self.subscribe(2)
-        self.storm.weather.pause(0, 1100)
+        self.simulation.injector.pause(0, 1100)
         self.assertEqual(self.heard(line, 10), [])
 
     def test_node_that_named_itself(self) -> None:

@@ -8,8 +8,8 @@ from tests.pages import PROJECT
 from tests.resp.redis_case import OneNodeCase, RedisCase
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.simulation.world.redis_client import (
-    RedisLine,
     RefusedCommand,
+    SimulatedRedisClient,
     encode_command,
 )
 
@@ -28,7 +28,7 @@ def words(reply: object) -> str:
 class ConflictTests(RedisCase):
     """The tables of conflicts."""
 
-    def do(self, line: RedisLine, events: str) -> None:
+    def do(self, line: SimulatedRedisClient, events: str) -> None:
         """Run the commands in a cell."""
         for seconds, command in EVENT.findall(events):
             self.cluster.advance(int(seconds or 0) + 0.1)
@@ -46,11 +46,11 @@ class ConflictTests(RedisCase):
             self.cluster.advance(1)
             lines = self.connect(0), self.connect(1)
             self.do(lines[0], before)
-            self.storm.weather.partition(0b01)
+            self.simulation.injector.partition(0b01)
             self.cluster.advance(4)
             self.do(lines[0], side_a)
             self.do(lines[1], side_b)
-            self.storm.weather.heal()
+            self.simulation.injector.heal()
             self.cluster.advance(10)
             for line in lines:
                 line.ask("READONLY")

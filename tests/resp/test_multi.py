@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
-from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+)
 
 from .redis_case import OneNodeCase, RedisCase
 
@@ -96,7 +99,7 @@ def count(times: int) -> Generator[Command, object, None]:
 class CountingTests(RedisCase):
     """A counter with WATCH."""
 
-    def run_all(self, *lines: RedisLine, times: int) -> None:
+    def run_all(self, *lines: SimulatedRedisClient, times: int) -> None:
         """Let clients count at the same time."""
         running = {line: count(times) for line in lines}
         for line, program in running.items():

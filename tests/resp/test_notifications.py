@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Callable
 
 from twisted_kvs.requests.feed import events
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import OneNodeCase, RedisCase
 
 PATTERN = "__keyspace@0__:*"
 
 
-def told(line: RedisLine) -> list[str]:
+def told(line: SimulatedRedisClient) -> list[str]:
     """Return the key and event of each message that has come since last asked."""
     return [
         (message[2].partition(b":")[2] + b" " + message[3]).decode()
@@ -31,7 +31,7 @@ class EventCase(RedisCase):
         self.lines = [self.subscribed(at) for at in range(4)]
         self.ask = self.connect(1).ask
 
-    def subscribed(self, at: int) -> RedisLine:
+    def subscribed(self, at: int) -> SimulatedRedisClient:
         """Return a client that hears of all keys."""
         line = self.connect(at)
         self.assertIsInstance(line.ask("PSUBSCRIBE", PATTERN), list)
@@ -91,7 +91,7 @@ class EventTests(EventCase):
         self.connect(0).ask("INCR", "n")
         self.ask("INCR", "n")
         self.assert_told(1, "n set")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.assert_told(15, "n set")
 
     def test_a_deletion_is_told_once(self) -> None:
@@ -147,7 +147,7 @@ class EventTests(EventCase):
         self.cluster.network.partition(self.names[:1], self.names[1:])
         self.assertEqual(ask("EXPIRE", "k", 100), 1)
         self.cluster.advance(2)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10)
         self.assertEqual(told(self.lines[2]), ["k expired", "k set", "k expire"])
 
@@ -187,7 +187,7 @@ class EventTests(EventCase):
         self.connect(0).ask("DEL", "b")
         self.ask("DEL", "b")
         self.assert_told(2, "b del", "a expired")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.assert_told(15)
 
     def test_the_replica_of_a_proxy_dies(self) -> None:

@@ -10,7 +10,10 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
-from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
 
 NODES = range(4)
 
@@ -38,7 +41,7 @@ class OrderCase(RedisCase):
         """Return how many requests nodes have sent to each other."""
         return sum(self.cluster.network.forwards.values())
 
-    def pipeline(self, line: RedisLine, *commands: str) -> list[object]:
+    def pipeline(self, line: SimulatedRedisClient, *commands: str) -> list[object]:
         """Send commands at once, and return their replies."""
         line.write(b"".join([encode_command(*one.split()) for one in commands]))
         self.cluster.advance(0.5)
@@ -159,7 +162,7 @@ class HealthyTests(OrderCase):
         before = self.forwarded()
         self.lines[3].send("MGET", *range(6))
         self.cluster.advance(1, until=lambda: self.forwarded() == before + 2)
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.assert_refused(self.lines[3].answer(limit_s=11), "ask for fewer")
 
     def test_readonly(self) -> None:
@@ -216,7 +219,7 @@ class FailureTests(OrderCase):
 
     def test_cut_off(self) -> None:
         """It is cut off, and answers its own clients."""
-        self.storm.weather.partition(1 << self.first)
+        self.simulation.injector.partition(1 << self.first)
         self.assert_available()
         self.assertEqual(self.lines[self.first].ask("SET", "k", "v", limit_s=1), "OK")
 
@@ -240,7 +243,7 @@ class NewClusterTests(RedisCase):
         cluster.start(view[:1], view=view)
         node = cluster.nodes[view[0]]
         state = PortState(node.settings, node.runtime.clock)
-        line = RedisLine(cluster, RedisPort(node, state=state))
+        line = SimulatedRedisClient(cluster, RedisPort(node, state=state))
         self.assertEqual(line.ask("SET", "k", "v"), "OK")
         [written] = node.replica.antichains.durable("k")
         self.assertEqual(line.ask("EXPIRE", "k", 100), 1)

@@ -5,7 +5,10 @@ from __future__ import annotations
 from itertools import product
 
 from twisted_kvs.resp.fast_path import FEW_WRITES
-from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
 
 from .redis_case import RedisCase
 
@@ -17,15 +20,15 @@ class PipelineTests(RedisCase):
         self.start(4, compact_interval_s=3600)
         self.cluster.advance(1)
 
-    def line(self, at: int) -> RedisLine:
+    def line(self, at: int) -> SimulatedRedisClient:
         line = self.connect(at)
         line.ask("GET", "first")
         return line
 
-    def write(self, line: RedisLine, *commands: str) -> None:
+    def write(self, line: SimulatedRedisClient, *commands: str) -> None:
         line.write(b"".join([encode_command(*one.split()) for one in commands]))
 
-    def replies(self, line: RedisLine, *commands: str) -> list[object]:
+    def replies(self, line: SimulatedRedisClient, *commands: str) -> list[object]:
         self.write(line, *commands)
         found: list[object] = []
 
@@ -104,7 +107,7 @@ class PipelineTests(RedisCase):
     def test_a_full_disk_behind_a_set(self) -> None:
         """Another replica runs the commands that the primary could not store."""
         line = self.line(0)
-        self.storm.weather.full(0, True)
+        self.simulation.injector.full(0, True)
         replies = self.replies(line, "SET a 1", "GET a", "GET b")
         self.assertEqual(replies, ["OK", b"1", None])
 
@@ -127,7 +130,7 @@ class PipelineTests(RedisCase):
 
     def test_without_a_replica(self) -> None:
         """A command that is refused there takes no other one with it."""
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.cluster.advance(11)
         first, refused, last = self.replies(
             self.line(3), "SET a 1", "SET a 2 NX", "GET a"

@@ -6,14 +6,17 @@ from itertools import pairwise
 
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp import channels
-from twisted_kvs.simulation.world.redis_client import RedisLine, encode_command
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
 
 from .redis_case import RedisCase
 
 MIB = 2**20
 
 
-def texts(line: RedisLine) -> list[bytes]:
+def texts(line: SimulatedRedisClient) -> list[bytes]:
     """Return the texts of the messages that a subscriber has got since last asked."""
     return [message[-1] for message in line.received() if isinstance(message, list)]
 
@@ -25,7 +28,9 @@ class PublishCase(RedisCase):
         self.start(4, k=3)
         self.cluster.advance(2)
 
-    def subscribed(self, at: int, name: str, command: str = "SUBSCRIBE") -> RedisLine:
+    def subscribed(
+        self, at: int, name: str, command: str = "SUBSCRIBE"
+    ) -> SimulatedRedisClient:
         """Return a client that has subscribed."""
         line = self.connect(at)
         told = line.ask(command, name)
@@ -183,7 +188,7 @@ class FaultTests(PublishCase):
             self.assertEqual(ask("PUBLISH", "c", "2", limit_s=0.01), 1)
             self.cluster.advance(0.5)
         self.assertEqual(ask("PUBSUB", "NUMSUB", "c"), [b"c", 1])
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertEqual(ask("PUBLISH", "c", "3"), 2)
         self.assertEqual((len(texts(near)), texts(far)), (22, [b"3"]))
@@ -222,6 +227,6 @@ class FaultTests(PublishCase):
         line = self.subscribed(0, "c")
         for text in ("a", "b"):
             self.assertEqual(self.connect(1).ask("PUBLISH", "c", text), 1)
-            self.storm.weather.restart(1)
+            self.simulation.injector.restart(1)
             self.cluster.advance(2)
         self.assertEqual(texts(line), [b"a", b"b"])

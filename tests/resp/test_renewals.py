@@ -19,14 +19,14 @@ class RenewalTests(RedisCase):
         self.cluster.advance(1)
         lines = {"A": self.connect(0), "B": self.connect(1)}
         lines["A"].ask("SET", "k", "old", "EX", 60)
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         self.cluster.advance(4)
         for event in events:
             side, *command = event.split()
             if command:
                 self.assertNotIsInstance(lines[side].ask(*command), Exception)
             self.cluster.advance(0.1 if command else int(side))
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(15)
         found = []
         for line in lines.values():
@@ -65,14 +65,14 @@ class RenewalTests(RedisCase):
         self.cluster.advance(1)
         one, other = self.connect(0), self.connect(1)
         one.ask("SET", "k", "old")
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         self.cluster.advance(4)
         one.ask("DEL", "k")
         session = one.ask("KVS.SESSION")
         assert isinstance(session, bytes)
         self.assertEqual(other.ask("KVS.SESSION", session), 0)
         self.assertEqual(other.ask("EXPIRE", "k", 100), 1)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertIsNone(other.ask("GET", "k"))
 
@@ -80,7 +80,7 @@ class RenewalTests(RedisCase):
         """A lock expires, although the clients of its node know missing writes."""
         self.start(2, k=2)
         self.cluster.advance(1)
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         self.cluster.advance(4)
         one, ask = self.connect(0), self.connect(1).ask
         one.ask("SET", "other", 1)
@@ -89,7 +89,7 @@ class RenewalTests(RedisCase):
         self.assertEqual(ask("KVS.SESSION", session), 0)
         replies = [ask("SETNX", "lock", "me"), ask("EXPIRE", "lock", 2)]
         self.assertEqual([*replies, ask("TTL", "lock")], [1, 1, 2])
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10)
         self.assertIsNone(one.ask("GET", "lock"))
 
@@ -98,16 +98,16 @@ class RenewalTests(RedisCase):
         self.start(2, k=1)
         self.cluster.advance(1)
         replica, proxy = self.connect(0), self.connect(1)
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         self.assertEqual(proxy.ask("SET", "k", "old"), "OK")
         self.assertEqual(proxy.ask("EXPIRE", "k", 999, limit_s=4), 1)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertEqual(replica.ask("DEL", "k"), 1)
         self.cluster.advance(12)
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         self.assert_refused(proxy.ask("EXPIRE", "k", 999, limit_s=4), "TRYAGAIN")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertIsNone(replica.ask("GET", "k"))
 
@@ -116,20 +116,20 @@ class MissingWriteTests(RedisCase):
     """The clients of a proxy know a write that only a dead primary has."""
 
     def setUp(self) -> None:
-        self.weather = self.start(4, k=3).weather
+        self.injector = self.start(4, k=3).injector
         self.cluster.advance(2)
         self.line = self.connect(3)
         self.ask = self.line.ask
         self.ask("GET", "other")
-        self.weather.partition(0b1001)
+        self.injector.partition(0b1001)
         self.assertEqual(self.ask("SET", "other", 1), "OK")
-        self.weather.kill(0)
-        self.weather.heal()
+        self.injector.kill(0)
+        self.injector.heal()
         self.cluster.advance(6)
 
     def assert_gone(self, *keys: str) -> None:
         """Check that no node has these keys, some time after the primary is back."""
-        self.weather.revive()
+        self.injector.repair_nodes()
         self.cluster.advance(15)
         for at in range(4):
             line = self.connect(at)
@@ -174,7 +174,7 @@ class MissingWriteTests(RedisCase):
         """A write or delete that replaces nothing wins, even by a slow clock."""
         self.ask("MSET", "a", "old", "b", "old")
         for node in range(1, 4):
-            self.weather.skew(node, -60)
+            self.injector.skew(node, -60)
         for command in "MULTI", "SET a new", "DEL b", "INCR n", "EXEC":
             self.ask(*command.split())
         self.assertEqual(self.ask("MGET", "a", "b"), [b"new", None])
@@ -193,11 +193,11 @@ class MissingWriteTests(RedisCase):
         """Deletes on the other side of a partition hold, also that of a counter."""
         self.ask("MSET", "a", 1, "n", 1)
         self.cluster.advance(1)
-        self.weather.partition(0b0100)
+        self.injector.partition(0b0100)
         self.cluster.advance(4)
         other = self.connect(2)
         for command in "DEL a", "INCR n", "DEL n":
             self.assertIn(other.ask(*command.split()), (1, 2))
         self.assertEqual([self.ask("EXPIRE", key, 900) for key in "an"], [1, 1])
-        self.weather.heal()
+        self.injector.heal()
         self.assert_gone("a", "n")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from twisted_kvs.requests import key_counts
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import OneNodeCase, RedisCase
 
@@ -94,7 +94,7 @@ class ReportTests(OneNodeCase):
         self.assertEqual(found["other"], {400: 1})
 
 
-def figures(line: RedisLine, *sections: str) -> dict[str, str]:
+def figures(line: SimulatedRedisClient, *sections: str) -> dict[str, str]:
     """Return the fields of INFO."""
     text = line.ask("INFO", *sections)
     assert isinstance(text, bytes), text

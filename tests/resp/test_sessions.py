@@ -89,7 +89,7 @@ class SessionTests(RedisCase):
             assert isinstance(token, bytes)
             # That machine is lost, with the only copy, and another takes its place.
             self.cluster.kill(self.names[0], keep_disk=False)
-            self.storm.weather.heal()
+            self.simulation.injector.heal()
             self.cluster.start(self.names[:1], view=self.names)
             self.cluster.advance(3)
             self.assertEqual(line.ask("KVS.SESSION", token), 0)

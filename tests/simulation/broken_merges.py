@@ -122,7 +122,7 @@ MERGES = (
         "R34",
         "the removal of a proxy that lacks the folded writers counts as the later one",
         (("(cell if lead > 0 else rest).cleared = 0", "assert cell"),),
-        test="tests.test_holes_merging.FoundTests"
+        test="tests.test_holes_merging_found.FoundTests"
         ".test_a_removal_at_a_proxy_that_never_had_the_value",
     ),
     Mutation(
@@ -136,21 +136,21 @@ MERGES = (
         "R34",
         "a process that still runs is folded",
         (("for a in done if not self._may_run(a)}", "for a in done}"),),
-        test="tests.test_holes_merging.FoundTests"
+        test="tests.test_holes_merging_found.FoundTests"
         ".test_a_process_goes_on_after_its_actor_has_retired",
     ),
     Mutation(
         "R16",
         "an earlier removal counts as the confirmation of a later one",
         (("theirs.entries[name].n >= view.entries[name].n", "True"),),
-        test="tests.test_holes_merging.FoundTests"
+        test="tests.test_holes_merging_found.FoundTests"
         ".test_a_node_that_knows_only_of_its_first_removal",
     ),
     Mutation(
         "R27",
         "a pass of compaction goes on after the view has changed",
         (("return self._members.view == view and ", "return "),),
-        test="tests.test_holes_merging.FoundTests"
+        test="tests.test_holes_merging_found.FoundTests"
         ".test_a_slow_clock_is_added_during_a_pass",
     ),
     Mutation(
@@ -162,7 +162,7 @@ MERGES = (
                 "self._replica_set.of(peer).restarted()",
             ),
         ),
-        test="tests.test_holes_merging.FoundTests"
+        test="tests.test_holes_merging_found.FoundTests"
         ".test_a_write_outlives_the_disk_of_its_node",
     ),
     _broken(

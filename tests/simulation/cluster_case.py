@@ -9,7 +9,7 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
 from twisted_kvs.requests.view import ViewResult
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.web.api import Answer
 
@@ -28,19 +28,20 @@ class ClusterCase(SynchronousTestCase):
         self.storm.weather.heal()
         self.assertEqual(client.get(self.names[3], "key"), "value")
 
-    ``storm`` has every fault as a method, ``cluster`` nodes, disks and network, and
-    ``node(0)`` is a real ``Node``.
+    ``simulation`` has every fault as a method, ``cluster`` nodes, disks and network,
+    and ``node(0)`` is a real ``Node``.
     """
 
     older = False
     """Whether the nodes run the program of the last release."""
 
-    def start(self, nodes: int = 4, k: int = 3, **tuned: object) -> Storm:
+    def start(self, nodes: int = 4, k: int = 3, **tuned: object) -> Simulation:
         """Start a healthy cluster."""
-        self.storm = Storm(Settings(**tuned), nodes=nodes, k=k, older=self.older)  # type: ignore[arg-type] # fields of Settings
-        self.cluster = self.storm.cluster
-        self.names = self.storm.names
-        return self.storm
+        settings = Settings(**tuned)  # type: ignore[arg-type] # fields of Settings
+        self.simulation = Simulation(settings, nodes=nodes, k=k, older=self.older)
+        self.cluster = self.simulation.cluster
+        self.names = self.simulation.names
+        return self.simulation
 
     def client(self) -> Client:
         """Make a client without history."""
@@ -60,8 +61,8 @@ class ClusterCase(SynchronousTestCase):
 
     def change_view(self, at: int, kind: str, name: Name) -> ViewResult:
         """Add or remove a member."""
-        self.storm.events["view change asked"] += 1
-        timeline = self.storm.scene.timeline
+        self.simulation.events["view change asked"] += 1
+        timeline = self.simulation.testbed.timeline
         return self.cluster.wait(timeline.change_view(self.node(at), kind, name))
 
     def replicas(self, at: Name) -> list[Name]:

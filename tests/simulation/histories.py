@@ -62,7 +62,7 @@ ROLES: Ops = {
 REQUESTS: Ops = {
     "put": (CLIENT, NODE, KEY),
     "get": (CLIENT, NODE, KEY),
-    "burst": (CLIENT, NODE, KEY),
+    "concurrent_requests": (CLIENT, NODE, KEY),
     "forget": (CLIENT,),
     "advance": ((1, 3, 10, 50, 200, 700, 2500),),
 }
@@ -77,7 +77,7 @@ KILLS: Ops = {
     "full": (NODE, YES_NO),
     "stop": (NODE,),
 }
-RELIEFS: Ops = {"relieve": (NODE,)}
+RELIEFS: Ops = {"return_after_failover": (NODE,)}
 CLOCKS: Ops = {"skew": (NODE, (0, -7200, -1, 1, 3600))}
 
 

@@ -12,39 +12,42 @@ from ast import literal_eval
 from tests.simulation.mutation import Mutation
 from twisted_kvs.simulation.fault_kinds import Op
 
-STORIES = {
-    "whisper": "(H17)",
-    "handover": "node dropped",
-    "hearsay": "(H18)",
-    "backlog": "(H20)",
-    "blind": "another client has named",
-    "succession": "data of removed members",
-    "farewell": "last writes of removed members",
-    "feud": "only the last one stays",
-    "relic": "if its key has other versions",
-    "relapse": "join does not raise the horizon",
-    "overhaul": "all live members",
-    "freeze": "virtual machine",
-    "divorce": "had deleted",
-    "funeral": "(H26)",
-    "revenant": "(H27)",
-    "logout": "exceeds VV",
-    "leftover": "any node may renew",
-    "recount": "forgotten before they are stable",
-    "refold": "folding does not raise",
-    "banish": "nothing is kept for a node",
-    "mourn": "emptied each other",
-    "straggle": "a proxy that stores writes",
-    "enlist": "before it has joined",
-    "relaunch": "a removed node may join",
+SCENARIOS = {
+    "send_only_vectors": "(H17)",
+    "drop_writes_at_proxy": "node dropped",
+    "hear_of_missing_write": "(H18)",
+    "delete_during_commit": "(H20)",
+    "write_at_isolated_proxy": "another client has named",
+    "remove_all_replicas": "data of removed members",
+    "remove_during_write": "last writes of removed members",
+    "remove_each_other": "only the last one stays",
+    "seal_without_loser": "if its key has other versions",
+    "restore_deleted_key": "join does not raise the horizon",
+    "update_all_but_one": "all live members",
+    "suspend_vm": "virtual machine",
+    "give_up_on_both_sides": "had deleted",
+    "lose_only_copy": "(H26)",
+    "return_deleted_write": "(H27)",
+    "renew_deleted_value": "exceeds VV",
+    "renew_compacted_value": "any node may renew",
+    "count_during_delete": "forgotten before they are stable",
+    "fold_in_partition": "folding does not raise",
+    "change_at_removed_member": "nothing is kept for a node",
+    "empty_with_dead_member": "emptied each other",
+    "count_at_isolated_proxy": "a proxy that stores writes",
+    "join_by_seeds": "before it has joined",
+    "rejoin_with_empty_disk": "a removed node may join",
 }
 """Each story, and words of the mutation that it is for."""
 WRITTEN = {
-    **{words: f"{story} 0 0" for story, words in STORIES.items()},
+    **{words: f"{scenario} 0 0" for scenario, words in SCENARIOS.items()},
     "shortest renewal": (
         "put 0 0 0; advance 700; partition 1; advance 4000; renew 0; heal"
     ),
-    "the rest of a delta": "batch 0 0 0; batch 1 1 1; recopy 0 0; recopy 1 1",
+    "the rest of a delta": (
+        "batch 0 0 0; batch 1 1 1; copy_without_snapshots 0 0; "
+        "copy_without_snapshots 1 1"
+    ),
     "has only heard of": (
         "partition 4; put 0 2 0; advance 1100; put 0 0 1; advance 700; put 2 1 0; "
         "advance 700"
@@ -53,10 +56,10 @@ WRITTEN = {
         "partition 4; put 0 2 0; advance 1100; kill 2; heal; delay 150; start 2; "
         "put 1 2 0; advance 700"
     ),
-    "GETs that share": "batch 0 0 0; advance 200; gather 0 2 0",
+    "GETs that share": "batch 0 0 0; advance 200; read_in_one_turn 0 2 0",
     "provisional answers": (
         "put 0 0 0; advance 200; partition 1; replace 0; advance 700; get 1 0 0; "
-        "advance 700; recent 1 0 0; advance 700"
+        "advance 700; get_with_max_staleness 1 0 0; advance 700"
     ),
     "a demoted node drops": (
         "kill 0; advance 5000; partition 4; put 0 2 0; advance 200; start 0; "
@@ -65,11 +68,11 @@ WRITTEN = {
     "not told of their removal": (
         "partition 3; view 0 2; view 0 3; view 2 0; view 2 1; advance 5000"
     ),
-    "leave the view empty": "feud 0 0",
+    "leave the view empty": "remove_each_other 0 0",
     "does not increase n": "view 0 1; advance 700",
-    "with the same n": "schism 0 2",
+    "with the same n": "readd_on_both_sides 0 2",
     "does not adopt K": "k 0 3; advance 2500",
-    "equal VVs is not reported": "rot 0",
+    "equal VVs is not reported": "corrupt_disk 0",
     "(H13)": "partition 3; advance 5000; put 0 0 0; advance 200",
     "a push can end": "batch 0 0 0; advance 200; batch 0 1 1; advance 200",
     "is executed again": (
@@ -80,10 +83,12 @@ WRITTEN = {
         "advance 2500; repeat 0 1; advance 200"
     ),
     "against what is on disk": (
-        "put 0 0 0; advance 200; contest 0 0; advance 200; contest 1 0; advance 200"
+        "put 0 0 0; advance 200; race_compare_and_set 0 0; advance 200; "
+        "race_compare_and_set 1 0; advance 200"
     ),
     "every replica decides": (
-        "put 0 0 0; advance 200; contest 0 0; advance 200; contest 1 0; advance 200"
+        "put 0 0 0; advance 200; race_compare_and_set 0 0; advance 200; "
+        "race_compare_and_set 1 0; advance 200"
     ),
     "leaves out deleted keys": (
         "batch 0 0 0; advance 200; delete 0 0 0; advance 50; list 1 0 0; advance 200"
@@ -95,19 +100,21 @@ WRITTEN = {
     ),
     "counts before this node": (
         "cut 0 1 True; put 0 0 0; advance 1100; full 1 True; heal; advance 2500; "
-        "recent 2 1 1; advance 700"
+        "get_with_max_staleness 2 1 1; advance 700"
     ),
     "counts from when": (
-        "slow 1 900" + "; put 0 0 0; advance 700; forget 2; recent 2 1 1" * 5
+        "slow 1 900"
+        + "; put 0 0 0; advance 700; forget 2; get_with_max_staleness 2 1 1" * 5
     ),
     "client that reconnects": "k 0 3; advance 2500",
     "a dropped seal leaves no": (
         "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
-        "erase 0 0; advance 5000; advance 5000"
+        "delete_and_compact 0 0; advance 5000; advance 5000"
     ),
     "below the horizon": (
         "batch 0 0 0; advance 200; watch 2 0 True; advance 1; watch 2 2 True; "
-        "erase 0 0; erase 0 1; erase 0 2; advance 5000; replace 1; advance 2500"
+        "delete_and_compact 0 0; delete_and_compact 0 1; delete_and_compact 0 2; "
+        "advance 5000; replace 1; advance 2500"
     ),
     "below the floor gets a reset": (
         "put 0 0 0; advance 200; watch 2 0 True; advance 1; watch 2 2 True; "
@@ -128,27 +135,32 @@ WRITTEN = {
         "watch 1 0 True; advance 1; batch 0 0 0; advance 200; put 0 0 0; advance 50; "
         "put 0 0 0; advance 50; put 0 0 0; advance 50; advance 1"
     ),
-    "expired by one clock": "skew 0 3600; lend 0 1 0 5; advance 2500; advance 2500",
-    "by an ordinary tombstone": "lend 0 0 0 1; advance 5000; advance 5000",
+    "expired by one clock": (
+        "skew 0 3600; put_with_ttl 0 1 0 5; advance 2500; advance 2500"
+    ),
+    "by an ordinary tombstone": "put_with_ttl 0 0 0 1; advance 5000; advance 5000",
     "at its node only": (
-        "lend 0 1 0 5; advance 200; skew 0 3600; delete 0 0 0; advance 200; "
+        "put_with_ttl 0 1 0 5; advance 200; skew 0 3600; delete 0 0 0; advance 200; "
         "get 0 1 0; advance 200"
     ),
-    "(H23)": "revenant 0 0",
+    "(H23)": "return_deleted_write 0 0",
     "only assumes": "reinstall 0; advance 2500",
     "reads stay at": "race 0 0 False; race 1 0 False; race 2 0 True",
     "blind writes stay": "race 0 0 False; race 1 0 False; race 2 0 True",
     "of a READONLY client": "race 0 0 False; race 1 0 False; race 2 0 True",
-    "does not see the earlier": "race 0 0 False; race 1 0 False; tally 2",
+    "does not see the earlier": "race 0 0 False; race 1 0 False; change_crdts_at_all 2",
     "a renewal gets a new": "put 0 0 0; advance 200; renew 0",
-    "does not copy fences": "waylay 'fence' 2 0; relapse 0 0",
+    "does not copy fences": "split_at_state 'fence' 2 0; restore_deleted_key 0 0",
     "does not copy graves": (
         "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
-        "erase 0 0; advance 5000; advance 5000; roll 0 2 0; advance 700"
+        "delete_and_compact 0 0; advance 5000; advance 5000; split_all 0 2 0; "
+        "advance 700"
     ),
     "keeps foreign graves": (
-        "stray 0 0 0; stray 0 0 1; advance 200; batch 0 0 0; advance 200; erase 0 0; "
-        "erase 0 1; erase 0 2; advance 5000; advance 5000; roll 0 4 0; advance 700"
+        "use_any_group 0 0 0; use_any_group 0 0 1; advance 200; batch 0 0 0; "
+        "advance 200; delete_and_compact 0 0; delete_and_compact 0 1; "
+        "delete_and_compact 0 2; advance 5000; advance 5000; split_all 0 4 0; "
+        "advance 700"
     ),
 }
 """By words of their mutation.  Nodes 0 and 1 are replicas, 2 and 3 proxies."""

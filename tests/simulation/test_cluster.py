@@ -16,7 +16,7 @@ from twisted_kvs.core.messages.peer import PeerRequest
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.web.answers import Answers
 
 FRESH = parse_name("10.0.0.99:8080")
@@ -44,7 +44,7 @@ class CausalityTests(ClusterCase):
         self.assertEqual(reader.get(two, "t"), "transitive")
         self.cluster.network.cut(two, three)
         reader.put(two, "u", "later")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.network.cut(one, three)
         since = self.cluster.clock.seconds()
         self.assertEqual(reader.get(three, "u"), "later")
@@ -56,10 +56,10 @@ class CausalityTests(ClusterCase):
         """A replica that missed a push asks for it before it answers."""
         self.start(3)
         one, _, three = self.names
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         client = self.client()
         client.put(one, "k", "v")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.assertEqual(client.get(three, "k"), "v")
         self.assertFalse(client.stale)
         self.assertEqual(self.node(2).fetch.fetches, 1)
@@ -67,27 +67,27 @@ class CausalityTests(ClusterCase):
     def test_a_write_looks_first_whether_it_creates(self) -> None:
         """201 and 200 are right even where the node lags behind its client."""
         self.start(3)
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         client = self.client()
         client.put(self.names[0], "k", "v")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.assertEqual(client.put(self.names[2], "k", "w").status, 200)
-        self.storm.weather.partition(0b001)
+        self.simulation.injector.partition(0b001)
         since = self.cluster.clock.seconds()
         client.put(self.names[0], "k", "x")
-        self.storm.weather.partition(0b110)
+        self.simulation.injector.partition(0b110)
         self.assertEqual(client.put(self.names[2], "new", "w").status, 201)
         self.assertLess(self.cluster.clock.seconds() - since, 0.5)
 
     def test_the_later_of_two_unrelated_writes_wins(self) -> None:
         """Timestamps decide between writes that know nothing of each other."""
         self.start(3)
-        self.storm.weather.partition(0b100)
-        self.storm.weather.skew(2, 3600)
+        self.simulation.injector.partition(0b100)
+        self.simulation.injector.skew(2, 3600)
         self.client().put(self.names[2], "k0", "an hour ahead")
         self.cluster.advance(1)
         self.client().put(self.names[0], "k0", "in time")
-        self.storm.calm()
+        self.simulation.end_faults()
         self.assertEqual(self.client().get(self.names[0], "k0"), "an hour ahead")
 
     def test_an_overwrite_wins_with_a_clock_that_is_hours_behind(self) -> None:
@@ -95,9 +95,9 @@ class CausalityTests(ClusterCase):
         self.start(3)
         client = self.client()
         client.put(self.names[0], "k0", "old")
-        self.storm.weather.skew(1, -7200)
+        self.simulation.injector.skew(1, -7200)
         client.put(self.names[1], "k0", "new")
-        self.storm.calm()
+        self.simulation.end_faults()
         self.assertEqual(self.client().get(self.names[2], "k0"), "new")
 
 
@@ -110,7 +110,7 @@ class DurabilityTests(ClusterCase):
             self.start(3)
             client = self.client()
             client.put(self.names[index], "k", "v")
-            self.storm.weather.kill(index, False)
+            self.simulation.injector.kill(index, False)
             for name in self.names:
                 if name in self.cluster.nodes:
                     self.assertEqual(client.get(name, "k"), "v")
@@ -134,7 +134,7 @@ class DurabilityTests(ClusterCase):
     def test_a_write_without_another_replica_is_not_delayed(self) -> None:
         """A replica alone answers for itself soon, and hands over later."""
         self.start(3)
-        self.storm.weather.partition(0b001)
+        self.simulation.injector.partition(0b001)
         since = self.cluster.clock.seconds()
         self.client().put(self.names[0], "k", "v")
         self.assertLess(self.cluster.clock.seconds() - since, 0.1)
@@ -170,24 +170,24 @@ class DurabilityTests(ClusterCase):
         self.start(3)
         client = self.client()
         client.put(self.names[0], "k", "v")
-        self.storm.weather.full(0, True)
+        self.simulation.injector.full(0, True)
         handed_on = client.put(self.names[0], "k", "w")
         self.assertNotEqual(self.dot(handed_on), self.names[0])
         self.assertEqual(client.get(self.names[1], "k"), "w")
-        self.storm.weather.partition(0b001)
+        self.simulation.injector.partition(0b001)
         self.assertRaises(StorageFull, client.put, self.names[0], "k", "x")
         reader = self.client()
         self.assertEqual(reader.get(self.names[0], "k"), "v")
-        self.storm.weather.full(0, False)
+        self.simulation.injector.full(0, False)
         self.cluster.advance(1.1)
         self.assertEqual(self.dot(client.put(self.names[0], "k", "y")), self.names[0])
-        self.storm.calm()
+        self.simulation.end_faults()
 
     def test_a_full_disk_hands_on_reads_of_what_it_cannot_take_in(self) -> None:
         """A peer that has the write answers; without one, the answer is flagged."""
         self.start(4)
         one, two, *_ = self.names
-        self.storm.weather.full(0, True)
+        self.simulation.injector.full(0, True)
         writer = self.client()
         writer.put(two, "k", "v")
         # Also a proxy, whichever replica it asks.
@@ -196,13 +196,13 @@ class DurabilityTests(ClusterCase):
             reader.token = writer.token
             self.assertEqual(reader.get(name, "k"), "v")
             self.assertFalse(reader.stale)
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         reader = self.client()
         reader.token = writer.token
         self.assertIsNone(reader.get(one, "k"))
         self.assertTrue(reader.stale)
-        self.storm.weather.full(0, False)
-        self.storm.calm()
+        self.simulation.injector.full(0, False)
+        self.simulation.end_faults()
 
     def test_what_could_be_fetched_is_not_asked_of_others(self) -> None:
         """And where they have too much to do the node says what it has."""
@@ -216,20 +216,20 @@ class DurabilityTests(ClusterCase):
             raise Overloaded("busy")
 
         self.patch(self.node(0).reads._forwarder, "forward", busy)
-        self.storm.weather.partition(0b001)
+        self.simulation.injector.partition(0b001)
         writer.put(two, "k", "v")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         reader.token = writer.token
         self.assertEqual(reader.get(one, "k"), "v")
         self.assertEqual(handed_on, [])
-        self.storm.weather.full(0, True)
+        self.simulation.injector.full(0, True)
         writer.put(two, "k", "w")
         reader.token = writer.token
         self.assertEqual(reader.get(one, "k"), "v")
         self.assertTrue(reader.stale)
         self.assertEqual(len(handed_on), 1)
-        self.storm.weather.full(0, False)
-        self.storm.calm()
+        self.simulation.injector.full(0, False)
+        self.simulation.end_faults()
 
     def test_a_delta_in_parts_is_visible_at_once_or_not_at_all(self) -> None:
         """While hundreds of versions come in, none is shown; then all are."""
@@ -239,7 +239,7 @@ class DurabilityTests(ClusterCase):
         client = self.client()
         for number in range(120):
             client.put(one, f"k{number}", str(number))
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         receiver, seen = self.node(1).receiver, set()
         for _ in range(8000):
             self.cluster.advance(0.001)
@@ -250,7 +250,7 @@ class DurabilityTests(ClusterCase):
             if shown and not self.cluster.disks[two].result.unfolded:
                 break
         self.assertLessEqual({(True, False), (False, True)}, seen)
-        self.storm.calm()
+        self.simulation.end_faults()
         self.assertEqual(
             self.cluster.versions(two), {f"k{n}": str(n) for n in range(120)}
         )
@@ -263,7 +263,7 @@ class DurabilityTests(ClusterCase):
         client = self.client()
         for number in range(30):
             client.put(one, f"k{number}", "v")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         receiver = self.node(1).receiver
         for _ in range(8000):
             self.cluster.advance(0.001)
@@ -271,7 +271,7 @@ class DurabilityTests(ClusterCase):
                 break
         self.assertEqual(receiver.receiving, one)
         self.cluster.disks[one].lose_snapshots()
-        self.storm.calm()
+        self.simulation.end_faults()
         self.assertEqual(len(self.cluster.versions(two)), 30)
         self.assertEqual(self.cluster.disks[two].count(), 30)
 
@@ -319,7 +319,7 @@ class RoleTests(ClusterCase):
         # A GET is sent at the end of the turn.
         self.cluster.advance(0.01, until=lambda: bool(asked))
         [(slow, first)] = asked
-        self.storm.weather.pause(self.names.index(slow), 300)
+        self.simulation.injector.pause(self.names.index(slow), 300)
         answer = self.cluster.wait(reading)
         self.assertEqual(answer.status, 200)
         self.assertNotIn("KVS-Stale", dict(answer.headers))
@@ -345,38 +345,38 @@ class RoleTests(ClusterCase):
         self.start(4)
         client = self.client()
         client.put(self.names[1], "k0", "v")
-        self.storm.weather.kill(1)
+        self.simulation.injector.kill(1)
         self.cluster.advance(6)
         left = [n for n in self.names if n != self.names[1]]
         for name in left:
             self.assertEqual(self.replicas(name), left)
         self.assertEqual(self.cluster.versions(self.names[3]), {"k0": "v"})
         client.put(self.names[3], "k0", "w")
-        self.storm.weather.start(1)
+        self.simulation.injector.start(1)
         self.assertEqual(client.get(self.names[1], "k0"), "w")
         self.assertFalse(client.stale)
-        self.storm.calm()
+        self.simulation.end_faults()
         self.assertEqual(self.replicas(self.names[0]), self.names[:3])
 
     def test_a_demoted_node_drops_its_data_in_the_end(self) -> None:
         """What all replicas have needs not be on the node that stood in."""
         self.start(4)
         self.client().put(self.names[0], "k0", "v")
-        self.storm.weather.kill(1)
+        self.simulation.injector.kill(1)
         self.cluster.advance(6)
-        self.storm.weather.start(1)
+        self.simulation.injector.start(1)
         self.cluster.advance(10)
         self.assertEqual(self.cluster.disks[self.names[3]].count(), 1)
         self.cluster.advance(25)
         self.assertEqual(self.cluster.disks[self.names[3]].count(), 0)
         self.assertEqual(self.client().get(self.names[3], "k0"), "v")
-        self.storm.calm()
+        self.simulation.end_faults()
 
     def test_fewer_nodes_than_k_are_all_replicas(self) -> None:
         """Degraded mode takes writes."""
         self.start(4)
         for index in (2, 3):
-            self.storm.weather.kill(index)
+            self.simulation.injector.kill(index)
         client = self.client()
         client.put(self.names[0], "k0", "v")
         self.cluster.advance(4)
@@ -404,20 +404,20 @@ class RoleTests(ClusterCase):
         lonely = self.client()
         self.assertIsNone(lonely.get(self.names[3], "k0"))
         self.assertTrue(lonely.stale)
-        self.storm.calm()
+        self.simulation.end_faults()
 
     def test_a_client_that_moves_over_a_cut_is_told(self) -> None:
         """The other side of a partition cannot know its write, and says so in time."""
         self.start(4)
         self.cluster.advance(1)
-        self.storm.weather.partition(0b0011)
+        self.simulation.injector.partition(0b0011)
         client = self.client()
         client.put(self.names[0], "k0", "v")
         since = self.cluster.clock.seconds()
         self.assertIsNone(client.get(self.names[2], "k0"))
         self.assertTrue(client.stale)
         self.assertLess(self.cluster.clock.seconds() - since, 1.0)
-        self.storm.calm()
+        self.simulation.end_faults()
         self.assertEqual(client.get(self.names[2], "k0"), "v")
         self.assertFalse(client.stale)
 
@@ -443,15 +443,15 @@ class GossipTests(ClusterCase):
     def test_sixteen_members_converge_within_ten_seconds(self) -> None:
         """After a long partition, and with a third of the messages lost."""
         self.start(16, k=16)
-        self.storm.weather.partition(0x00FF)
+        self.simulation.injector.partition(0x00FF)
         self.cluster.advance(10)
         for number, name in enumerate(self.names):
             client = self.client()
             client.put(name, f"k{number % 4}", name)
             client.put(name, name, name)
         self.cluster.advance(3)
-        self.storm.weather.heal()
-        self.storm.weather.noise(30, 0, 20)
+        self.simulation.injector.heal()
+        self.simulation.injector.noise(30, 0, 20)
         self.cluster.advance(10)
         self.assertGreater(self.cluster.network.traffic.lost, 100)
         vvs = {tuple(sorted(n.replica.durable.vv.items())) for n in self.nodes()}
@@ -480,24 +480,24 @@ class GossipTests(ClusterCase):
         stopping = self.node(0).stop()
         self.assertEqual(self.cluster.wait(writing).status, 201)
         self.cluster.wait(stopping)
-        self.storm.weather.kill(0)
-        self.storm.calm()
+        self.simulation.injector.kill(0)
+        self.simulation.end_faults()
         self.assertEqual(self.client().get(self.names[0], "k0"), "v")
 
     def test_a_node_that_stops_answers_requests_that_wait_for_its_start(self) -> None:
         """Found by a search: stopped while it looks for one that serves."""
         self.start(3)
-        self.storm.weather.kill(2)
-        self.storm.weather.partition(0b100)
-        self.storm.weather.start(2)
+        self.simulation.injector.kill(2)
+        self.simulation.injector.partition(0b100)
+        self.simulation.injector.start(2)
         reading = Answers(self.node(2)).get("k0", EMPTY_PAYLOAD)
         assert isinstance(reading, Deferred)
         self.cluster.advance(0.05)
         self.assertNoResult(reading)
         self.cluster.wait(self.node(2).stop())
         self.assertEqual(self.successResultOf(reading).status, 404)
-        self.storm.weather.kill(2)
-        self.storm.calm()
+        self.simulation.injector.kill(2)
+        self.simulation.end_faults()
 
 
 class ReplayTests(SynchronousTestCase):
@@ -505,11 +505,11 @@ class ReplayTests(SynchronousTestCase):
 
     def trace(self, seed: int) -> int:
         """Hash every message of a storm."""
-        storm = Storm(nodes=4, seed=seed)
+        simulation = Simulation(nodes=4, seed=seed)
         history = seeded(9, REQUESTS | CUTS | NOISE | KILLS | CLOCKS, size=120)
-        storm.run(history)
-        assert storm.events["killed"] and storm.events["lost"]
-        return storm.cluster.network.traffic.trace
+        simulation.run(history)
+        assert simulation.events["killed"] and simulation.events["lost"]
+        return simulation.cluster.network.traffic.trace
 
     def test_the_same_seed_gives_the_same_trace(self) -> None:
         """Message by message and byte by byte; another seed gives another."""

@@ -19,7 +19,7 @@ from tests.simulation import histories as kvs
 from tests.simulation.histories import Op, Ops, histories, seeded, shrunk
 from tests.simulation.replicas import ReplicaWorld
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 
 Shape = dict[str, int]
 TUNED = Settings(delta_part_versions_max=1, fold_versions=1, demotion_s=3.5)
@@ -180,7 +180,7 @@ class NodeTests(HistoryCase):
 
     def run_one(self, history: list[Op], shape: Shape) -> Counter[str]:
         """Run a storm in which every delta of two versions has parts."""
-        return Storm(TUNED, older=False, **shape).run(history).events
+        return Simulation(TUNED, older=False, **shape).run(history).events
 
     def test_deltas_in_many_parts_and_roles_that_change(self) -> None:
         """Demoted nodes drop their data, while links break and clocks are wrong."""

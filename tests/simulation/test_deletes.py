@@ -64,13 +64,13 @@ class AnswerTests(DeleteCase):
         """What was written elsewhere is fetched first; cut off, it deletes blindly."""
         self.start(3)
         one, _, three = self.names
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         client = self.client()
         client.put(one, "k", "v")
         blind = self.client()
         blind.token = client.token
         self.assertEqual(blind.delete(three, "k").status, 200)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertEqual(self.values("k"), {None})
 
@@ -109,7 +109,7 @@ class CompactionTests(DeleteCase):
         self.start(4)
         client = self.client()
         client.put(self.names[0], "k", "v")
-        self.storm.weather.kill(3, True)
+        self.simulation.injector.kill(3, True)
         client.delete(self.names[1], "k")
         self.cluster.advance(REST_S)
         self.assertEqual(self.stored(), {1})
@@ -129,14 +129,14 @@ class CompactionTests(DeleteCase):
         self.client().put(one, "k0", "old")
         self.cluster.advance(4)
         for other in (0, 1):
-            self.storm.weather.cut(2, other, False)
+            self.simulation.injector.cut(2, other, False)
         self.client().put(three, "k0", "late")
         client = self.client()
         client.get(one, "k0")
         client.delete(one, "k0")
         self.change_view(0, "remove", three)
         self.cluster.advance(5)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertIsNone(client.get(one, "k0"))
         self.assertEqual(len(self.cluster.disks[one].versions("k0")), 0)
@@ -149,13 +149,13 @@ class CompactionTests(DeleteCase):
         """
         self.start(3)
         client = self.client()
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         self.cluster.advance(4)
         gone = self.node(2).replica.actor
         client.put(self.names[2], "k", "lost")
-        self.storm.weather.kill(2, False)
-        self.storm.weather.heal()
-        self.storm.weather.start(2)
+        self.simulation.injector.kill(2, False)
+        self.simulation.injector.heal()
+        self.simulation.injector.start(2)
         self.cluster.advance(2)
         self.assertEqual(self.node(0).compactor.missing(), {})
         client.put(self.names[0], "k", "after")
@@ -176,12 +176,12 @@ class CompactionTests(DeleteCase):
         """
         self.start(3, compact_versions=1, compact_pause_s=0.1, lost_after_s=1000)
         client = self.client()
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         self.cluster.advance(4)
         client.put(self.names[2], "k", "lost")
-        self.storm.weather.kill(2, False)
-        self.storm.weather.heal()
-        self.storm.weather.start(2)
+        self.simulation.injector.kill(2, False)
+        self.simulation.injector.heal()
+        self.simulation.injector.start(2)
         self.cluster.advance(2)
         for number in range(40):
             client.put(self.names[0], f"k{number}", "v")
@@ -251,9 +251,9 @@ class CompactionTests(DeleteCase):
         for _ in range(12):
             for index in (0, 1, 2):
                 self.cluster.advance(0.211)
-                self.storm.weather.kill(index, True)
+                self.simulation.injector.kill(index, True)
                 self.cluster.advance(0.05)
-                self.storm.weather.start(index)
+                self.simulation.injector.start(index)
         self.cluster.advance(REST_S)
         self.assertEqual(self.stored(), {0})
 
@@ -264,7 +264,7 @@ class ProxyTests(DeleteCase):
     def test_a_proxy_keeps_nothing_that_all_replicas_have(self) -> None:
         """It stores as little as one that never wrote; what is deleted stays so."""
         self.start(4)
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.cluster.advance(5)
         client, proxy = self.client(), self.names[3]
         for number in range(20):
@@ -272,7 +272,7 @@ class ProxyTests(DeleteCase):
             if number % 2:
                 client.delete(proxy, f"k{number}")
         self.assertGreater(self.node(3).replica_set.storage.count(), 10)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10)
         self.assertEqual(client.delete(self.names[0], "k0").status, 200)
         self.cluster.advance(self.cluster.settings.demotion_s + REST_S)
@@ -282,10 +282,10 @@ class ProxyTests(DeleteCase):
         # They told what was all here then, and is not any more (R12).
         for name in self.names[:3]:
             self.assertIsNone(self.node(3).replica_set.of(name).report)
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.cluster.advance(5)
         self.assertIsNone(self.client().get(proxy, "k0"))
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertEqual(self.values("k2"), {"v"})
 
@@ -314,7 +314,7 @@ class ReturnTests(DeleteCase):
         client.put(self.names[0], "k", "v")
         client.put(self.names[0], "own", "v")
         self.cluster.advance(REST_S)
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         client.delete(self.names[0], "k")
         client.delete(self.names[0], "own")
         self.cluster.advance(1)
@@ -322,7 +322,7 @@ class ReturnTests(DeleteCase):
         other.put(self.names[2], "own", "later")
         self.cluster.advance(REST_S)
         self.assertEqual(self.client().get(self.names[2], "k"), "v")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(REST_S)
         self.assertEqual((self.values("k"), self.values("own")), ({None}, {"later"}))
         self.assertEqual(self.stored(), {2}, "the deletion that lost is a sibling")
@@ -339,7 +339,7 @@ class ReturnTests(DeleteCase):
         for number in range(5):
             client.put(self.names[0], f"k{number}", "v")
         self.cluster.advance(REST_S)
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.cluster.advance(5)
         self.client().put(away, "own", "mine")
         self.change_view(0, "remove", away)
@@ -349,7 +349,7 @@ class ReturnTests(DeleteCase):
         self.assertEqual(
             {self.node(i).replica_set.storage.count() for i in (0, 1, 2)}, {2}
         )
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.change_view(0, "add", away)
         self.cluster.advance(REST_S)
         for key, wanted in (("k0", None), ("k2", None), ("k3", "v"), ("own", "mine")):
@@ -388,9 +388,9 @@ class GrowthTests(DeleteCase):
         index = self.names.index(name)
         for number in range(times):
             self.client().put(name, "k", str(number))
-            self.storm.weather.kill(index, True)
+            self.simulation.injector.kill(index, True)
             self.cluster.advance(0.2)
-            self.storm.weather.start(index)
+            self.simulation.injector.start(index)
             self.cluster.advance(1)
         self.cluster.advance(REST_S)
 
@@ -412,9 +412,9 @@ class GrowthTests(DeleteCase):
         """Although a node that starts anew cannot ask it what it knows."""
         self.start(4)
         self.restart(self.names[2], 20)
-        self.storm.weather.kill(1)
-        self.storm.weather.kill(0)
-        self.storm.weather.start(0)
+        self.simulation.injector.kill(1)
+        self.simulation.injector.kill(0)
+        self.simulation.injector.start(0)
         self.cluster.advance(REST_S)
         client = self.client()
         client.put(self.names[0], "probe", "v")
@@ -426,7 +426,7 @@ class GrowthTests(DeleteCase):
         """A payload that a member cannot read makes its answers unsure for nothing."""
         self.start(3)
         self.restart(self.names[2], 2)
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         # What is retired now only two of the three hear of.
         replica = self.node(0).replica
         before = replica.durable.retired.head
@@ -438,7 +438,7 @@ class GrowthTests(DeleteCase):
             self.node(1).replica.durable.retired.head, replica.durable.retired.head
         )
         self.assertEqual(self.node(0).replica.shared_generation, before)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(3)
         self.assertNotEqual(self.node(0).replica.shared_generation, before)
 
@@ -448,9 +448,9 @@ class GrowthTests(DeleteCase):
         client = self.client()
         for number in range(12):
             client.put(self.names[2], "k", str(number))
-            self.storm.weather.kill(2, True)
+            self.simulation.injector.kill(2, True)
             self.cluster.advance(0.2)
-            self.storm.weather.start(2)
+            self.simulation.injector.start(2)
             for more in range(12):
                 client.put(self.names[0], "busy", str(more))
                 self.cluster.advance(0.5)
@@ -491,18 +491,18 @@ class GrowthTests(DeleteCase):
         client = self.client()
         client.put(self.names[0], "k", "known")
         self.assertNotEqual(self.node(0).replica.shared_generation, "")
-        self.storm.weather.kill(3, False)
+        self.simulation.injector.kill(3, False)
         self.cluster.advance(1)
-        self.storm.weather.start(3)
+        self.simulation.injector.start(3)
         answer = client.put(self.names[3], "k", "handed on")
         self.assertNotEqual(self.dot(answer), self.names[3])
         self.cluster.advance(1)
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.cluster.advance(5)
         answer = self.client().put(self.names[3], "other", "its own")
         self.assertEqual(self.dot(answer), self.names[3])
         self.client().delete(self.names[0], "k")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(REST_S)
         self.assertEqual(self.stored(), {1})
         for node in self.nodes():
@@ -515,9 +515,9 @@ class GrowthTests(DeleteCase):
         client = self.client()
         client.put(self.names[0], "k", "known")
         self.assertNotEqual(self.node(0).replica.shared_generation, "")
-        self.storm.weather.kill(2, False)
-        self.storm.weather.partition(0b100)
-        self.storm.weather.start(2)
+        self.simulation.injector.kill(2, False)
+        self.simulation.injector.partition(0b100)
+        self.simulation.injector.start(2)
         self.cluster.advance(1)
         self.assertIsNone(client.get(self.names[2], "k"))
         self.assertTrue(client.stale)
@@ -525,7 +525,7 @@ class GrowthTests(DeleteCase):
         self.assertTrue(client.stale)
         # Its client still comes after all that it has seen, wherever it asks next.
         self.assertTrue(has_marker(self.node(2).payloads.decode(client.token).vector))
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(REST_S)
         self.assertEqual(len(self.values("k")), 1)
 
@@ -583,11 +583,11 @@ class GrowthTests(DeleteCase):
         one, two = ({Actor(f"{name}#{n:016x}"): 1} for n, name in enumerate(self.names))
         in_steps = Retired().retire(one)
         step = in_steps.head
-        self.storm.weather.partition(0b01)
+        self.simulation.injector.partition(0b01)
         self.node(0).replica.retire(in_steps.retire(two))
         self.node(1).replica.retire(Retired().retire({**one, **two}))
         self.cluster.advance(3)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(3)
         for node in self.nodes():
             self.assertTrue(node.replica.durable.retired.knows(step))

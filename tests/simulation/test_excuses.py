@@ -19,10 +19,10 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.simulation.checks.crdts import COUNTER, HASH
-from twisted_kvs.simulation.checks.stability import Stability
+from twisted_kvs.simulation.checks.stability import StabilityChecks
 from twisted_kvs.simulation.histories import SMALL
 from twisted_kvs.simulation.model.crdt_spec import WRITTEN
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.storage.memory import MemoryStorage
 
@@ -46,8 +46,8 @@ class GivenUpKeyTests(ExcuseCase):
     def setUp(self) -> None:
         """Lose a write of the first key, and give that key a new value."""
         self.clients = self.start(3, lost_after_s=1.0).clients
-        self.storm.stories.funeral(2, 0)
-        self.assertEqual(len(self.storm.oracle.gone), 1)
+        self.simulation.scenarios.lose_only_copy(2, 0)
+        self.assertEqual(len(self.simulation.oracle.gone), 1)
         self.clients.put(0, 0, 0)
         self.cluster.advance(1)
 
@@ -61,7 +61,7 @@ class GivenUpKeyTests(ExcuseCase):
         """Here the client wants a key without a value."""
         self.patch(Replica, "etag", lambda *_, **__: "")
         with self.caught("conditions", "expected ()"):
-            self.clients.swap(1, 0, 0)
+            self.clients.compare_and_set(1, 0, 0)
 
     def test_a_seal_must_hide_no_value(self) -> None:
         """Here every key is sealed."""
@@ -80,8 +80,8 @@ class ListedCounterTests(ExcuseCase):
         self.clients = self.start(3).clients
 
     def count_and_list(self) -> None:
-        self.storm.weather.partition(0b100)
-        self.storm.counting.ask(0, "INCRBY key power", COUNTER)
+        self.simulation.injector.partition(0b100)
+        self.simulation.crdt_clients.ask(0, "INCRBY key power", COUNTER)
         for node in (0, 2):
             self.clients.list(0, node, 0)
             self.cluster.advance(1)
@@ -89,7 +89,7 @@ class ListedCounterTests(ExcuseCase):
     def test_a_stale_list_is_excused(self) -> None:
         """The last replica flags its answer."""
         self.count_and_list()
-        self.assertEqual(self.storm.events["read stale"], 1)
+        self.assertEqual(self.simulation.events["read stale"], 1)
 
     def test_a_counter_must_not_vanish(self) -> None:
         """Here the replica does not notice that it lacks a write."""
@@ -99,7 +99,7 @@ class ListedCounterTests(ExcuseCase):
 
     def test_a_counter_must_not_go_back(self) -> None:
         """The same, with an earlier increment that it has."""
-        self.storm.counting.ask(0, "INCRBY key power", COUNTER)
+        self.simulation.crdt_clients.ask(0, "INCRBY key power", COUNTER)
         self.cluster.advance(1)
         self.patch(Replica, "lacks", lambda *_: False)
         with self.caught("sessions", f"{COUNTER} shows 1,"):
@@ -116,26 +116,26 @@ class PausedMachineTests(ExcuseCase):
 
     def freeze(self, *, back_s: int = 0) -> None:
         """Pause the first machine; it misses a write, and is asked for it."""
-        weather, clients = self.storm.weather, self.storm.clients
-        weather.partition(0b001)
-        weather.back(0, back_s)
-        weather.suspend(0, 4000, frozen=True)
+        injector, clients = self.simulation.injector, self.simulation.clients
+        injector.partition(0b001)
+        injector.step_clock_back(0, back_s)
+        injector.suspend(0, 4000, frozen=True)
         clients.put(0, 1, 0)
         self.cluster.advance(4.01)
-        clients.recent(1, 0, 2)
+        clients.get_with_max_staleness(1, 0, 2)
 
     def test_a_clock_that_was_set_back_is_excused(self) -> None:
         """No clock of the machine shows the pause."""
         self.freeze(back_s=60)
         self.cluster.advance(1)
-        self.assertEqual(self.storm.events["read with a limit"], 1)
+        self.assertEqual(self.simulation.events["read with a limit"], 1)
 
     def test_other_wrong_clocks_are_not(self) -> None:
         """One that was set forward, one of another node, one set back long before."""
-        self.storm.weather.back(0, 60)
+        self.simulation.injector.step_clock_back(0, 60)
         self.cluster.advance(10)
-        self.storm.weather.skew(0, 1)
-        self.storm.weather.back(1, 60)
+        self.simulation.injector.skew(0, 1)
+        self.simulation.injector.step_clock_back(1, 60)
         self.patch(Runtime, "passed_s", _by_steady_clock)
         with self.caught("staleness", "k0"):
             self.freeze()
@@ -151,36 +151,41 @@ class TwoWinnersTests(ExcuseCase):
     def test_a_new_cluster_with_a_short_pause_and_slow_messages(self) -> None:
         """Here every replica decides."""
         self.start(3)
-        self.storm.weather.delay(150)
-        self.storm.weather.pause(2, 300)
+        self.simulation.injector.delay(150)
+        self.simulation.injector.pause(2, 300)
         self.cluster.advance(1)
         self.patch(PrimaryOrder, "leads", True)
         with self.caught("conditions", "both won"):
-            self.storm.clients.contest(0, 0)
+            self.simulation.clients.race_compare_and_set(0, 0)
 
     def start_beside_a_recruit(self) -> None:
         """Start two members, and a node that no operator adds."""
         self.start(2)
         name = parse_name("10.0.0.100:8080")
-        self.storm.weather.names.append(name)
+        self.simulation.injector.names.append(name)
         self.cluster.start_alone(name)
-        self.storm.events["recruited"] += 1
+        self.simulation.events["recruited"] += 1
         self.cluster.advance(10)
 
     def test_a_stop_is_not_excused(self) -> None:
         """Found by seed 156471277: it refused one request, and decided another."""
-        storm = Storm(seed=156471277, nodes=2, k=2, keys=1)
+        simulation = Simulation(seed=156471277, nodes=2, k=2, keys=1)
         try:
-            for op in ("restart", 0), ("contest", 0, 0), ("stop", 1), ("advance", 1000):
-                storm.step(op)
+            for op in (
+                ("restart", 0),
+                ("race_compare_and_set", 0, 0),
+                ("stop", 1),
+                ("advance", 1000),
+            ):
+                simulation.step(op)
         except Violation as violation:
             self.fail(violation)
-        self.assertLessEqual(len(storm.oracle.writes), 1)
+        self.assertLessEqual(len(simulation.oracle.writes), 1)
 
     def test_a_node_that_is_still_to_be_added_is_excused(self) -> None:
         """It decides alone, for however long it waits."""
         self.start_beside_a_recruit()
-        self.storm.clients.contest(0, 0)
+        self.simulation.clients.race_compare_and_set(0, 0)
         self.cluster.advance(1)
         winners = [n.replica.etag("k0", wall_us=0) for n in self.cluster.nodes.values()]
         self.assertEqual(len(set(winners)), 2)
@@ -190,7 +195,7 @@ class TwoWinnersTests(ExcuseCase):
         self.start_beside_a_recruit()
         self.patch(PrimaryOrder, "leads", True)
         with self.caught("conditions", "both won"):
-            self.storm.clients.contest(0, 0)
+            self.simulation.clients.race_compare_and_set(0, 0)
 
 
 class OutdatedValueTests(ExcuseCase):
@@ -200,19 +205,22 @@ class OutdatedValueTests(ExcuseCase):
         """Start three replicas, each of which runs the commands of its own clients."""
         self.start(3, redis_local=True)
         self.cluster.advance(1)
-        self.weather, self.ask = self.storm.weather, self.storm.counting.ask
+        self.injector, self.ask = (
+            self.simulation.injector,
+            self.simulation.crdt_clients.ask,
+        )
 
     def count_while_removed(self, first: str, *, away_s: float) -> None:
         """Let the last node increment a value that the others delete."""
         self.ask(0, first, COUNTER)
         self.cluster.advance(1)
-        self.weather.partition(0b100)
+        self.injector.partition(0b100)
         self.cluster.advance(4)
         self.ask(2, "INCRBY key power", COUNTER)
         self.change_view(0, "remove", self.names[2])
         self.ask(0, "DEL key", COUNTER)
         self.cluster.advance(away_s)
-        self.weather.regroup()
+        self.injector.readd_removed()
         self.cluster.advance(10)
 
     def test_a_plain_value_after_30_s_is_excused(self) -> None:
@@ -224,13 +232,13 @@ class OutdatedValueTests(ExcuseCase):
         """Here no member waits for the last writes of the removed one."""
         self.patch(Members, "leaving", lambda _: [])
         # That checker would notice it first.
-        self.patch(Stability, "look", lambda _: None)
+        self.patch(StabilityChecks, "look", lambda _: None)
         with self.caught("merging", "shows w1+2^0"):
             self.count_while_removed("SET key number", away_s=15)
 
     def test_the_old_disk_of_another_node_excuses_nothing(self) -> None:
         """Here nothing is kept for the removed node."""
-        self.weather.rollback(1)
+        self.injector.rollback(1)
         self.cluster.advance(5)
         self.patch(Compactor, "_kept_from_us", lambda _: COUNTER_MAX)
         with self.caught("merging", "shows 2^0+2^1"):
@@ -238,14 +246,14 @@ class OutdatedValueTests(ExcuseCase):
 
     def test_a_wrong_clock_does_not_excuse_the_earlier_field(self) -> None:
         """Here a join shows the one that was written first."""
-        self.weather.skew(1, 3600)
-        self.weather.partition(0b001)
+        self.injector.skew(1, 3600)
+        self.injector.partition(0b001)
         self.cluster.advance(4)
         for node in (0, 1):
             self.ask(node, "HSET key name number", HASH)
         self.patch(join, "_join_tags", _keep_the_other)
         with self.caught("merging", "shows w1,"):
-            self.weather.heal()
+            self.injector.heal()
 
 
 def _keep_the_other(joined: State, names: object, one: State, other: State) -> None:
@@ -257,10 +265,10 @@ class LateWriteTests(ClusterCase):
 
     def link(self, *pairs: tuple[int, int]) -> None:
         """Leave only these links between the four nodes."""
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         for pair in combinations(range(4), 2):
             if pair not in pairs:
-                self.storm.weather.cut(*pair)
+                self.simulation.injector.cut(*pair)
 
     def test_it_returns(self) -> None:
         """Found by seed 810311: the checker took the member's copy for an old one."""
@@ -280,24 +288,28 @@ class LateWriteTests(ClusterCase):
         self.link((0, 2))
         self.cluster.advance(2)
         self.assertEqual(events["given up"], 1)
-        self.storm.calm()
+        self.simulation.end_faults()
         self.assertEqual(self.client().get(self.names[0], "key"), "late")
 
     def test_it_is_lost_with_its_copy(self) -> None:
         """Found by seed 243938940: the checker took another write for the copy."""
-        storm = Storm(SMALL, nodes=4, k=3, keys=3)
-        cluster, weather, events = storm.cluster, storm.weather, storm.events
+        simulation = Simulation(SMALL, nodes=4, k=3, keys=3)
+        cluster, injector, events = (
+            simulation.cluster,
+            simulation.injector,
+            simulation.events,
+        )
         client = cluster.client()
-        weather.partition(0b0100)
-        client.put(storm.names[2], "key", "late")
-        client.put(storm.names[0], "other", "names it")
-        weather.view(0, 2)
+        injector.partition(0b0100)
+        client.put(simulation.names[2], "key", "late")
+        client.put(simulation.names[0], "other", "names it")
+        injector.view(0, 2)
         cluster.advance(60, until=lambda: events["given up"] > 0)
         cluster.advance(2)
-        weather.heal()
-        weather.join(0, 2)
+        injector.heal()
+        injector.join(0, 2)
         cluster.advance(20, until=lambda: events["returned"] > 0)
-        self.assertEqual((events["returned"], storm.oracle.gone), (1, set()))
-        storm.run([("wipe", 2)])
-        lost = {storm.oracle.writes[dot].key for dot in storm.oracle.gone}
+        self.assertEqual((events["returned"], simulation.oracle.gone), (1, set()))
+        simulation.run([("wipe", 2)])
+        lost = {simulation.oracle.writes[dot].key for dot in simulation.oracle.gone}
         self.assertEqual(lost, {"key"})

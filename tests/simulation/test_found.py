@@ -11,7 +11,7 @@ class FoundTests(SynchronousTestCase):
     """Each history keeps the seed and the cluster with which it was found."""
 
     def assert_passes(self, history: str, **plan) -> None:
-        """Run operations such as ``"slow 0 900; tally 0"``; a checker may raise."""
+        """Run operations such as ``"slow 0 900; kill 0"``; a checker may raise."""
         operations = tuple(
             (name, *map(int, numbers))
             for name, *numbers in map(str.split, history.split(";"))
@@ -22,13 +22,16 @@ class FoundTests(SynchronousTestCase):
 
     def test_payload_with_a_forgotten_generation(self) -> None:
         """The primary takes a forwarded payload whose marker no node knows (R20)."""
-        history = "funeral 0 0 1; burst 0 0 0; publish 0; wipe 0; replace 1"
+        history = (
+            "lose_only_copy 0 0 1; concurrent_requests 0 0 0; publish 0; wipe 0; "
+            "replace 1"
+        )
         self.assert_passes(history, seed=2000304, nodes=2, k=3, settings="spread")
 
     def test_removal_before_it_is_durable(self) -> None:
         """Compaction waits for a removed node's write that waits for the disk (R12)."""
         self.assert_passes(
-            "slow 0 900; tally 0; view 0 0; tally 0",
+            "slow 0 900; change_crdts_at_all 0; view 0 0; change_crdts_at_all 0",
             seed=1000547,
             nodes=2,
             k=2,
@@ -38,10 +41,12 @@ class FoundTests(SynchronousTestCase):
 
     def test_restart_after_a_move(self) -> None:
         """A new replica that restarts still waits for the former one (R16)."""
-        history = "rotate 0 0 3; strand 0; rotate 2 0 1; partition 8; divide 0 2"
+        history = (
+            "rotate 0 0 3; isolate_proxies 0; rotate 2 0 1; partition 8; split_one 0 2"
+        )
         self.assert_passes(history, seed=1000534, nodes=4, k=1)
 
     def test_writes_of_a_node_that_was_never_added(self) -> None:
         """A replica need not catch up with a store of its own (R15)."""
-        history = "kill 0; recruit 0; kill 0; carry 2 0 0"
+        history = "kill 0; add_new_node 0; kill 0; move_crdt_session 2 0 0"
         self.assert_passes(history, seed=2000691, nodes=2, k=1, brief=True)

@@ -16,7 +16,7 @@ from twisted_kvs.simulation.group_histories import LEADS_TO, draw_groups
 from twisted_kvs.simulation.histories import BRISK, ORDINARY, SMALL
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.placement import Placement
@@ -31,7 +31,7 @@ class SplitTests(ExcuseCase):
         one, two, three = self.names
         client, left = self.client(), self.client()
         client.put(one, "spare", "of another group")
-        self.storm.splitting.divide(0, 2)
+        self.simulation.group_splits.split_one(0, 2)
         left.put(two, "k0", "not split")
         client.put(one, "k0", "split")
         self.cluster.advance(5)
@@ -39,40 +39,57 @@ class SplitTests(ExcuseCase):
         self.assertEqual(self.cluster.versions(two)["k0"], "not split")
         self.assertRaises(NotServing, client.get, two, "k0")
         self.assertEqual((left.get(one, "k0"), left.stale), ("split", True))
-        self.storm.calm()
+        self.simulation.end_faults()
         self.assertEqual((left.get(three, "k0"), left.stale), ("split", False))
         self.assertEqual(self.cluster.versions(three), {"k0": "split"})
 
     def test_a_backup_from_before_two_splits(self) -> None:
         """It is split at its start, and brings no deleted value back."""
         history: list[Op] = [("batch", 0, 0, 0), ("advance", 50), ("backup", 0)]
-        history += [("roll", 0, 2, 0), ("erase", 0, 0), ("roll", 1, 4, 60)]
-        storm = Storm(SMALL, nodes=3, keys=1)
-        storm.run([*history, ("restore", 0)], brief=True)
-        self.assertEqual(storm.events["restored"], 1)
-        self.assertEqual(storm.cluster.versions(storm.names[0]), {})
+        history += [
+            ("split_all", 0, 2, 0),
+            ("delete_and_compact", 0, 0),
+            ("split_all", 1, 4, 60),
+        ]
+        simulation = Simulation(SMALL, nodes=3, keys=1)
+        simulation.run([*history, ("restore", 0)], brief=True)
+        self.assertEqual(simulation.events["restored"], 1)
+        self.assertEqual(simulation.cluster.versions(simulation.names[0]), {})
 
     def test_an_empty_disk_moves_no_replica(self) -> None:
         """Its VIEW is turned for its group, but the order from before stays."""
         seed = next(n for n in range(9) if Placement(n).slot_range(2).number)
-        storm = Storm(seed=seed, nodes=3, k=1).run([("roll", 0, 2, 0), ("replace", 2)])
-        for node in storm.cluster.nodes.values():
-            self.assertEqual(node.members.view.order, tuple(storm.names))
+        simulation = Simulation(seed=seed, nodes=3, k=1).run(
+            [("split_all", 0, 2, 0), ("replace", 2)]
+        )
+        for node in simulation.cluster.nodes.values():
+            self.assertEqual(node.members.view.order, tuple(simulation.names))
 
     def test_a_foreign_write_after_a_missing_one(self) -> None:
         """Found by seed 21: a peer covers it, and never hears of what it came after."""
-        history: list[Op] = [("tally", 0), ("wipe", 1), ("rotate", 0, 0, 1)]
-        history += [("replace", 0), ("tally", 0), ("stray", 1, 0, 647)]
+        history: list[Op] = [
+            ("change_crdts_at_all", 0),
+            ("wipe", 1),
+            ("rotate", 0, 0, 1),
+        ]
+        history += [
+            ("replace", 0),
+            ("change_crdts_at_all", 0),
+            ("use_any_group", 1, 0, 647),
+        ]
 
         def has_a_gap(seed: int) -> bool:
-            storm = Storm(ORDINARY, seed=seed, nodes=2, keys=1)
-            for op in (*history, ("roll", 0, 2, 0)):
-                storm.step(op)
-            storm.calm()
-            known, foreign = storm.scene.known(), storm.cluster.placement.foreign(2)
-            storm.oracle.demand_closed(known, foreign)
+            simulation = Simulation(ORDINARY, seed=seed, nodes=2, keys=1)
+            for op in (*history, ("split_all", 0, 2, 0)):
+                simulation.step(op)
+            simulation.end_faults()
+            known, foreign = (
+                simulation.testbed.known(),
+                simulation.cluster.placement.foreign(2),
+            )
+            simulation.oracle.demand_closed(known, foreign)
             try:
-                storm.oracle.demand_closed(known)
+                simulation.oracle.demand_closed(known)
             except AssertionError:
                 return True
             return False
@@ -87,7 +104,7 @@ class SplitTests(ExcuseCase):
             self.names[0]
         ].slot_range = self.cluster.placement.slot_range(2)
         with self.caught("groups", "foreign keys: ['spare']"):
-            self.storm.splitting.divide(0, 2)
+            self.simulation.group_splits.split_one(0, 2)
 
 
 class MoveTests(ExcuseCase):
@@ -96,13 +113,13 @@ class MoveTests(ExcuseCase):
     def test_no_node_catches_up_with_a_former_replica(self) -> None:
         """Found by seed 44: that one still said that it serves."""
         for seed in range(3):
-            storm = Storm(ORDINARY, seed=seed, nodes=3, k=1, keys=1)
+            simulation = Simulation(ORDINARY, seed=seed, nodes=3, k=1, keys=1)
             try:
                 for op in ("batch", 0, 0, 0), ("rotate", 0, 0, 6), ("advance", 50):
-                    storm.step(op)
+                    simulation.step(op)
             except Violation as violation:
                 self.fail(violation)
-            self.assertEqual(storm.events["moved"], 6)
+            self.assertEqual(simulation.events["moved"], 6)
 
     def test_a_promotion_beside_a_new_replica(self) -> None:
         """Found by seed 510270: the checker wanted more than that replica had."""
@@ -111,25 +128,36 @@ class MoveTests(ExcuseCase):
             ("batch", 0, 0, 1),
             ("rotate", 0, 0, 2),
         ]
-        storm = Storm(BRISK, seed=510270, nodes=3, k=2, keys=3)
-        self.assertEqual(storm.run([*history, ("recopy", 0, 0)]).events["moved"], 2)
+        simulation = Simulation(BRISK, seed=510270, nodes=3, k=2, keys=3)
+        self.assertEqual(
+            simulation.run([*history, ("copy_without_snapshots", 0, 0)]).events[
+                "moved"
+            ],
+            2,
+        )
 
     def test_a_move_while_equal_hashes_are_on_their_way(self) -> None:
         """Found by seed 522410: they counted as a confirmation of the new view."""
-        history: list[Op] = [("batch", 0, 1, 0), ("double", 10), ("rollback", 4)]
-        storm = Storm(ORDINARY, seed=522410, nodes=3, k=1, keys=1)
+        history: list[Op] = [("batch", 0, 1, 0), ("duplicate", 10), ("rollback", 4)]
+        simulation = Simulation(ORDINARY, seed=522410, nodes=3, k=1, keys=1)
         try:
-            storm.run([*history, ("swap", 0, 2, 0), ("rotate", 2, 0, 2)])
+            simulation.run(
+                [*history, ("compare_and_set", 0, 2, 0), ("rotate", 2, 0, 2)]
+            )
         except Violation as violation:
             self.fail(violation)
-        self.assertEqual(storm.events["moved"], 2)
+        self.assertEqual(simulation.events["moved"], 2)
 
     def test_a_write_is_sent_again_in_the_same_microsecond(self) -> None:
         """Found by seed 540516: the checker took it for a renewal."""
-        history: list[Op] = [("batch", 1, 2, 0), ("batch", 0, 3, 0), ("roll", 2, 2, 5)]
-        storm = Storm(ORDINARY, seed=540516, nodes=4, k=1, keys=1)
-        storm.run([*history, ("carry", 0, 0, 0)])
-        first, _, again, *_ = storm.oracle.by_key["k0"]
+        history: list[Op] = [
+            ("batch", 1, 2, 0),
+            ("batch", 0, 3, 0),
+            ("split_all", 2, 2, 5),
+        ]
+        simulation = Simulation(ORDINARY, seed=540516, nodes=4, k=1, keys=1)
+        simulation.run([*history, ("move_crdt_session", 0, 0, 0)])
+        first, _, again, *_ = simulation.oracle.by_key["k0"]
         self.assertEqual((first.value, first.ts), (again.value, again.ts))
 
     def test_a_successor_that_does_not_hear_the_replica(self) -> None:
@@ -138,11 +166,11 @@ class MoveTests(ExcuseCase):
         one, two, _ = self.names
         client = self.client()
         client.put(one, "k0", "v")
-        self.storm.weather.mute(0, 1)
-        self.storm.moves.move(2, 0)
+        self.simulation.injector.cut_one_way(0, 1)
+        self.simulation.moves.move(2, 0)
         self.cluster.advance(6)
         self.assertFalse(self.node(1).standing.serves)
-        self.storm.calm()
+        self.simulation.end_faults()
         self.assertEqual((client.get(two, "k0"), client.stale), ("v", False))
 
     def test_a_former_replica_that_is_cut_off_with_a_proxy(self) -> None:
@@ -198,14 +226,16 @@ class FamilyTests(ExcuseCase):
     def test_every_moment_is_awaited(self) -> None:
         """Each state that is worth a split is drawn, with a story that leads to it."""
         ops = [op for seed in range(300) for op in draw_groups(seed).history]
-        self.assertEqual({op[1] for op in ops if op[0] == "waylay"}, set(MOMENTS))
+        self.assertEqual(
+            {op[1] for op in ops if op[0] == "split_at_state"}, set(MOMENTS)
+        )
         self.assertEqual(set(LEADS_TO), set(MOMENTS))
 
     def test_a_split_waits_for_its_moment(self) -> None:
         """Here for a full join that is not folded yet."""
-        storm = Storm(SMALL, nodes=3, keys=1)
-        storm.step(("waylay", "fence", 2, 0))
-        storm.step(("advance", 700))
-        self.assertEqual(storm.events["split"], 0)
-        storm.run([("relapse", 0, 0)], brief=True)
-        self.assertEqual(storm.events["split at: fence"], 1)
+        simulation = Simulation(SMALL, nodes=3, keys=1)
+        simulation.step(("split_at_state", "fence", 2, 0))
+        simulation.step(("advance", 700))
+        self.assertEqual(simulation.events["split"], 0)
+        simulation.run([("restore_deleted_key", 0, 0)], brief=True)
+        self.assertEqual(simulation.events["split at: fence"], 1)

@@ -58,13 +58,13 @@ class ReadyTests(ClusterCase):
         """Not while it knows of replicas that serve; again when it is all there is."""
         self.start(4)
         self.cluster.advance(3)
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.client().get(self.names[3], "k")
         self.assertEqual(self.ready(), [True, True, True, False])
         self.cluster.advance(5)
         self.assertIs(self.node(3).standing.level, Standing.PROVISIONAL)
         self.assertEqual(self.ready(), [True] * 4)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10)
         self.assertEqual(self.ready(), [True] * 4)
 

@@ -16,7 +16,7 @@ class JoinCase(ClusterCase):
 
     def join(self, name: Name, *seeds: Name, wait_s: float = 4.0) -> Node:
         """Start a node with these seeds, and let time pass."""
-        self.storm.events["recruited"] += 1
+        self.simulation.events["recruited"] += 1
         self.cluster.seeds[name] = seeds
         self.cluster.start_alone(name)
         self.cluster.advance(wait_s)
@@ -52,7 +52,7 @@ class JoinTests(JoinCase):
     def test_a_single_node_will_do(self) -> None:
         """A node without a view founds a cluster, and its data is replicated."""
         self.start(2)
-        self.storm.events["recruited"] += 1
+        self.simulation.events["recruited"] += 1
         self.cluster.start_alone(NEXT)
         self.client().put(NEXT, "k0", "v")
         node = self.join(NEW, NEXT)
@@ -63,12 +63,12 @@ class JoinTests(JoinCase):
     def test_it_waits_for_a_member(self) -> None:
         """Until then it is no store of its own, and founds no cluster."""
         self.start(3)
-        self.storm.weather.kill(0)
+        self.simulation.injector.kill(0)
         node = self.join(NEW, self.names[0])
         self.assert_waits(NEW, "it does not answer")
         adding = node.update_view("add", self.names[1])
         self.failureResultOf(adding, NotServing)
-        self.storm.weather.start(0)
+        self.simulation.injector.start(0)
         self.cluster.advance(4)
         self.assert_joined(NEW)
 
@@ -105,8 +105,8 @@ class JoinTests(JoinCase):
     def test_a_seed_that_has_lost_its_view(self) -> None:
         """A seed adds no node before it knows which members were removed."""
         self.start(3)
-        self.storm.weather.partition(0b001)
-        self.storm.weather.replace(0)
+        self.simulation.injector.partition(0b001)
+        self.simulation.injector.replace(0)
         self.join(NEW, self.names[0])
         self.assert_waits(NEW, "its view may be out of date")
 
@@ -116,7 +116,7 @@ class JoinTests(JoinCase):
         self.client().put(self.names[0], "k0", "v")
         view = self.join(NEW, self.names[0]).members.view
         self.cluster.kill(NEW, keep_disk=False)
-        self.storm.witness.disk_lost()
+        self.simulation.monitor.disk_lost()
         self.assertEqual(self.join(NEW, self.names[0]).members.view, view)
         self.assertEqual(self.cluster.versions(NEW), {"k0": "v"})
 
@@ -149,6 +149,6 @@ class OlderTests(JoinCase):
     def test_one_updated_seed_is_enough(self) -> None:
         """The older members take the view from it."""
         self.start(3)
-        self.storm.weather.update(1)
+        self.simulation.injector.update(1)
         self.join(NEW, *self.names)
         self.assert_joined(NEW)

@@ -7,8 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.simulation.checks.deliveries import Message, demand_once_in_order
 from twisted_kvs.simulation.histories import LOCAL, ORDINARY
 from twisted_kvs.simulation.model.linearizability import RaceCall
-from twisted_kvs.simulation.simulation import Storm
-from twisted_kvs.simulation.workloads.concurrent_clients import Crowd
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.workloads.concurrent_clients import ConcurrentClients
 
 
 class HealthyTests(SynchronousTestCase):
@@ -17,10 +17,10 @@ class HealthyTests(SynchronousTestCase):
     def test_all_is_judged(self) -> None:
         """Nothing is excused, whether or not publishers wait for other nodes."""
         for settings in (ORDINARY, LOCAL):
-            storm = Storm(settings)
+            simulation = Simulation(settings)
             for draw in range(2):
-                storm.step(("publish", draw))
-            counts = storm.scene.verdicts.counts
+                simulation.step(("publish", draw))
+            counts = simulation.testbed.verdicts.counts
             found = {case for case in counts if case[0].startswith("messages")}
             parts = ("once, in order", "writes first", "delivery")
             self.assertEqual(found, {(f"messages: {part}", None) for part in parts})
@@ -31,15 +31,15 @@ class JoiningTests(SynchronousTestCase):
 
     def test_in_a_transaction(self) -> None:
         """Found by a drawn history: the refusal of PUBLISH explains EXECABORT."""
-        storm = Storm(nodes=2, k=2)
-        storm.weather.partition(1)
-        storm.joins.enlist(0, 0)
-        crowd = Crowd(storm.scene, storm.racing)
+        simulation = Simulation(nodes=2, k=2)
+        simulation.injector.partition(1)
+        simulation.joins.join_by_seeds(0, 0)
+        crowd = ConcurrentClients(simulation.testbed, simulation.redis_races)
         call = RaceCall((("PUBLISH", "news", "early"),), is_transaction=True)
-        crowd.add(storm.cluster.processes[-1], [[call]])
+        crowd.add(simulation.cluster.processes[-1], [[call]])
         crowd.run(lambda: None)
         self.assertIn("EXECABORT", str(call.reply))
-        storm.calm()
+        simulation.end_faults()
 
 
 def _message(text: str, origin: int, sent: int, reply: object = 1) -> Message:

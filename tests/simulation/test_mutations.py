@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.mutation import Mutation
 from tests.simulation.mutations import MUTATIONS, check, patched
-from tests.simulation.rare import STORIES, WRITTEN, history_for
+from tests.simulation.rare import SCENARIOS, WRITTEN, history_for
 from twisted_kvs.simulation.histories import CLIENTS
 from twisted_kvs.simulation.testbed import OPERATIONS
 
@@ -21,10 +21,10 @@ CHECKERS = {
     "R31": "renewals",
     "R34": "merging",
     "R37": "membership",
-    "straggle": "merging",
-    "mourn": "convergence",
-    "divorce": "invariants",
-    "funeral": "feed",
+    "count_at_isolated_proxy": "merging",
+    "empty_with_dead_member": "convergence",
+    "give_up_on_both_sides": "invariants",
+    "lose_only_copy": "feed",
 }
 RULES = {f"R{number}" for number in range(1, 39)} | {"G2", "G5", "G8"}
 
@@ -71,10 +71,10 @@ class MutationTests(SynchronousTestCase):
     def test_each_story_catches_what_it_is_for(self) -> None:
         """Each story alone reveals its hole; only the profile ``long`` tries all."""
         step = max(1, 500 // settings().max_examples)
-        for story, hole in list(STORIES.items())[::step]:
+        for scenario, hole in list(SCENARIOS.items())[::step]:
             caught = check(named(hole), seed=1, limit=300)
             by_rule = CHECKERS.get(caught.mutation.rule, "stability")
-            wanted = CHECKERS.get(story, by_rule)
+            wanted = CHECKERS.get(scenario, by_rule)
             self.assertEqual(caught.checker, wanted, caught)
 
 

@@ -58,7 +58,7 @@ class SessionTests(ClusterCase):
         """Found by `kvs simulate`: another run went on with a delta of its own."""
         first = self.pull()
         assert first is not None
-        self.storm.weather.restart(0)
+        self.simulation.injector.restart(0)
         self.cluster.advance(0.5)
         second = self.pull()
         assert second is not None
@@ -131,7 +131,7 @@ class SessionTests(ClusterCase):
         self.cluster.advance(11)
         self.assertEqual(self.node(0).sender.sending, 0)
         self.assertIsInstance(self.part(first.session, 1), Refused)
-        self.storm.calm()
+        self.simulation.end_faults()
 
 
 class FullJoinTests(ClusterCase):
@@ -184,9 +184,9 @@ class ReceiverTests(ClusterCase):
         self.start(2, k=2, delta_part_versions_max=1)
         for number in range(300):
             self.client().put(self.names[0], f"k{number}", "v")
-        self.storm.weather.wipe(1)
-        self.storm.weather.lose(2)
-        self.storm.weather.start(1)
+        self.simulation.injector.wipe(1)
+        self.simulation.injector.lose(2)
+        self.simulation.injector.start(1)
         copied = self.cluster.advance(
             60, until=lambda: self.node(1).receiver.applied == 300
         )
@@ -197,15 +197,15 @@ class ReceiverTests(ClusterCase):
         self.start(2, k=2, delta_part_versions_max=1)
         for number in range(200):
             self.client().put(self.names[0], f"k{number}", "v")
-        self.storm.weather.wipe(1)
-        self.storm.weather.start(1)
+        self.simulation.injector.wipe(1)
+        self.simulation.injector.start(1)
         for number in range(40):
             self.cluster.advance(0.1)
             self.client().put(self.names[0], f"k{number}", "new")
-            self.storm.weather.shed(0)
+            self.simulation.injector.close_snapshots(0)
         self.assertEqual(self.client().get(self.names[1], "k199"), "v")
         self.assertGreaterEqual(self.node(1).receiver.applied, 200)
-        self.storm.calm()
+        self.simulation.end_faults()
 
     def is_copying(self) -> bool:
         """Whether the last node receives a delta in parts."""
@@ -218,7 +218,7 @@ class ReceiverTests(ClusterCase):
             for number in range(12):
                 self.client().put(self.names[number % 2], f"k{number}", "old")
             self.cluster.advance(5)
-            self.storm.weather.partition(0b100)
+            self.simulation.injector.partition(0b100)
             self.change_view(0, "remove", self.names[2])
             client = self.client()
             for key in ("k0", "k1"):
@@ -226,16 +226,16 @@ class ReceiverTests(ClusterCase):
                 client.delete(self.names[0], key)
             self.client().put(self.names[1], "k2", "new")
             self.cluster.advance(20)
-            self.storm.weather.heal()
+            self.simulation.injector.heal()
             self.change_view(0, "add", self.names[2])
             self.cluster.advance(1, until=self.is_copying)
             self.cluster.advance(milliseconds / 1000)
-            self.storm.weather.shed(0)
-            self.storm.weather.shed(1)
+            self.simulation.injector.close_snapshots(0)
+            self.simulation.injector.close_snapshots(1)
             self.cluster.advance(10)
             values = [self.client().get(self.names[2], f"k{n}") for n in range(4)]
             self.assertEqual(values, [None, None, "new", "old"])
-            self.storm.calm()
+            self.simulation.end_faults()
 
     def test_a_report_ends_with_its_process_also_while_it_is_received(self) -> None:
         """R12: a node that lost its disk lacks what its earlier process reported."""

@@ -13,7 +13,7 @@ from twisted_kvs.simulation.model.linearizability import (
     RaceCall,
     demand_order,
 )
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 
 RACES = 5
 """In each cluster; the checks of a storm get slower with every write."""
@@ -25,24 +25,24 @@ class HealthyTests(SynchronousTestCase):
     def test_all_histories_are_linearizable(self) -> None:
         """Each history is checked; the profile ``long`` has 500."""
         for seed in range(settings().max_examples // RACES):
-            storm = Storm(seed=seed)
+            simulation = Simulation(seed=seed)
             for draw in range(RACES):
-                storm.racing.race(seed, draw, False)
-            self.assertEqual(storm.events["order found"], RACES, seed)
+                simulation.redis_races.race(seed, draw, False)
+            self.assertEqual(simulation.events["order found"], RACES, seed)
 
     def test_scripts_and_several_keys(self) -> None:
         """Lua scripts, locks, RENAME, and commands that combine sets."""
-        storm = Storm()
+        simulation = Simulation()
         for draw in range(RACES):
-            storm.racing.script(draw, False)
-        self.assertEqual(storm.events["order found"], RACES)
+            simulation.redis_races.script(draw, False)
+        self.assertEqual(simulation.events["order found"], RACES)
 
     def test_spread(self) -> None:
         """Found by seed 700055: the replica that decides passes no command on."""
-        storm = Storm(SPREAD, nodes=3)
+        simulation = Simulation(SPREAD, nodes=3)
         for draw in range(RACES):
-            storm.racing.race(draw, 0, False)
-        self.assertEqual(storm.events["order found"], RACES)
+            simulation.redis_races.race(draw, 0, False)
+        self.assertEqual(simulation.events["order found"], RACES)
 
 
 class StartTests(SynchronousTestCase):
@@ -50,9 +50,9 @@ class StartTests(SynchronousTestCase):
 
     def test_no_answer_from_the_replica(self) -> None:
         """Found by seed 70: that time is part of the one second."""
-        storm = Storm(SMALL, seed=70, nodes=2, k=2, keys=3)
+        simulation = Simulation(SMALL, seed=70, nodes=2, k=2, keys=3)
         for op in (
-            ("spoil", 50),
+            ("corrupt_messages", 50),
             ("advance", 50),
             ("get", 2, 2, 2),
             ("reorder", 50),
@@ -60,11 +60,11 @@ class StartTests(SynchronousTestCase):
             ("rollback", 4),
             ("batch", 0, 0, 2),
             ("race", 39, 0, True),
-            ("mute", 1, 2),
+            ("cut_one_way", 1, 2),
         ):
-            storm.step(op)
-        storm.racing.finish()
-        self.assertGreater(storm.events["Redis command"], 10)
+            simulation.step(op)
+        simulation.redis_races.finish()
+        self.assertGreater(simulation.events["Redis command"], 10)
 
 
 class SuspendedTests(SynchronousTestCase):
@@ -72,10 +72,15 @@ class SuspendedTests(SynchronousTestCase):
 
     def test_the_only_one_that_runs(self) -> None:
         """Found by seed 894209865: no step fell into the pause, so it was missed."""
-        storm = Storm(seed=894209865, nodes=3, k=2, keys=1)
-        for op in (("kill", 2), ("stop", 0), ("race", 0, 0, True), ("freeze", 1, 0)):
-            storm.step(op)
-        self.assertEqual(sum(storm.scene.pauses.values()), 1)
+        simulation = Simulation(seed=894209865, nodes=3, k=2, keys=1)
+        for op in (
+            ("kill", 2),
+            ("stop", 0),
+            ("race", 0, 0, True),
+            ("suspend_vm", 1, 0),
+        ):
+            simulation.step(op)
+        self.assertEqual(sum(simulation.testbed.pauses.values()), 1)
 
 
 def _call(text: str, reply: object, sent: float, answered: float) -> RaceCall:

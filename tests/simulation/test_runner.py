@@ -23,7 +23,7 @@ from twisted_kvs.simulation.fault_kinds import FAULTS, MESSAGES, Op
 from twisted_kvs.simulation.histories import Plan, draw, run, shrink, shrunk
 from twisted_kvs.simulation.report import command, violation
 from twisted_kvs.simulation.runner import Broken, Order, explain, run_all
-from twisted_kvs.simulation.simulation import FaultMissing, Storm
+from twisted_kvs.simulation.simulation import FaultMissing, Simulation
 from twisted_kvs.simulation.testbed import spell
 from twisted_kvs.simulation.violation import Violation
 
@@ -53,17 +53,23 @@ class RestTests(SynchronousTestCase):
 
     def test_a_value_may_expire_after_it(self) -> None:
         """Found by `kvs simulate`: its seal was taken for one that is never dropped."""
-        storm = Storm(nodes=2, k=2, keys=3)
-        compare = storm.demand_converged
+        simulation = Simulation(nodes=2, k=2, keys=3)
+        compare = simulation.demand_converged
 
         def compare_slowly() -> None:
             compare()
-            storm.cluster.advance(5)
+            simulation.cluster.advance(5)
 
-        self.patch(storm, "demand_converged", compare_slowly)
-        storm.run([("put", 0, 0, 0), ("erase", 0, 0), ("lend", 0, 0, 2, 12)])
-        self.assertEqual(storm.events["rested"], 1)
-        self.assertEqual(storm.events["sealed"], 2)
+        self.patch(simulation, "demand_converged", compare_slowly)
+        simulation.run(
+            [
+                ("put", 0, 0, 0),
+                ("delete_and_compact", 0, 0),
+                ("put_with_ttl", 0, 0, 2, 12),
+            ]
+        )
+        self.assertEqual(simulation.events["rested"], 1)
+        self.assertEqual(simulation.events["sealed"], 2)
 
 
 class SuccessionTests(SynchronousTestCase):
@@ -72,8 +78,8 @@ class SuccessionTests(SynchronousTestCase):
     def test_a_suspended_replica_is_not_waited_for(self) -> None:
         """Found by `kvs simulate`: its successor served without its last write."""
         history = [("put", 0, 0, 0), ("kill", 1), ("advance", 2000), ("start", 1)]
-        history += [("pause", 0, 4000), ("succession", 0, 0)]
-        Storm(nodes=2, k=1, keys=1).run(history)
+        history += [("pause", 0, 4000), ("remove_all_replicas", 0, 0)]
+        Simulation(nodes=2, k=1, keys=1).run(history)
 
 
 class FarewellTests(SynchronousTestCase):
@@ -81,9 +87,15 @@ class FarewellTests(SynchronousTestCase):
 
     def test_that_write_may_be_given_up(self) -> None:
         """Found by `kvs simulate --groups`: it returned with a deleted sibling."""
-        history: list[Op] = [("batch", 0, 1, 0), ("pause", 0, 1100), ("farewell", 3, 0)]
-        storm = Storm(histories.SMALL, seed=100729, nodes=2, k=2, keys=1).run(history)
-        self.assertEqual(storm.events["returned"], 1)
+        history: list[Op] = [
+            ("batch", 0, 1, 0),
+            ("pause", 0, 1100),
+            ("remove_during_write", 3, 0),
+        ]
+        simulation = Simulation(histories.SMALL, seed=100729, nodes=2, k=2, keys=1).run(
+            history
+        )
+        self.assertEqual(simulation.events["returned"], 1)
 
 
 class DrawTests(SynchronousTestCase):
@@ -125,23 +137,23 @@ class FaultTests(SynchronousTestCase):
         for name, fault in FAULTS.items():
             plans = [draw(seed, (name,)) for seed in range(10)]
             drawn = [plan for plan in plans if name in plan.faults]
-            storm = run(min(drawn, key=lambda plan: len(plan.history)))
-            self.assertGreater(storm.events[fault.event], 0, name)
+            simulation = run(min(drawn, key=lambda plan: len(plan.history)))
+            self.assertGreater(simulation.events[fault.event], 0, name)
 
     def test_a_kill_hits_the_midst_of_a_message(self) -> None:
         """Every kind that can be drawn exists; a node that sends none is skipped."""
         for kind in MESSAGES:
             self.assertTrue(hasattr(peer, kind), kind)
-        storm = Storm()
-        storm.weather.ambush(0, 1, "HelloAnswer")
-        self.assertEqual(storm.events["disk lost"], 1)
-        storm.weather.trip(0, 1, "NextPart")
-        self.assertEqual(storm.events["killed"], 1)
+        simulation = Simulation()
+        simulation.injector.replace_at_message(0, 1, "HelloAnswer")
+        self.assertEqual(simulation.events["disk lost"], 1)
+        simulation.injector.restart_at_message(0, 1, "NextPart")
+        self.assertEqual(simulation.events["killed"], 1)
 
     def test_a_fault_that_does_not_happen_is_an_error(self) -> None:
         """A run without a proxy to cut off fails instead of passing."""
         with self.assertRaises(FaultMissing) as raised:
-            Storm(nodes=2, k=2).run([], ["isolated-proxy"])
+            Simulation(nodes=2, k=2).run([], ["isolated-proxy"])
         self.assertIn("isolated-proxy", str(raised.exception))
 
     @settings(max_examples=settings().max_examples // 10)
@@ -159,58 +171,58 @@ class FaultTests(SynchronousTestCase):
     )
     def test_any_history_ends_well(self, history: list[Op]) -> None:
         """Hypothesis draws from everything at once, and would shrink it."""
-        Storm(histories.SMALL, nodes=4, k=2).run(history)
+        Simulation(histories.SMALL, nodes=4, k=2).run(history)
 
 
 class CheckerTests(SynchronousTestCase):
     """What is broken is seen, by the right checker."""
 
-    def violated(self, storm: Storm, history: list[Op]) -> str:
+    def violated(self, simulation: Simulation, history: list[Op]) -> str:
         """Run a history that must not end well."""
         with self.assertRaises(Violation) as raised:
-            storm.run(history)
+            simulation.run(history)
         return str(raised.exception.checker)
 
     def test_a_lost_write(self) -> None:
         """An acknowledged write whose disks go behind the back of all is missed."""
-        storm = Storm(nodes=3)
-        for op in (("everywhere", 0), ("advance", 1000)):
-            storm.step(op)
-        for name in storm.names:
-            storm.cluster.kill(name, keep_disk=False)
+        simulation = Simulation(nodes=3)
+        for op in (("write_at_all_nodes", 0), ("advance", 1000)):
+            simulation.step(op)
+        for name in simulation.names:
+            simulation.cluster.kill(name, keep_disk=False)
         # So that no report is expected to hold.
-        storm.events["disk lost"] += 1
-        self.assertEqual(self.violated(storm, []), "durability")
+        simulation.events["disk lost"] += 1
+        self.assertEqual(self.violated(simulation, []), "durability")
 
     def test_a_queue_that_grows(self) -> None:
         """The queue is named, and where it is."""
-        storm = Storm(nodes=2, k=2)
-        node = storm.cluster.nodes[storm.names[0]]
-        check_queues(node, storm.cluster.settings)
+        simulation = Simulation(nodes=2, k=2)
+        node = simulation.cluster.nodes[simulation.names[0]]
+        check_queues(node, simulation.cluster.settings)
         node.committer.waiting_bytes = 2**40
         with self.assertRaises(Violation) as raised:
-            check_queues(node, storm.cluster.settings)
+            check_queues(node, simulation.cluster.settings)
         self.assertIn("bytes waiting for the disk", str(raised.exception))
 
     def test_a_silent_node(self) -> None:
         """A node that gets nothing, and is not known to stand still, is too slow."""
-        storm = Storm(nodes=3)
-        storm.cluster.network.pause(storm.cluster.processes[0].boot_id)
+        simulation = Simulation(nodes=3)
+        simulation.cluster.network.pause(simulation.cluster.processes[0].boot_id)
         history: list[Op] = [("put", 0, 0, 0), ("advance", 1500)]
-        self.assertEqual(self.violated(storm, history), "answers")
+        self.assertEqual(self.violated(simulation, history), "answers")
 
     def test_an_unsure_answer_in_health(self) -> None:
         """Nothing is wrong, so nothing may be flagged."""
         # So small a queue may be dropped: no write waits for another copy.
-        storm = Storm(Settings(push_queue_versions_max=2), nodes=3)
-        node = storm.cluster.nodes[storm.names[0]]
+        simulation = Simulation(Settings(push_queue_versions_max=2), nodes=3)
+        node = simulation.cluster.nodes[simulation.names[0]]
         node.replica.lacks = lambda key, vector: {}  # type: ignore[method-assign] # a node that never waits
         node.pushes.push = lambda versions: None  # type: ignore[method-assign] # and no push reaches a peer
-        for name in storm.names[1:]:
-            other = storm.cluster.nodes[name]
+        for name in simulation.names[1:]:
+            other = simulation.cluster.nodes[name]
             other.pushes.push = lambda versions: None  # type: ignore[method-assign] # as above
         history: list[Op] = [("put", 0, 1, 0), ("advance", 100), ("get", 0, 0, 0)]
-        self.assertEqual(self.violated(storm, history), "staleness")
+        self.assertEqual(self.violated(simulation, history), "staleness")
 
 
 class ShrinkTests(SynchronousTestCase):

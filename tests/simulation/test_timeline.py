@@ -29,7 +29,7 @@ class RefusalTests(ExcuseCase):
     def setUp(self) -> None:
         """Start three replicas and a proxy."""
         self.start()
-        self.weather, self.clients = self.storm.weather, self.storm.clients
+        self.injector, self.clients = self.simulation.injector, self.simulation.clients
 
     def refuse(self, owner: type, method: str, error: Exception) -> None:
         """Let a method of all nodes raise an error."""
@@ -41,7 +41,7 @@ class RefusalTests(ExcuseCase):
 
     def test_a_pause_that_is_over(self) -> None:
         """It excuses only the writes that were sent before its end."""
-        self.weather.pause(0, 1500)
+        self.injector.pause(0, 1500)
         self.cluster.advance(2)
         self.refuse(WriteRequests, "change", SlowDisk("the disk is slow"))
         with self.caught("answers", "the disk is slow"):
@@ -49,7 +49,7 @@ class RefusalTests(ExcuseCase):
 
     def test_a_slow_disk(self) -> None:
         """It excuses a plain write of its own node, and of no other."""
-        self.weather.slow(1, 900)
+        self.injector.slow(1, 900)
         self.refuse(WriteRequests, "change", SlowDisk("the disk is slow"))
         self.clients.put(0, 1, 0)
         self.cluster.advance(1)
@@ -61,25 +61,25 @@ class RefusalTests(ExcuseCase):
         self.change_view(0, "remove", self.names[3])
         self.cluster.advance(1)
         self.clients.put(0, 3, 0)
-        self.assertEqual(self.storm.events["answered Removed"], 1)
+        self.assertEqual(self.simulation.events["answered Removed"], 1)
         self.refuse(WriteRequests, "change", Removed("not a member"))
         with self.caught("answers", "not a member"):
             self.clients.put(0, 0, 0)
 
     def test_a_node_that_believes_that_it_stops(self) -> None:
         """Nothing has told it to."""
-        self.weather.kill(2)
+        self.injector.kill(2)
         self.refuse(WriteRequests, "change", Overloaded("this node is stopping"))
         with self.caught("answers", "is stopping"):
             self.clients.put(0, 0, 0)
 
     def test_unknown_long_after_a_death(self) -> None:
         """The dead replica is no longer asked, although it stays down."""
-        self.weather.kill(0)
+        self.injector.kill(0)
         self.cluster.advance(4)
         self.refuse(PrimaryRouter, "ask", Unanswered("no answer"))
         with self.caught("answers", "UNKNOWN"):
-            self.storm.counting.ask(2, "INCRBY key power", COUNTER)
+            self.simulation.crdt_clients.ask(2, "INCRBY key power", COUNTER)
 
 
 class PrimaryTests(ExcuseCase):
@@ -92,15 +92,15 @@ class PrimaryTests(ExcuseCase):
         self.patch(PrimaryOrder, "leads", True)
         with self.caught("order", "no order"):
             for draw in range(3):
-                self.storm.racing.race(draw, 0, False)
+                self.simulation.redis_races.race(draw, 0, False)
 
     def test_the_order_while_a_node_is_down(self) -> None:
         """A race is excused for five seconds after the death, and then judged."""
-        self.start(3).weather.kill(0)
-        self.storm.racing.race(0, 0, False)
-        self.storm.lulls.lull()
-        self.storm.racing.race(1, 0, False)
-        counts = self.storm.scene.verdicts.counts
+        self.start(3).injector.kill(0)
+        self.simulation.redis_races.race(0, 0, False)
+        self.simulation.quiet_periods.suspend_faults()
+        self.simulation.redis_races.race(1, 0, False)
+        counts = self.simulation.testbed.verdicts.counts
         self.assertEqual(
             [counts["order", Event.PARTITION], counts["order", None]], [1, 1]
         )
@@ -113,11 +113,11 @@ class UpdateTests(ExcuseCase):
 
     def test_an_update_excuses_no_second_winner(self) -> None:
         """Here every replica decides."""
-        self.start(3).weather.update(2)
+        self.start(3).injector.update(2)
         self.cluster.advance(1)
         self.patch(PrimaryOrder, "leads", True)
         with self.caught("conditions", "both won"):
-            self.storm.clients.contest(0, 0)
+            self.simulation.clients.race_compare_and_set(0, 0)
 
 
 class AfterLostDiskTests(ExcuseCase):
@@ -126,12 +126,12 @@ class AfterLostDiskTests(ExcuseCase):
     def setUp(self) -> None:
         """Let all that happen to the last node."""
         self.start(3, lost_after_s=1.0)
-        self.weather, self.clients = self.storm.weather, self.storm.clients
-        self.weather.rollback(2)
-        self.weather.twin(2, True)
+        self.injector, self.clients = self.simulation.injector, self.simulation.clients
+        self.injector.rollback(2)
+        self.injector.twin(2, True)
         self.cluster.advance(1)
-        self.weather.untwin(2)
-        self.weather.replace(2)
+        self.injector.stop_twin(2)
+        self.injector.replace(2)
         self.cluster.advance(11)
 
     def test_what_is_stable(self) -> None:
@@ -139,7 +139,7 @@ class AfterLostDiskTests(ExcuseCase):
         self.patch(
             Compactor, "stable", property(lambda c: c._replica_set.replica.durable.vv)
         )
-        self.weather.partition(0b001)
+        self.injector.partition(0b001)
         with self.caught("stability", "is stable at"):
             for node in (1, 0):
                 self.clients.put(node, node, 0)
@@ -155,9 +155,9 @@ class AfterLostDiskTests(ExcuseCase):
         """Here the checker is told that a replica does."""
         self.clients.put(0, 1, 0)
         self.cluster.advance(2)
-        dot = self.storm.oracle.by_key["k0"][-1].dot
+        dot = self.simulation.oracle.by_key["k0"][-1].dot
         with self.caught("durability", "gives up"):
-            self.storm.witness.given_up._give_up(self.cluster.processes[0], dot)
+            self.simulation.monitor.given_up._give_up(self.cluster.processes[0], dot)
 
 
 class RepeatTests(ExcuseCase):
@@ -169,14 +169,14 @@ class RepeatTests(ExcuseCase):
         for _ in range(2):  # Only the second write of a client has one.
             self.clients.put(1, 0, 0)
             self.cluster.advance(1)
-        self.storm.weather.restart(2)
+        self.simulation.injector.restart(2)
         self.cluster.advance(1)
 
     def test_the_replica_that_has_restarted(self) -> None:
         """It writes the value again."""
         self.clients.repeat(1, 2)
         self.cluster.advance(1)
-        counts = self.storm.scene.verdicts.counts
+        counts = self.simulation.testbed.verdicts.counts
         self.assertEqual(counts["repeats", Event.REPEATED_REQUEST], 1)
 
     def test_another_replica(self) -> None:
@@ -194,11 +194,13 @@ class ListTests(ExcuseCase):
         clients = self.start(3).clients
         clients.put(0, 0, 0)
         self.cluster.advance(1)
-        self.storm.weather.partition(0b100)
+        self.simulation.injector.partition(0b100)
         clients.put(0, 0, 1)
         self.cluster.advance(1)
         # As if the value of the first key had a second write.
-        self.patch(self.storm.witness.reads, "_is_one_write", lambda dots: not dots)
+        self.patch(
+            self.simulation.monitor.reads, "_is_one_write", lambda dots: not dots
+        )
         self.patch(Replica, "lacks", lambda *_: False)
         with self.caught("sessions", "k1"):
             clients.list(0, 2, 0)
@@ -210,13 +212,30 @@ class CountTests(ExcuseCase):
     def test_all_checkers_count(self) -> None:
         """One that counts nothing could not fail the gate."""
         self.older = True
-        storm = self.start(3)
-        history = [("reload", 0, 0, 0), ("race", 0, 0, False), ("tally", 0)]
+        simulation = self.start(3)
+        history = [
+            ("import_siblings", 0, 0, 0),
+            ("race", 0, 0, False),
+            ("change_crdts_at_all", 0),
+        ]
         history += [("put", 1, 0, 0), ("advance", 50), ("repeat", 1, 1), ("renew", 0)]
-        history += [("watch", 0, 0, True), ("contest", 0, 0), ("update", 0)]
+        history += [
+            ("watch", 0, 0, True),
+            ("race_compare_and_set", 0, 0),
+            ("update", 0),
+        ]
         history += [("publish", 0)]
-        storm.run([*history, ("enlist", 0, 0), ("oust", 0, False), ("divide", 0, 2)])
-        counted = {name.partition(":")[0] for name, _ in storm.scene.verdicts.counts}
+        simulation.run(
+            [
+                *history,
+                ("join_by_seeds", 0, 0),
+                ("remove_and_move", 0, False),
+                ("split_one", 0, 2),
+            ]
+        )
+        counted = {
+            name.partition(":")[0] for name, _ in simulation.testbed.verdicts.counts
+        }
         # A logged error fails the run, whatever has happened.
         self.assertEqual(counted, set(CHECKERS) - {"errors"})
 

@@ -36,7 +36,7 @@ class UnseenCase(ClusterCase):
 
     def kept(self, key: str = "basket") -> set[str]:
         """Heal the network, and return all siblings of a key."""
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(HEALED_S)
         return self.versions(key)
 
@@ -51,7 +51,7 @@ class ProxyTests(UnseenCase):
     def cut(self) -> None:
         """Cut off the proxy when it has heard of everything."""
         self.cluster.advance(HEARD_S)
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
 
     def test_a_client_that_found_no_value_replaces_none(self) -> None:
         """Found by a new user: the value was gone, and no node knew of a conflict."""
@@ -101,9 +101,9 @@ class ProxyTests(UnseenCase):
         self.write(0, "basket", "red")
         self.cut()
         self.write(3, "basket", "blue")
-        self.storm.weather.restart(3)
+        self.simulation.injector.restart(3)
         self.cluster.advance(1)
-        self.storm.weather.skew(3, -1)
+        self.simulation.injector.skew(3, -1)
         self.write(3, "basket", "green")
         self.assertEqual(self.kept(), {"red", "green"})
 
@@ -113,7 +113,7 @@ class ProxyTests(UnseenCase):
         client = self.client()
         self.assertEqual(client.get(self.names[1], "basket"), "red")
         self.cut()
-        self.storm.weather.skew(3, -3600)
+        self.simulation.injector.skew(3, -3600)
         client.put(self.names[3], "basket", "blue")
         self.assertEqual(self.kept(), {"blue"})
 
@@ -145,7 +145,7 @@ class ProxyTests(UnseenCase):
         self.cut()
         client = self.write(3, "basket", "blue")
         client.delete(self.names[3], "basket")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(1)
         self.assertEqual(self.versions("basket"), {"red", ""})
         self.assertIsNone(self.client().get(self.names[0], "basket"))
@@ -169,7 +169,7 @@ class ReplicaTests(UnseenCase):
         """It serves, so its answer is not flagged: it never knows what it lacks."""
         for heard_s in (0.1, HEARD_S):
             self.start(3, k=3)
-            self.storm.weather.partition(0b100)
+            self.simulation.injector.partition(0b100)
             other = self.write(0, "basket", "red")
             other.put(self.names[2], "news", "1")
             self.cluster.advance(heard_s)
@@ -184,7 +184,7 @@ class ReplicaTests(UnseenCase):
         reader = self.write(0, "basket", "apple")
         self.cluster.advance(HEARD_S)
         reader.get(self.names[2], "basket")
-        self.storm.weather.cut(1, 2, False)
+        self.simulation.injector.cut(1, 2, False)
         buyer = self.client()
         buyer.get(self.names[1], "basket")
         buyer.put(self.names[1], "basket", "apple, pear")
@@ -197,14 +197,14 @@ class ReplicaTests(UnseenCase):
     def test_a_node_that_has_dropped_its_data(self) -> None:
         """It cannot show any more what it had as a replica."""
         self.start(4, k=2, demotion_s=3.5)
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         self.cluster.advance(5)
         self.write(1, "basket", "red")
         self.cluster.advance(HEARD_S)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(15)
         self.assertFalse(self.node(2).replica.holds_all)
-        self.storm.weather.partition(0b0100)
+        self.simulation.injector.partition(0b0100)
         self.write(2, "basket", "blue")
         self.assertEqual(self.kept(), {"red", "blue"})
 
@@ -213,7 +213,7 @@ class ReplicaTests(UnseenCase):
         self.start(3, k=1)
         self.write(2, "basket", "red")
         self.cluster.advance(HEARD_S)
-        self.storm.weather.partition(0b110)
+        self.simulation.injector.partition(0b110)
         self.cluster.advance(5)
         answer = self.client().put(self.names[2], "basket", "blue")
         self.assertEqual(self.dot(answer), self.names[1])
@@ -222,10 +222,10 @@ class ReplicaTests(UnseenCase):
     def test_a_forwarded_write_replaces_what_its_forwarder_has(self) -> None:
         """A proxy took a value alone; the replicas do not have it yet."""
         self.start(4, k=3)
-        self.storm.weather.partition(0b1000)
-        self.storm.weather.skew(3, 3600)
+        self.simulation.injector.partition(0b1000)
+        self.simulation.injector.skew(3, 3600)
         self.write(3, "basket", "red")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         # Otherwise the proxy would not ask them again for a second.
         for name in self.names[:3]:
             self.node(3).members.answered(name)

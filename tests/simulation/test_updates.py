@@ -6,7 +6,7 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
-from twisted_kvs.simulation.simulation import Storm
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 FRESH = parse_name("10.0.0.99:8080")
@@ -17,8 +17,8 @@ class UpdateTests(ClusterCase):
     """Nodes of the last release are updated one after the other."""
 
     def setUp(self) -> None:
-        self.storm = Storm(nodes=4, k=3, older=True)
-        self.cluster, self.names = self.storm.cluster, self.storm.names
+        self.simulation = Simulation(nodes=4, k=3, older=True)
+        self.cluster, self.names = self.simulation.cluster, self.simulation.names
 
     def versions(self) -> set[int]:
         """Return the protocol versions that nodes use."""
@@ -26,16 +26,16 @@ class UpdateTests(ClusterCase):
 
     def replace_cut_off(self, index: int) -> None:
         """Start a node with an empty disk, when no message is on its way to it."""
-        self.storm.weather.partition(1 << index)
+        self.simulation.injector.partition(1 << index)
         self.cluster.advance(0.1)
-        self.storm.weather.replace(index)
+        self.simulation.injector.replace(index)
 
     def test_the_last_update_raises_the_version(self) -> None:
         """Until then all nodes talk as before, and name those that are older."""
         client = self.client()
         for index, name in enumerate(self.names):
             client.put(name, "k", f"{index}")
-            self.storm.weather.update(index)
+            self.simulation.injector.update(index)
             self.cluster.advance(4)
             self.assertEqual(client.get(self.names[index - 1], "k"), f"{index}")
             self.assertFalse(client.stale)
@@ -48,23 +48,23 @@ class UpdateTests(ClusterCase):
     def test_a_node_is_put_back_while_another_is_older(self) -> None:
         """It has its data, and the others do not wait for it in vain."""
         for index in (0, 1, 2):
-            self.storm.weather.update(index)
+            self.simulation.injector.update(index)
         self.client().put(self.names[1], "k", "v")
         self.cluster.advance(2)
-        self.storm.stories.downgrade(1)
-        self.storm.weather.update(3)
+        self.simulation.scenarios.downgrade(1)
+        self.simulation.injector.update(3)
         self.cluster.advance(4)
         self.assertEqual(self.client().get(self.names[1], "k"), "v")
         self.assertEqual(self.versions(), {PROTOCOL_MIN})
-        self.storm.weather.update(1)
+        self.simulation.injector.update(1)
         self.cluster.advance(4)
         self.assertEqual(self.versions(), {PROTOCOL_VERSION})
 
     def test_a_dead_member_counts(self) -> None:
         """It may come back as it was; to remove it lets the others go on."""
-        self.storm.weather.kill(3)
+        self.simulation.injector.kill(3)
         for index in (0, 1, 2):
-            self.storm.weather.update(index)
+            self.simulation.injector.update(index)
         self.cluster.advance(10)
         self.assertEqual(self.versions(), {PROTOCOL_MIN})
         self.change_view(0, "remove", self.names[3])
@@ -74,21 +74,21 @@ class UpdateTests(ClusterCase):
     def test_a_node_that_missed_the_update_is_refused(self) -> None:
         """It does not count as alive, and what only it has comes with its update."""
         alone = self.names[3]
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.client().put(alone, "k", "only here")
         self.change_view(0, "remove", alone)
         for index in (0, 1, 2):
-            self.storm.weather.update(index)
+            self.simulation.injector.update(index)
         self.cluster.advance(4)
         self.assertEqual(self.node(0).protocol.version, PROTOCOL_VERSION)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(4)
         refused = self.assertRaises(BadRequest, self.change_view, 0, "add", alone)
         self.assertIn("version", str(refused))
         self.assertEqual(
             self.node(0).replica.read("k", self.payload(self.client())).version, None
         )
-        self.storm.weather.update(3)
+        self.simulation.injector.update(3)
         self.change_view(0, "add", alone)
         self.cluster.advance(4)
         for name in self.names:
@@ -104,35 +104,35 @@ class UpdateTests(ClusterCase):
 
     def test_an_empty_disk_raises_no_version(self) -> None:
         """A replaced node uses what the others use, also after its next restart."""
-        weather = self.storm.weather
+        injector = self.simulation.injector
         for index in (0, 1):
-            weather.update(index)
-        weather.replace(0)
+            injector.update(index)
+        injector.replace(0)
         self.cluster.advance(1)
         self.assertEqual(self.versions(), {PROTOCOL_MIN})
-        weather.partition(0b0001)
-        weather.restart(0)
+        injector.partition(0b0001)
+        injector.restart(0)
         self.assertEqual(self.versions(), {PROTOCOL_MIN})
 
     def test_an_updated_member_speaks_for_the_older_ones(self) -> None:
         """A new node that reaches no older process learns of them all the same."""
         for index in (0, 1):
-            self.storm.weather.update(index)
-        self.storm.weather.partition(0b0011)
-        self.storm.weather.replace(0)
+            self.simulation.injector.update(index)
+        self.simulation.injector.partition(0b0011)
+        self.simulation.injector.replace(0)
         self.cluster.advance(1)
         self.assertEqual(self.versions(), {PROTOCOL_MIN})
 
     def test_a_new_node_that_was_cut_off(self) -> None:
         """It takes its cluster for a new one until it returns; its writes stay."""
-        weather = self.storm.weather
+        injector = self.simulation.injector
         for index in (0, 1):
-            weather.update(index)
+            injector.update(index)
         self.replace_cut_off(0)
         self.cluster.advance(10)
         self.client().put(self.names[0], "k", "v")
         self.assertEqual(self.node(0).protocol.version, PROTOCOL_VERSION)
-        weather.heal()
+        injector.heal()
         self.cluster.advance(10)
         self.assertEqual(self.versions(), {PROTOCOL_MIN})
         for name in self.names:
@@ -140,18 +140,18 @@ class UpdateTests(ClusterCase):
 
     def test_a_new_proxy_forwards_to_older_replicas(self) -> None:
         """Its first write succeeds, although it has heard none of them yet."""
-        self.storm.weather.update(3)
+        self.simulation.injector.update(3)
         self.replace_cut_off(3)
         self.cluster.advance(self.cluster.settings.start_hold_s)
         self.assertEqual(self.node(3).protocol.version, PROTOCOL_VERSION)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.client().put(self.names[3], "k", "v")
         self.cluster.advance(4)
         self.assertEqual(self.client().get(self.names[0], "k"), "v")
 
     def test_a_node_with_data_is_added(self) -> None:
         """That it has run alone does not lock out the older members."""
-        self.storm.weather.update(0)
+        self.simulation.injector.update(0)
         self.cluster.start_alone(FRESH)
         self.client().put(FRESH, "k", "v")
         self.cluster.advance(2)
@@ -162,10 +162,10 @@ class UpdateTests(ClusterCase):
 
     def test_a_view_that_lacks_the_older_members(self) -> None:
         """A new node agrees on nothing before it has the views of those it knows."""
-        weather = self.storm.weather
+        injector = self.simulation.injector
         for index in (0, 1):
-            weather.update(index)
-        weather.end(0, keep_disk=False)
+            injector.update(index)
+        injector.end(0, keep_disk=False)
         self.cluster.start(self.names[:1], view=self.names[:2])
         node, updated = self.node(0), self.node(1)
         node.messenger.learn_header(updated.me, 1, updated.messenger.header())

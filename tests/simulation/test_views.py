@@ -17,8 +17,8 @@ class ViewTests(ClusterCase):
         """One replica and one proxy are dead; a node without K and VIEW is added."""
         self.start(4)
         self.client().put(self.names[0], "k0", "v")
-        self.storm.weather.kill(1)
-        self.storm.weather.kill(3)
+        self.simulation.injector.kill(1)
+        self.simulation.injector.kill(3)
         self.cluster.start_alone(FRESH)
         said = self.change_view(0, "add", FRESH)
         self.assertEqual(said.alive, 3)
@@ -40,18 +40,18 @@ class ViewTests(ClusterCase):
         self.cluster.advance(3)
         quiet = self.cluster.network.traffic.messages
         for index in (1, 2, 3):
-            self.storm.weather.kill(index)
+            self.simulation.injector.kill(index)
         self.cluster.advance(3)
         self.assertEqual(self.cluster.network.traffic.messages, quiet)
 
     def test_a_node_that_was_removed_while_away_hands_over_its_writes(self) -> None:
         """It learns that it is out, and what only it had is not lost."""
         self.start(4)
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         self.client().put(self.names[0], "k0", "only here")
         self.cluster.advance(4)
         self.change_view(1, "remove", self.names[0])
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(8)
         self.assertRaises(Removed, self.client().get, self.names[0], "k0")
         for name in self.names[1:]:
@@ -61,10 +61,10 @@ class ViewTests(ClusterCase):
         """Found by a search: a change that ended after its node was removed."""
         self.start(4)
         one, two, three, four = self.names
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         changing = self.node(3).update_view("remove", two)
         self.cluster.advance(0.01)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.change_view(3, "remove", four)
         self.cluster.wait(changing)
         self.cluster.advance(5)
@@ -90,11 +90,11 @@ class ViewTests(ClusterCase):
         """It is refused during the partition, and until the views are equal again."""
         self.start(4)
         one, two, three, four = self.names
-        self.storm.weather.partition(0b1000)
+        self.simulation.injector.partition(0b1000)
         self.change_view(3, "remove", two)
         refused = self.assertRaises(NotServing, self.change_view, 0, "last", one)
         self.assertIn(f"{four} does not answer", str(refused))
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         refused = self.assertRaises(NotServing, self.change_view, 0, "last", one)
         self.assertIn(f"{four} has another view", str(refused))
         self.cluster.advance(5)
@@ -166,13 +166,13 @@ class ViewTests(ClusterCase):
         """The views of both sides are joined, and no member is lost."""
         self.start(4)
         other = parse_name("10.0.0.98:8080")
-        self.storm.weather.partition(0b1100)
+        self.simulation.injector.partition(0b1100)
         self.cluster.advance(4)
         for fresh, side in ((FRESH, 0), (other, 2)):
             self.cluster.start_alone(fresh)
             self.change_view(side, "add", fresh)
             self.client().put(fresh, "k0", fresh)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10)
         views = {node.members.view for node in self.cluster.nodes.values()}
         self.assertEqual(len(views), 1)
@@ -198,7 +198,7 @@ class ManyChangesTests(ClusterCase):
         """The node looks anew for one that serves after every change."""
         self.start(3)
         self.cluster.advance(1)
-        self.storm.weather.partition(0b001)
+        self.simulation.injector.partition(0b001)
         for tenth in range(20):
             self.cluster.clock.callLater(tenth / 10, self.node(0).standing.lag)
         self.cluster.advance(0.05)
@@ -233,7 +233,7 @@ class SuccessorTests(ClusterCase):
         reader = self.client()
         self.assertIsNone(reader.get(two, "k0"))
         self.assertTrue(reader.stale)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(1)
         self.assertEqual(reader.get(two, "k0"), "v")
         self.assertFalse(reader.stale)
@@ -250,7 +250,7 @@ class SuccessorTests(ClusterCase):
         reader = self.client()
         self.assertIsNone(reader.get(two, "k0"))
         self.assertTrue(reader.stale)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(2)
         reader = self.client()
         self.assertEqual(reader.get(two, "k0"), "v")
@@ -260,7 +260,7 @@ class SuccessorTests(ClusterCase):
         """Its place is taken at once, and for sure when it must be dead."""
         self.start(3, k=1)
         self.cluster.advance(3)
-        self.storm.weather.kill(0)
+        self.simulation.injector.kill(0)
         self.change_view(1, "remove", self.names[0])
         client = self.client()
         client.put(self.names[1], "k0", "v")
@@ -279,7 +279,7 @@ class SuccessorTests(ClusterCase):
         self.change_view(1, "remove", one)
         self.client().put(two, "k0", "new")
         self.cluster.advance(3)
-        self.storm.weather.kill(0)
+        self.simulation.injector.kill(0)
         self.cluster.disks[one] = backup
         self.cluster.start([one], view=self.names)
         self.assertEqual(self.client().get(one, "k0"), "new")
@@ -289,13 +289,13 @@ class SuccessorTests(ClusterCase):
         self.start(3, k=1)
         self.client().put(self.names[0], "k0", "old")
         self.cluster.advance(3)
-        self.storm.weather.restart(0)
-        self.storm.weather.partition(0b001)
+        self.simulation.injector.restart(0)
+        self.simulation.injector.partition(0b001)
         self.cluster.advance(1)
         reader = self.client()
         self.assertEqual(reader.get(self.names[0], "k0"), "old")
         self.assertTrue(reader.stale)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(3)
         self.assertEqual(reader.get(self.names[0], "k0"), "old")
         self.assertFalse(reader.stale)
@@ -333,14 +333,14 @@ class LateSuccessorTests(ClusterCase):
         self.write_many(one)
         self.change_view(2, "remove", one)
         self.cluster.advance(0.5)
-        self.storm.weather.restart(1)
+        self.simulation.injector.restart(1)
         self.assert_sure_with_all(two, three)
 
     def test_the_replica_is_removed_right_after_its_restart(self) -> None:
         """It did not serve yet when it was last heard, but had all."""
         one, two, three = (parse_name(f"10.0.0.{n}:8080") for n in (9, 10, 11))
         self.write_many(one)
-        self.storm.weather.restart(0)
+        self.simulation.injector.restart(0)
         self.cluster.advance(0.12)
         self.change_view(1, "remove", one)
         self.assert_sure_with_all(two, three)
@@ -349,7 +349,7 @@ class LateSuccessorTests(ClusterCase):
         """It says that it is dead, and the successor knows better."""
         one, two, _ = (parse_name(f"10.0.0.{n}:8080") for n in (9, 10, 11))
         self.write_many(one)
-        self.storm.weather.cut(0, 2, True)
+        self.simulation.injector.cut(0, 2, True)
         self.cluster.advance(5)
         self.change_view(2, "remove", one)
         self.assert_sure_with_all(two)
@@ -359,14 +359,14 @@ class LateSuccessorTests(ClusterCase):
         self.start(3, k=1, delta_part_versions_max=10)
         one, two, _ = self.names
         self.cluster.advance(1)
-        self.storm.weather.kill(0)
+        self.simulation.injector.kill(0)
         self.cluster.advance(4)
         client = self.client()
         for number in range(100):
             client.put(two, f"k{number}", "v")
         self.cluster.advance(2)
         self.cluster.network.faults.delay_s = (0.05, 0.06)
-        self.storm.weather.start(0)
+        self.simulation.injector.start(0)
         self.assert_sure_with_all(one)
 
 
@@ -378,12 +378,12 @@ class LastMemberTests(ClusterCase):
         self.start(3)
         self.client().put(self.names[0], "k0", "v")
         self.cluster.advance(1)
-        self.storm.weather.partition(0b001)
-        self.storm.weather.partition(0b010)
+        self.simulation.injector.partition(0b001)
+        self.simulation.injector.partition(0b010)
         self.cluster.advance(4)
         for index in range(3):
             self.change_view(index, "remove", self.names[(index + 1) % 3])
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(8)
         views = {node.members.view for node in self.nodes()}
         self.assertEqual(len(views), 1)
@@ -407,7 +407,7 @@ class LastMemberTests(ClusterCase):
         """They meet again, and removed members learn of their removal."""
         for nodes, k, side in ((2, 1, 0b01), (2, 2, 0b01), (4, 3, 0b0011)):
             self.start(nodes, k=k)
-            self.storm.weather.partition(side)
+            self.simulation.injector.partition(side)
             self.cluster.advance(4)
             sides: tuple[list[int], list[int]] = ([], [])
             for index in range(nodes):
@@ -415,7 +415,7 @@ class LastMemberTests(ClusterCase):
             for at, others in (sides, sides[::-1]):
                 for other in others:
                     self.change_view(at[0], "remove", self.names[other])
-            self.storm.weather.heal()
+            self.simulation.injector.heal()
             self.cluster.advance(10)
             views = {node.members.view for node in self.nodes()}
             self.assertEqual(len(views), 1)
@@ -426,13 +426,13 @@ class LastMemberTests(ClusterCase):
         self.start(5)
         self.client().put(self.names[0], "k0", "v")
         self.cluster.advance(1)
-        self.storm.weather.kill(4)
-        self.storm.weather.partition(0b01100)
+        self.simulation.injector.kill(4)
+        self.simulation.injector.partition(0b01100)
         self.cluster.advance(4)
         for at, others in ((0, (2, 3, 4)), (2, (0, 1, 4))):
             for other in others:
                 self.change_view(at, "remove", self.names[other])
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10)
         for name in self.names[:4]:
             self.assertEqual(self.client().get(name, "k0"), "v")
@@ -446,7 +446,7 @@ class LastMemberTests(ClusterCase):
         self.change_view(0, "remove", two)
         self.change_view(0, "remove", three)
         self.cluster.advance(1)
-        self.storm.weather.kill(0)
+        self.simulation.injector.kill(0)
         error = self.assertRaises(Removed, self.client().get, two, "k0")
         self.assertIn(f"ask a member: {one}", str(error))
         self.change_view(1, "add", two)
@@ -458,7 +458,7 @@ class LastMemberTests(ClusterCase):
         """It runs alone now, and does not learn that it was removed elsewhere."""
         self.start(3)
         gone = self.names[2]
-        self.storm.weather.kill(2, False)
+        self.simulation.injector.kill(2, False)
         self.change_view(0, "remove", gone)
         self.cluster.start_alone(gone)
         self.cluster.advance(10)

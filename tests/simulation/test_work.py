@@ -5,22 +5,22 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.simulation.model.linearizability import LUA, SUMS_FROM
-from twisted_kvs.simulation.simulation import Storm
-from twisted_kvs.simulation.testbed import Scene
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.testbed import Testbed
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 
 class WorkTests(SynchronousTestCase):
     """Three replicas; the first one is the primary."""
 
     def setUp(self) -> None:
-        scene = Scene(None, seed=0, nodes=3, k=3)
-        self.cluster: SimulatedCluster = scene.cluster
-        self.cluster.start(scene.names)
+        testbed = Testbed(None, seed=0, nodes=3, k=3)
+        self.cluster: SimulatedCluster = testbed.cluster
+        self.cluster.start(testbed.names)
         self.cluster.advance(2)
         self.primary, self.second, self.third = self.cluster.processes
-        self.line = RedisLine(self.cluster, self.second.ports.redis)
+        self.line = SimulatedRedisClient(self.cluster, self.second.ports.redis)
 
     def test_a_script_needs_no_process(self) -> None:
         """It gets results and errors of commands, and uses no real time of its own."""
@@ -65,9 +65,9 @@ class OverloadTests(SynchronousTestCase):
     def test_thirty_clients_with_scripts_of_100_ms(self) -> None:
         """At all nodes, and all at the primary: one order, and no node seems dead."""
         for draw in (0, 5):
-            storm = Storm(nodes=3)
-            storm.step(("busy", 30, 100, draw))
-            self.assertGreater(storm.cluster.clock.seconds(), 3)
-            counts = storm.scene.verdicts.counts
+            simulation = Simulation(nodes=3)
+            simulation.step(("busy", 30, 100, draw))
+            self.assertGreater(simulation.cluster.clock.seconds(), 3)
+            counts = simulation.testbed.verdicts.counts
             self.assertEqual(counts["order: under load", None], 1)
             self.assertEqual(counts["membership: alive under load", None], 1)

@@ -211,11 +211,11 @@ class LawTests(BackupCase):
         """Start a cluster, and write siblings."""
         self.begin()
         for at in range(3):
-            self.storm.weather.partition(1 << at)
+            self.simulation.injector.partition(1 << at)
             for key, writes in content.items():
                 if at < len(writes):
                     self.write(at, key, *writes[at])
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10, until=self.cluster.converged)
         self.cluster.advance(2)
         for key, writes in content.items():
@@ -279,10 +279,10 @@ class LawTests(BackupCase):
             for at in range(3):
                 self.assertEqual(self.shown(at, content), saved)
         lines = self.exported(REPLICA, "")
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         for at in (0, 1):
             self.assertEqual(self.load(at, backup)["result"], "success")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10, until=self.cluster.converged)
         again = self.exported(REPLICA, "")
         for field in ("kind", "value", "base64", "expires"):
@@ -356,10 +356,10 @@ class HiddenTests(BackupCase):
         """Of concurrent renewals of a value, a backup has the longest."""
         self.connect(0).ask("SET", "k", "v")
         self.cluster.advance(0.1)
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         for at, time in enumerate(("1900000000", "1800000000")):
             self.assertEqual(self.connect(at).ask("EXPIREAT", "k", time), 1)
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10, until=self.cluster.converged)
         self.assertEqual(len(self.node(REPLICA).replica.antichains.durable("k")), 2)
         found = self.exported(REPLICA)["k"]
@@ -369,10 +369,10 @@ class HiddenTests(BackupCase):
 
     def test_too_large_together(self) -> None:
         """A line counts the versions that it cannot hold."""
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         for at in (0, 1):
             self.client().put(self.names[at], "k", "x" * (VALUE_BYTES_MAX // 2))
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10, until=self.cluster.converged)
         backup = self.export(REPLICA)
         self.assertTrue(b'"omitted":1}' in backup)

@@ -62,11 +62,11 @@ class CommandTests(test_kinds.KindCase):
 
     def test_payload(self) -> None:
         """A node that lacks what the client has written says so."""
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         token = self.post([INCR], REPLICA).json["causal_payload"]
         body = {"commands": [["GET", "n"]], "causal_payload": token}
         self.assertEqual(self.post(body, 1).headers["kvs-stale"], "true")
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertEqual(self.post(body, 1).json["results"], ["1"])
 

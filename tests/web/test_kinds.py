@@ -40,10 +40,10 @@ class KindCase(test_backups.BackupCase):
     def apart(self, *commands: str) -> None:
         """Let two replicas that do not reach each other run commands in turns."""
         self.cluster.advance(0.1)
-        self.storm.weather.partition(0b0001)
+        self.simulation.injector.partition(0b0001)
         for at, command in enumerate(commands):
             self.connect(at % 2).ask(*command.split())
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.cluster.advance(10, until=self.cluster.converged)
 
 

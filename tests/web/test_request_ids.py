@@ -109,11 +109,11 @@ class UpdateTests(IdCase):
     def test_retry_after_the_update(self) -> None:
         """It finds its first try, but gives no result to a token without ``read``."""
         for at in range(3):
-            self.storm.weather.update(at)
+            self.simulation.injector.update(at)
             self.cluster.advance(5)
         self.assertEqual(self.count(0, SHOP), 1)
         self.assertLess(self.node(0).protocol.version, TOKEN_IDS_PROTOCOL)
-        self.storm.weather.update(PROXY)
+        self.simulation.injector.update(PROXY)
         self.cluster.advance(5)
         self.assertEqual(self.node(1).protocol.version, TOKEN_IDS_PROTOCOL)
         self.assertEqual(self.count(1, SHOP), 1)

@@ -119,7 +119,7 @@ class StatusFieldTests(ClusterCase):
         """The blocking member is listed, also under the field's old name."""
         self.start(3)
         self.client().put(self.names[0], "k", "v")
-        self.storm.weather.kill(2, True)
+        self.simulation.injector.kill(2, True)
         self.client().delete(self.names[0], "k")
         self.cluster.advance(15)
         compaction = json.loads(msgspec.json.encode(describe(self.node(0))))[

@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from random import Random
 
+from .draw_order import in_draw_order
 from .fault_kinds import DRAW, FAULTS, GAPS_MS, GROUP_FAULTS, NODE, Op, Ops
 from .histories import (
     CLIENT,
@@ -22,22 +23,41 @@ from .histories import (
 )
 
 LEADS_TO: Mapping[str, tuple[str, ...]] = {
-    "commit": ("throng", "reload", "tally", "batch"),
-    "parts": ("recopy", "replace"),
-    "stage": ("recopy", "replace"),
-    "fence": ("relapse", "exile", "revert", "revenant"),
-    "seal": ("erase", "whisper", "hearsay", "relic"),
-    "grave": ("erase", "relapse", "rift"),
-    "retired": ("churn", "refold"),
-    "cut": ("funeral", "revenant", "divorce"),
-    "return": ("revenant", "divorce"),
-    "proxy": ("blind", "handover", "leftover", "straggle"),
-    "demoted": ("rotate", "handover", "strand"),
-    "removed": ("exile", "banish", "schism"),
+    "commit": ("write_in_one_turn", "import_siblings", "change_crdts_at_all", "batch"),
+    "parts": ("copy_without_snapshots", "replace"),
+    "stage": ("copy_without_snapshots", "replace"),
+    "fence": (
+        "restore_deleted_key",
+        "return_after_compaction",
+        "change_in_old_backup",
+        "return_deleted_write",
+    ),
+    "seal": (
+        "delete_and_compact",
+        "send_only_vectors",
+        "hear_of_missing_write",
+        "seal_without_loser",
+    ),
+    "grave": ("delete_and_compact", "restore_deleted_key", "restart_in_partition"),
+    "retired": ("restart_and_count", "fold_in_partition"),
+    "cut": ("lose_only_copy", "return_deleted_write", "give_up_on_both_sides"),
+    "return": ("return_deleted_write", "give_up_on_both_sides"),
+    "proxy": (
+        "write_at_isolated_proxy",
+        "drop_writes_at_proxy",
+        "renew_compacted_value",
+        "count_at_isolated_proxy",
+    ),
+    "demoted": ("rotate", "drop_writes_at_proxy", "isolate_proxies"),
+    "removed": (
+        "return_after_compaction",
+        "change_at_removed_member",
+        "readd_on_both_sides",
+    ),
 }
-"""For each of ``splitting.MOMENTS``: operations that often bring it about."""
+"""For each of ``group_splits.MOMENTS``: operations that often bring it about."""
 _SPLITS, _MOVES = (fault.ops for fault in GROUP_FAULTS)
-_STRAY: Ops = {"stray": (CLIENT, NODE, DRAW)}
+_STRAY: Ops = {"use_any_group": (CLIENT, NODE, DRAW)}
 
 
 def draw_groups(
@@ -59,22 +79,24 @@ def draw_groups(
 
     # Each of these stays together.
     runs = [[op] for op in plan.history]
-    extra = rng.choices(("stray", "batch", "throng"), (4, 2, 1), k=rng.randint(1, 4))
+    extra = rng.choices(
+        ("use_any_group", "batch", "write_in_one_turn"), (4, 2, 1), k=rng.randint(1, 4)
+    )
     extra += rng.choices(list(_MOVES), (6, 4, 1), k=rng.choice((0, 1, 1, 2)))
     for name in extra:
-        if name != "oust" or {"partition", "views"} <= set(allowed):
+        if name != "remove_and_move" or {"partition", "views"} <= set(allowed):
             runs.insert(rng.randint(0, len(runs)), [drawn(name)])
     place = 1
     for groups in rng.choice(((2,), (2,), (4,), (2, 4))):
         moment = rng.choice(list(LEADS_TO))
         causes = [name for name in LEADS_TO[moment] if name in able]
         if causes and rng.random() < 0.4:
-            waylay = "waylay", moment, groups, rng.choice(GAPS_MS)
-            split = [waylay, drawn(rng.choice(causes))]
+            at_state = "split_at_state", moment, groups, rng.choice(GAPS_MS)
+            split = [at_state, drawn(rng.choice(causes))]
         elif rng.random() < 0.6:
-            split = [("roll", rng.choice(NODE), groups, rng.choice(GAPS_MS))]
+            split = [("split_all", rng.choice(NODE), groups, rng.choice(GAPS_MS))]
         else:
-            split = [("divide", rng.choice(NODE), groups)]
+            split = [("split_one", rng.choice(NODE), groups)]
         place = rng.randint(place, len(runs))
         runs.insert(place, split)
     return replace(plan, history=tuple(op for ops in runs for op in ops))
@@ -89,8 +111,8 @@ def _draw_plain(seed: int, allowed: Collection[str]) -> Plan:
     able = operations_of(faults, allowed)
     # The first operation of a fault causes it.
     chosen = [next(iter(FAULTS[fault].ops)) for fault in faults]
-    chosen += rng.choices(sorted(able), k=rng.randint(0, 2)) if able else ()
-    chosen += rng.choices(sorted(CLIENTS), k=rng.randint(4, 9))
+    chosen += rng.choices(in_draw_order(able), k=rng.randint(0, 2)) if able else ()
+    chosen += rng.choices(in_draw_order(CLIENTS), k=rng.randint(4, 9))
     rng.shuffle(chosen)
     able |= CLIENTS
     return Plan(

@@ -20,58 +20,64 @@ from zope.interface import implementer
 
 from twisted_kvs.core.settings import Settings
 
+from .draw_order import in_draw_order
 from .fault_kinds import DRAW, FAULTS, GROUP_FAULTS, KEY, NODE, YES_NO, Op, Ops
-from .simulation import Storm
+from .simulation import Simulation
 from .testbed import OPERATIONS, spell
 from .violation import Violation
 
 CLIENT = range(3)
 MERGING: Ops = {
-    "change": (NODE, DRAW),
-    "tally": (DRAW,),
-    "carry": (NODE, NODE, DRAW),
-    "reset": (NODE, KEY),
+    "change_crdt": (NODE, DRAW),
+    "change_crdts_at_all": (DRAW,),
+    "move_crdt_session": (NODE, NODE, DRAW),
+    "overwrite_crdt": (NODE, KEY),
 }
 """What the clients of values that merge do."""
 CLIENTS: Ops = {
     **MERGING,
     "put": (CLIENT, NODE, KEY),
-    "lend": (CLIENT, NODE, KEY, (1, 5, 3600)),
+    "put_with_ttl": (CLIENT, NODE, KEY, (1, 5, 3600)),
     "get": (CLIENT, NODE, KEY),
     "list": (CLIENT, NODE, KEY),
-    "recent": (CLIENT, NODE, KEY),
+    "get_with_max_staleness": (CLIENT, NODE, KEY),
     "batch": (CLIENT, NODE, KEY),
-    "reload": (CLIENT, NODE, KEY),
-    "swap": (CLIENT, NODE, KEY),
-    "contest": (CLIENT, KEY),
-    "burst": (CLIENT, NODE, KEY),
-    "tie": (CLIENT, NODE, KEY),
-    "gather": (CLIENT, NODE, KEY),
-    "throng": (CLIENT, NODE, DRAW),
-    "roam": (CLIENT, NODE, KEY),
-    "hop": (NODE, KEY),
+    "import_siblings": (CLIENT, NODE, KEY),
+    "compare_and_set": (CLIENT, NODE, KEY),
+    "race_compare_and_set": (CLIENT, KEY),
+    "concurrent_requests": (CLIENT, NODE, KEY),
+    "write_at_same_time": (CLIENT, NODE, KEY),
+    "read_in_one_turn": (CLIENT, NODE, KEY),
+    "write_in_one_turn": (CLIENT, NODE, DRAW),
+    "read_own_write": (CLIENT, NODE, KEY),
+    "reconnect_and_read": (NODE, KEY),
     "race": (DRAW, KEY, (False, True)),
     "script": (DRAW, (False, True)),
     "publish": (DRAW,),
     "renew": (KEY,),
     "delete": (CLIENT, NODE, KEY),
-    "erase": (CLIENT, KEY),
+    "delete_and_compact": (CLIENT, KEY),
     "repeat": (CLIENT, NODE),
     "forget": (CLIENT,),
     "watch": (CLIENT, NODE, YES_NO),
     "advance": ((1, 3, 10, 50, 200, 700, 2500, 5000),),
 }
-AGAIN = {*CLIENTS, "browse", "busy", "stray"} - {"advance", "erase", "hop", "watch"}
+AGAIN = {*CLIENTS, "list_crdts", "busy", "use_any_group"} - {
+    "advance",
+    "delete_and_compact",
+    "reconnect_and_read",
+    "watch",
+}
 """Clients repeat these at the end.  The others take long, or have few excuses."""
 ALWAYS_AGAIN: tuple[Op, ...] = (
     ("get", 1, 0, 0),
     ("put", 1, 0, 0),
     ("repeat", 1, 1),
     ("repeat", 1, 0),
-    ("contest", 0, 0),
-    ("everywhere", 0),
-    ("burst", 0, 1, 0),
-    ("tie", 0, 0, 0),
+    ("race_compare_and_set", 0, 0),
+    ("write_at_all_nodes", 0),
+    ("concurrent_requests", 0, 1, 0),
+    ("write_at_same_time", 0, 0, 0),
 )
 """Stories have clients of their own; these operations stand for them."""
 ORDINARY = Settings(lost_after_s=3.0)
@@ -134,7 +140,7 @@ class Plan:
     """Faults that must happen."""
     history: tuple[Op, ...]
     brief: bool = False
-    """See ``Storm.run``."""
+    """See ``Simulation.run``."""
 
     @property
     def afterwards(self) -> list[Op]:
@@ -159,8 +165,8 @@ class Plan:
     def code(self) -> str:
         """Return the plan as code that runs it again."""
         return (
-            f"Storm(SETTINGS[{self.settings!r}], seed={self.seed}, nodes={self.nodes}, "
-            f"k={self.k}, keys={self.keys}, older={self.older})"
+            f"Simulation(SETTINGS[{self.settings!r}], seed={self.seed}, "
+            f"nodes={self.nodes}, k={self.k}, keys={self.keys}, older={self.older})"
             f".run({list(self.history)!r}{', brief=True' * self.brief}, "
             f"afterwards={self.afterwards!r})"
         )
@@ -188,8 +194,11 @@ def draw(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     if faults and rng.random() < 0.4:
         at = rng.randint(len(history) // 2, len(history))
         history[at:at] = [
-            ("lull",),
-            *((n, *map(rng.choice, CLIENTS[n])) for n in ("race", "contest")),
+            ("suspend_faults",),
+            *(
+                (n, *map(rng.choice, CLIENTS[n]))
+                for n in ("race", "race_compare_and_set")
+            ),
         ]
     return Plan(
         seed=seed,
@@ -218,19 +227,22 @@ def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     # Stories about plain values take long.
     names = [
         name
-        for name in sorted(able)
-        if _is_of(name, "Weather", "Forgetting", "Overload")
-        or name in {"schism", "downgrade"}
+        for name in in_draw_order(able)
+        if _is_of(name, "FaultInjector", "CrdtScenarios", "Overload")
+        or name in {"readd_on_both_sides", "downgrade"}
     ]
     # The first operation of a fault causes it.
     chosen = [next(n for n in FAULTS[fault].ops if n in names) for fault in faults]
-    weights = [5 if _is_of(name, "Forgetting") else 1 for name in names]
+    weights = [5 if _is_of(name, "CrdtScenarios") else 1 for name in names]
     chosen += rng.choices(names, weights, k=rng.randint(1, 3)) if names else ()
-    usual = {**MERGING, "browse": (NODE, DRAW), "advance": ((1, 3, 50, 700, 2500),)}
-    chosen += rng.choices([*usual, "tally"], k=rng.randint(4, 9))
+    usual = {**MERGING, "list_crdts": (NODE, DRAW), "advance": ((1, 3, 50, 700, 2500),)}
+    chosen += rng.choices([*usual, "change_crdts_at_all"], k=rng.randint(4, 9))
     rng.shuffle(chosen)
     able |= usual
-    history = [(name, *map(rng.choice, able[name])) for name in ("tally", *chosen)]
+    history = [
+        (name, *map(rng.choice, able[name]))
+        for name in ("change_crdts_at_all", *chosen)
+    ]
     return Plan(
         seed=seed,
         nodes=nodes,
@@ -283,7 +295,7 @@ def _draw_history(
     rng: random.Random, faults: Sequence[str], size: int, allowed: Collection[str]
 ) -> list[Op]:
     able = {**CLIENTS, **operations_of(faults, allowed)}
-    names = sorted(able)
+    names = in_draw_order(able)
     weights = [rng.choice((1, 1, 2, 4)) for _ in names]
     chosen = rng.choices(names, weights, k=size)
     for fault in faults:
@@ -299,7 +311,7 @@ def _draw_history(
     return history
 
 
-def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Storm:
+def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
     """
     Run a plan.
 
@@ -308,7 +320,7 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Storm:
     :raises FaultMissing: if a planned fault did not happen.
     """
     with _no_failures():
-        storm = Storm(
+        simulation = Simulation(
             SETTINGS[plan.settings],
             seed=plan.seed,
             nodes=plan.nodes,
@@ -317,19 +329,19 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Storm:
             older=plan.older,
         )
         if observe is not None:
-            _watch(storm, observe)
-        storm.run(
+            _watch(simulation, observe)
+        simulation.run(
             plan.history, plan.faults, brief=plan.brief, afterwards=plan.afterwards
         )
-    return storm
+    return simulation
 
 
-def _watch(storm: Storm, observe: Callable[[str], None]) -> None:
+def _watch(simulation: Simulation, observe: Callable[[str], None]) -> None:
     def tell(line: str) -> None:
-        observe(f"{storm.cluster.clock.seconds():9.4f} {line}")
+        observe(f"{simulation.cluster.clock.seconds():9.4f} {line}")
 
-    storm.clients.observe = tell
-    storm.cluster.network.observe = lambda line: tell("  " + line)
+    simulation.clients.observe = tell
+    simulation.cluster.network.observe = lambda line: tell("  " + line)
 
 
 @implementer(ILogObserver)

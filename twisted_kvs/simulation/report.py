@@ -104,8 +104,9 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
         f"end of its trace{f' ({left_out} lines before)' if left_out > 0 else ''}:",
         *trace[-TRACE_SHOWN:],
         "",
-        "to run this history again, import SETTINGS from twisted_kvs.simulation.histories",
-        "and Storm from twisted_kvs.simulation.simulation:",
+        "to run this history again:",
+        "from twisted_kvs.simulation.histories import SETTINGS",
+        "from twisted_kvs.simulation.simulation import Simulation",
         broken.plan.code(),
         f"to run the original history again: {command(order, broken.plan.seed)}",
     ]

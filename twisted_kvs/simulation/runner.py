@@ -30,7 +30,7 @@ from .excuses.events import Event
 from .fault_kinds import FAULTS, GROUP_FAULTS, Op
 from .group_histories import draw_groups
 from .histories import Plan, checker_of, draw, draw_merging, run, shrink
-from .simulation import Storm
+from .simulation import Simulation
 from .violation import Violation
 
 BATCH = 5
@@ -64,19 +64,21 @@ class Totals:
     trace: int = 0
     """Hash of all messages of all runs."""
 
-    def take(self, plan: Plan, storm: Storm) -> None:
-        traffic = storm.cluster.network.traffic
+    def take(self, plan: Plan, simulation: Simulation) -> None:
+        traffic = simulation.cluster.network.traffic
         self.histories += 1
-        self.operations += storm.operations
+        self.operations += simulation.operations
         self.messages += traffic.messages
-        self.virtual_s += storm.cluster.clock.seconds()
-        self.slowest = max(self.slowest, (storm.witness.slowest_s, plan.seed))
-        self.converged = max(self.converged, (storm.converged_s, plan.seed))
-        happened = [name for name, fault in FAULTS.items() if storm.events[fault.event]]
+        self.virtual_s += simulation.cluster.clock.seconds()
+        self.slowest = max(self.slowest, (simulation.monitor.slowest_s, plan.seed))
+        self.converged = max(self.converged, (simulation.converged_s, plan.seed))
+        happened = [
+            name for name, fault in FAULTS.items() if simulation.events[fault.event]
+        ]
         self.planned.update(plan.faults or happened)
-        self.planned.update(f.name for f in GROUP_FAULTS if storm.events[f.event])
-        self.events.update(storm.events)
-        self.verdicts.update(storm.witness.verdicts.counts)
+        self.planned.update(f.name for f in GROUP_FAULTS if simulation.events[f.event])
+        self.events.update(simulation.events)
+        self.verdicts.update(simulation.monitor.verdicts.counts)
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
     def join(self, other: Totals) -> None:

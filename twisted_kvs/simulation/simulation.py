@@ -9,7 +9,7 @@ A history is a list of small tuples, so that it shrinks well.  The numbers in it
 taken modulo what exists.
 
 What is checked is in ``checkers``, what clients do in ``clients``, faults are in
-``weather`` and ``stories``.
+``injector`` and ``scenarios``.
 """
 
 from __future__ import annotations
@@ -31,27 +31,27 @@ from .checks.sessions import stamp_of
 from .excuses.events import Cause, Event
 from .excuses.promises import CONVERGE_S
 from .fault_kinds import FAULTS, Fault, Op
-from .faults.group_splits import Splitting
-from .faults.injector import Weather
+from .faults.group_splits import GroupSplits
+from .faults.injector import FaultInjector
 from .faults.joins import Joins
 from .faults.moves import Moves
-from .faults.primary_changes import Handovers
-from .faults.quiet_periods import Lulls
+from .faults.primary_changes import PrimaryChanges
+from .faults.quiet_periods import QuietPeriods
 from .model.oracle import Write
-from .scenarios.crdt_compaction import Forgetting
-from .scenarios.replication import Stories
-from .scenarios.returned_writes import Returns
-from .scenarios.ttl_renewal import Renewing
-from .testbed import OPERATIONS, Scene, spell
+from .scenarios.crdt_compaction import CrdtScenarios
+from .scenarios.replication import Scenarios
+from .scenarios.returned_writes import ReturnScenarios
+from .scenarios.ttl_renewal import RenewalScenarios
+from .testbed import OPERATIONS, Testbed, spell
 from .violation import checking
 from .workloads.clients import PATIENCE_S, Clients
-from .workloads.crdt_clients import Counting
+from .workloads.crdt_clients import CrdtClients
 from .workloads.overload import Overload
-from .workloads.pubsub import Messaging
-from .workloads.reconnecting import Reconnecting
-from .workloads.redis_races import Racing
+from .workloads.pubsub import PubSubClients
+from .workloads.reconnecting import ReconnectingClients
+from .workloads.redis_races import RedisRaces
 from .world.cluster import Died
-from .world.inspection import at_ease, still_kept
+from .world.inspection import is_idle, still_kept
 
 PROVOKE_MS = 100
 """Interval for checking whether a provoked fault has happened."""
@@ -70,7 +70,7 @@ class FaultMissing(AssertionError):
     """A planned fault did not happen, so the run proves less than it claims."""
 
 
-class Storm:
+class Simulation:
     """One cluster, its clients and its faults."""
 
     def __init__(
@@ -89,32 +89,34 @@ class Storm:
 
         :param older: whether they run the program of the last release.
         """
-        self.scene = scene = Scene(settings, seed=seed, nodes=nodes, k=k)
-        self.cluster, self.names = scene.cluster, scene.names
-        self.events, self.witness = scene.events, scene.witness
-        self.oracle = self.witness.oracle
-        self.clients = Clients(scene, keys=keys, clients=clients)
-        self.racing = Racing(scene, self.clients)
-        self.reconnecting = Reconnecting(scene, self.clients, self.racing)
-        self.messaging = Messaging(scene, self.racing)
-        self.overload = Overload(scene, self.clients, self.racing)
-        self.weather = Weather(scene, self.clients)
-        self.stories = Stories(scene, self.clients, self.weather)
-        self.returns = Returns(scene, self.clients, self.weather)
-        self.joins = Joins(scene, self.clients, self.weather)
-        self.renewing = Renewing(scene, self.weather, self.racing)
-        self.counting = Counting(scene, self.clients, self.racing)
-        self.forgetting = Forgetting(scene, self.weather, self.counting)
-        self.splitting = Splitting(scene, self.clients, self.weather)
-        self.moves = Moves(scene, self.clients, self.weather)
-        self.lulls = Lulls(scene, self.weather)
-        self.handovers = Handovers(
-            scene,
+        self.testbed = testbed = Testbed(settings, seed=seed, nodes=nodes, k=k)
+        self.cluster, self.names = testbed.cluster, testbed.names
+        self.events, self.monitor = testbed.events, testbed.monitor
+        self.oracle = self.monitor.oracle
+        self.clients = Clients(testbed, keys=keys, clients=clients)
+        self.redis_races = RedisRaces(testbed, self.clients)
+        self.reconnecting = ReconnectingClients(testbed, self.clients, self.redis_races)
+        self.pubsub = PubSubClients(testbed, self.redis_races)
+        self.overload = Overload(testbed, self.clients, self.redis_races)
+        self.injector = FaultInjector(testbed, self.clients)
+        self.scenarios = Scenarios(testbed, self.clients, self.injector)
+        self.return_scenarios = ReturnScenarios(testbed, self.clients, self.injector)
+        self.joins = Joins(testbed, self.clients, self.injector)
+        self.renewal_scenarios = RenewalScenarios(
+            testbed, self.injector, self.redis_races
+        )
+        self.crdt_clients = CrdtClients(testbed, self.clients, self.redis_races)
+        self.crdt_scenarios = CrdtScenarios(testbed, self.injector, self.crdt_clients)
+        self.group_splits = GroupSplits(testbed, self.clients, self.injector)
+        self.moves = Moves(testbed, self.clients, self.injector)
+        self.quiet_periods = QuietPeriods(testbed, self.injector)
+        self.primary_changes = PrimaryChanges(
+            testbed,
             self.clients,
-            self.weather,
-            racing=self.racing,
+            self.injector,
+            redis_races=self.redis_races,
             moves=self.moves,
-            lulls=self.lulls,
+            quiet_periods=self.quiet_periods,
         )
         self.operations = 0
         self.converged_s = 0.0
@@ -132,7 +134,7 @@ class Storm:
         *,
         brief: bool = False,
         afterwards: Sequence[Op] = (),
-    ) -> Storm:
+    ) -> Simulation:
         """
         Run a history, then end all faults and check that the cluster converges.
 
@@ -146,7 +148,7 @@ class Storm:
             self.step(op)
         for name in planned:
             self._provoke(FAULTS[name])
-        self.calm()
+        self.end_faults()
         # Before new writes hide what readers have missed.
         self.clients.readers.read_all()
         if not brief:
@@ -155,7 +157,7 @@ class Storm:
         self.clients.readers.read_all()
         if afterwards:
             self._serve_again(afterwards)
-        self.messaging.check()
+        self.pubsub.check()
         self._find_rot()
         for name in planned:
             if not self._happened(FAULTS[name]):
@@ -166,24 +168,29 @@ class Storm:
         name, *arguments = op
         self.operations += 1
         method = OPERATIONS[str(name)]
-        redis = (self.reconnecting, self.racing, self.counting, self.messaging)
+        redis = (self.reconnecting, self.redis_races, self.crdt_clients, self.pubsub)
         clients = (self.clients, *redis)
-        stories = (self.stories, self.returns, self.renewing, self.forgetting)
+        scenarios = (
+            self.scenarios,
+            self.return_scenarios,
+            self.renewal_scenarios,
+            self.crdt_scenarios,
+        )
         parts = (
             *clients,
-            self.weather,
+            self.injector,
             self.overload,
             self.joins,
-            self.splitting,
+            self.group_splits,
             self.moves,
-            self.lulls,
-            self.handovers,
-            *stories,
+            self.quiet_periods,
+            self.primary_changes,
+            *scenarios,
         )
         part = next(one for one in parts if method in vars(type(one)).values())
         if self.clients.observe is not None:
             self.clients.observe(f"* {spell(op)}")
-        with self.splitting.beside(str(name)):
+        with self.group_splits.beside(str(name)):
             method(part, *arguments)
         self.clients.readers.read()
 
@@ -213,7 +220,7 @@ class Storm:
             self.events[kind] = getattr(traffic, kind)
         for cause, count in traffic.causes.items():
             self.events[f"lost by: {cause}"] = count
-        disks = [disk for name in self.names for disk in self.scene.disks(name)]
+        disks = [disk for name in self.names for disk in self.testbed.disks(name)]
         for kind in ("refused", "slow"):
             seen = sum(getattr(disk, kind) for disk in disks)
             event = f"commits {kind}"
@@ -221,9 +228,9 @@ class Storm:
 
     def _look(self) -> None:
         """Check what must hold after every step, and how long clients have waited."""
-        self.witness.look()
-        self.racing.look()
-        self.counting.look()
+        self.monitor.look()
+        self.redis_races.look()
+        self.crdt_clients.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking
@@ -231,24 +238,24 @@ class Storm:
                 continue
             process = self.cluster.process(asking.node)
             if process is not None and process.paused_at is None:
-                self.witness.check_waiting(asking)
+                self.monitor.check_waiting(asking)
             elif now - asking.since > PATIENCE_S:
                 self.clients.try_again(asking)
-        self.splitting.look()
+        self.group_splits.look()
 
     # The calm.
 
-    def calm(self) -> None:
+    def end_faults(self) -> None:
         """End all faults, and check that the cluster converges within ten seconds."""
-        self.racing.finish()
-        self.counting.finish()
-        self.splitting.finish()
-        self.weather.heal()
+        self.redis_races.finish()
+        self.crdt_clients.finish()
+        self.group_splits.finish()
+        self.injector.heal()
         self._count_traffic()
-        self.weather.quiet()
-        self.weather.revive()
+        self.injector.end_noise()
+        self.injector.repair_nodes()
         began = self.cluster.clock.seconds()
-        if self.weather.regroup():
+        if self.injector.readd_removed():
             # The last member was added just now.
             began = self.cluster.clock.seconds()
         # Requests that were lost before fail only now, and their peer is then skipped.
@@ -268,7 +275,7 @@ class Storm:
     def _let_commits_end(self) -> None:
         """Wait for commits and pushes that compaction may just have begun."""
         for _ in range(100):
-            nodes, known = list(self.cluster.nodes.values()), self.scene.known()
+            nodes, known = list(self.cluster.nodes.values()), self.testbed.known()
             if all(node.replica.idle for node in nodes) and all(
                 self._has_all(node, known) for node in nodes if node.members.is_replica
             ):
@@ -278,7 +285,7 @@ class Storm:
     def _together(self) -> bool:
         """Return whether the cluster seems to have converged."""
         nodes = list(self.cluster.nodes.values())
-        view, known = nodes[0].members.view, self.scene.known()
+        view, known = nodes[0].members.view, self.testbed.known()
         if view.members != set(self.names):
             return False
         replicas = nodes[0].members.replicas()
@@ -286,7 +293,7 @@ class Storm:
             node.members.view == view
             and node.members.replicas() == replicas
             and node.members.k == nodes[0].members.k
-            and at_ease(node)
+            and is_idle(node)
             and node.protocol.agreed == PROTOCOL_VERSION
             and (node.me not in replicas or self._has_all(node, known))
             for node in nodes
@@ -319,7 +326,7 @@ class Storm:
         :raises AssertionError: if they do not, or an acknowledged write is lost.
         """
         nodes = self.cluster.nodes
-        self.witness.given_up.settle(nodes.values())
+        self.monitor.given_up.settle(nodes.values())
         view = nodes[self.names[0]].members.view
         for node in nodes.values():
             assert node.members.view == view, f"{node.me} has a different view"
@@ -331,11 +338,11 @@ class Storm:
         wanted = min(counts.pop().k, len(self.names))
         roles = tuple(n.me for n in replicas)
         assert roles == order[:wanted], f"replicas {roles} of {order}"
-        known = self.scene.known()
-        late, verdicts = self.witness.late, self.witness.verdicts
+        known = self.testbed.known()
+        late, verdicts = self.monitor.late, self.monitor.verdicts
         verdicts.judges("convergence")
         with checking("renewals"):
-            self.witness.renewals.demand_no_return(
+            self.monitor.renewals.demand_no_return(
                 replicas,
                 lambda key: verdicts.judges(
                     "renewals: no return", late.excuse_of_key(key, known)
@@ -357,15 +364,15 @@ class Storm:
         hashes = {self.cluster.disks[n.me].result for n in replicas}
         assert len(hashes) == 1, "equal VVs, but different checksums"
         with checking("durability"):
-            for dot in self.witness.reads.acknowledged:
-                lost = Event.LOST_WRITE if dot in self.witness.lost else None
+            for dot in self.monitor.reads.acknowledged:
+                lost = Event.LOST_WRITE if dot in self.monitor.lost else None
                 if not verdicts.judges("durability", lost):
                     continue
                 assert known.get(dot[0], 0) >= dot[1], (
                     f"{dot} was acknowledged but is lost"
                 )
-                kept = dot not in self.oracle.gone or self.witness.on_disk(dot)
-                kept = kept or dot in self.witness.beyond_return
+                kept = dot not in self.oracle.gone or self.monitor.on_disk(dot)
+                kept = kept or dot in self.monitor.beyond_return
                 assert kept, f"{dot} was given up but not lost"
         for name, node in nodes.items():
             used = node.protocol.agreed
@@ -373,15 +380,15 @@ class Storm:
         self._ask_all(shown)
         # A former replica may just have begun another pull.
         for _ in range(TIDY_LOOKS):
-            if all(at_ease(n) for n in nodes.values()):
+            if all(is_idle(n) for n in nodes.values()):
                 break
             self.cluster.advance(LOOK_S)
         self._demand_tidy()
 
     def _check_seals(self, key: str, known: VersionVector) -> None:
         """Check that compaction has not changed what a key shows (R9)."""
-        excuse = self.witness.late.excuse_of_key(key, known)
-        if self.witness.verdicts.judges("convergence: final deletes", excuse):
+        excuse = self.monitor.late.excuse_of_key(key, known)
+        if self.monitor.verdicts.judges("convergence: final deletes", excuse):
             right = self.oracle.winner(key, known)
             asif = self.oracle.winner(key, known, seals=False)
             expired = right is None and asif and self.oracle.may_hide(asif)
@@ -438,24 +445,24 @@ class Storm:
                 self.clients.get(client, client + offset, client + offset)
                 self.cluster.advance(0.05)
         for client in range(2):
-            self.clients.roam(client, self.clients.serial, client)
-            self.reconnecting.hop(client, client)
+            self.clients.read_own_write(client, self.clients.serial, client)
+            self.reconnecting.reconnect_and_read(client, client)
         self.cluster.advance(0.3)
 
     def _rest(self) -> None:
         """
         Check that a cluster at rest compacts its deletes, and shows the same as before.
         """
-        merged = self.counting.conclude()
+        merged = self.crdt_clients.conclude()
         if not (merged or self.events["deleted"] or self.events["sealed"]):
             return
         interval_s = self.cluster.settings.compact_interval_s
         keys = [*self.clients.keys, *merged]
         # Only two sides that have compacted apart may leave versions behind.
-        apart = self.scene.timeline.find(
+        apart = self.testbed.timeline.find(
             (Cause.REMOVED, Cause.OLD_DISK, Cause.TWIN, Cause.RAN_ALONE), since=0.0
         )
-        forgot_apart = self.witness.invariants.forgot_apart
+        forgot_apart = self.monitor.invariants.forgot_apart
         for _ in range(REST_BEATS):
             self.cluster.advance(2 * interval_s + 0.6)
             left = still_kept(
@@ -464,7 +471,7 @@ class Storm:
             if left is None:
                 break
         # A replica may just have given up writes (R28), which only gossip spreads.
-        agreed_at = self.witness.given_up.last_at + CONVERGE_S
+        agreed_at = self.monitor.given_up.last_at + CONVERGE_S
         self.cluster.advance(
             agreed_at - self.cluster.clock.seconds(), until=self._together
         )
@@ -477,25 +484,25 @@ class Storm:
 
     def _serve_again(self, operations: Iterable[Op]) -> None:
         """Check that the faults have left no harm: every promise holds again."""
-        self.lulls.settle()
+        self.quiet_periods.settle()
         for op in operations:
             self.step(op)
             self.clients.finish()
-        self.racing.finish()
-        self.counting.finish()
+        self.redis_races.finish()
+        self.crdt_clients.finish()
 
     def _find_rot(self) -> None:
         """
         Check that gossip notices damaged data that the disk has not noticed (R17).
         """
         replicas = [n for n in self.cluster.nodes.values() if n.members.is_replica]
-        if not self.weather.rots or len(replicas) < 2:
+        if not self.injector.rots or len(replicas) < 2:
             return
-        rotten = [n for n in replicas if n.me in self.weather.rotten] or replicas
+        rotten = [n for n in replicas if n.me in self.injector.rotten] or replicas
         tally = self.cluster.disks[rotten[0].me]._tally
         tally.live_hash ^= 1
         self.events["disk damaged"] += 1
-        self.clients.everywhere(0)
+        self.clients.write_at_all_nodes(0)
         self.cluster.advance(4)
         told = sum(n.replica_set.hash_mismatches for n in replicas)
         with checking("convergence"):

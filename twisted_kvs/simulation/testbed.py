@@ -17,7 +17,7 @@ from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.settings import Settings
 
-from .checks.monitor import Witness
+from .checks.monitor import Monitor
 from .fault_kinds import Op
 from .model.oracle import joined
 from .violation import Violation
@@ -48,7 +48,7 @@ def spell(op: Op) -> str:
     return " ".join([str(name), *(f"{n}={a}" for n, a in pairs)])
 
 
-class Scene:
+class Testbed:
     """A cluster, and what its clients, its faults and its checks need to know."""
 
     def __init__(
@@ -59,8 +59,8 @@ class Scene:
         self.cluster = SimulatedCluster(seed, k=k, settings=settings, disk_s=DISK_S)
         self.events: Counter[str] = Counter()
         """Counts faults that have really had an effect."""
-        self.witness = Witness(self.cluster, self.events)
-        self.timeline, self.verdicts = self.witness.timeline, self.witness.verdicts
+        self.monitor = Monitor(self.cluster, self.events)
+        self.timeline, self.verdicts = self.monitor.timeline, self.monitor.verdicts
         self.names = [parse_name(f"10.0.0.{i + 9}:8080") for i in range(nodes)]
         self.recruits: list[Name] = []
         """Nodes that were added later."""

@@ -102,7 +102,7 @@ _fault_choice = click.Choice(tuple(FAULTS))
 )
 @click.option("--only", multiple=True, type=_fault_choice, help="Only this fault.")
 @click.option("--without", multiple=True, type=_fault_choice, help="Not this fault.")
-@click.option("--no-faults", is_flag=True, help="Clients alone, in good weather.")
+@click.option("--no-faults", is_flag=True, help="Clients alone, without faults.")
 @click.option(
     "--merging",
     is_flag=True,

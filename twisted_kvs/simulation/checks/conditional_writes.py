@@ -21,7 +21,7 @@ from .facts import Facts
 _PART = "conditions: one winner"
 
 
-class Races:
+class ConditionalWriteChecks:
     """Sees the conditional writes of one cluster."""
 
     def __init__(self, facts: Facts, exists: Callable[[Dot], bool]) -> None:

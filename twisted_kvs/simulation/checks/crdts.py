@@ -24,13 +24,13 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.simulation.excuses.events import Event, Verdicts
-from twisted_kvs.simulation.excuses.outdated_copies import Outdated
+from twisted_kvs.simulation.excuses.outdated_copies import OutdatedCopies
 from twisted_kvs.simulation.model.crdt_spec import (
     NO_TTL,
     TIE_US,
-    Booking,
     Bounds,
     Effect,
+    ModelVersion,
     Ttl,
     ends_whole,
     is_plain,
@@ -67,7 +67,7 @@ RACED_SETS = "m.s0", "m.s1"
 """The same for sets, which they also combine and move."""
 
 
-class Merges:
+class CrdtChecks:
     """Sees the commands that nodes execute, and judges what the nodes show."""
 
     def __init__(
@@ -82,13 +82,13 @@ class Merges:
         self._excused: dict[Effect, Event] = {}
         """Why each effect was first allowed to be missing, or to come back."""
         oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
-        self._entries: dict[Dot, Booking] = {}
+        self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
-        self._settled: set[Booking] = set()
+        self._settled: set[ModelVersion] = set()
         """The entries that have been stable at any node."""
-        self._had: dict[Name, set[Booking]] = {}
+        self._had: dict[Name, set[ModelVersion]] = {}
         """The entries that any process of a node has covered, and may have reported."""
-        self.outdated = Outdated(cluster)
+        self.outdated = OutdatedCopies(cluster)
         self._ahead: set[Actor] = set()
         """Processes whose stamps a value may have raised to another clock (R34)."""
         self._judged: set[tuple[object, ...]] = set()
@@ -108,7 +108,7 @@ class Merges:
             self._ahead.update(both_actors(write.actor))
         if write.key not in KEYS:
             return
-        entry = Booking(write, latest_us=self._cluster.latest_us[process.name])
+        entry = ModelVersion(write, latest_us=self._cluster.latest_us[process.name])
         entry.started_at = self.outdated.started_at[process]
         entry.is_behind = now < self._oracle.latest_us() - TIE_US
         if write.actor in self._ahead:
@@ -141,7 +141,7 @@ class Merges:
         self._add(entry)
         self._events["merged"] += len(siblings) > 1
 
-    def _take_ttl(self, entry: Booking, allowed: set[Ttl]) -> None:
+    def _take_ttl(self, entry: ModelVersion, allowed: set[Ttl]) -> None:
         """Check the TTL of a new version, and record it."""
         write = entry.write
         if write.value is None or not numbers_of(write.value):
@@ -154,7 +154,7 @@ class Merges:
             entry.ttls_seen |= entry.ttls
 
     def _demand_ttl(
-        self, siblings: Antichain, known: Sequence[Booking], bounds: Bounds
+        self, siblings: Antichain, known: Sequence[ModelVersion], bounds: Bounds
     ) -> set[Ttl]:
         """Check the TTL that a node shows; return the changes that it may stem from."""
         shown, allowed = visible(siblings), self._allowed_ttls(siblings, known, bounds)
@@ -174,7 +174,7 @@ class Merges:
     def _allowed_ttls(
         self,
         siblings: Sequence[Version | Write],
-        known: Sequence[Booking],
+        known: Sequence[ModelVersion],
         bounds: Bounds,
     ) -> set[Ttl]:
         joins = known if len(siblings) > 1 else ()
@@ -203,17 +203,17 @@ class Merges:
                 writers.add(both_actors(write.actor))
         return len(writers) > self._cluster.settings.writers_kept
 
-    def _add(self, entry: Booking) -> None:
+    def _add(self, entry: ModelVersion) -> None:
         entry.made_at = self._cluster.clock.seconds()
         entry.passed_us = self._oracle.latest_us()
         entry.missed |= {e for e in self._settled if e.write.key == entry.write.key}
         self._entries[entry.write.dot] = entry
 
-    def _entry(self, dot: Dot) -> Booking:
+    def _entry(self, dot: Dot) -> ModelVersion:
         """Return the entry of a version; no command has made a seal or a copy (R28)."""
         if dot not in self._entries:
             write = self._oracle.writes[dot]
-            entry, writes = Booking(write), self._oracle.by_key[write.key]
+            entry, writes = ModelVersion(write), self._oracle.by_key[write.key]
             for old in writes[: writes.index(write)]:
                 same = (old.value, old.ts) == (write.value, write.ts)
                 if same and write.ts >= 0 and covered(old, write.past):
@@ -244,7 +244,7 @@ class Merges:
 
     def _known(
         self, key: str, vector: VersionVector, *, but: Write | None = None
-    ) -> list[Booking]:
+    ) -> list[ModelVersion]:
         writes = self._oracle.by_key.get(key, ())
         return [
             self._entry(w.dot) for w in writes if covered(w, vector) and w is not but
@@ -252,7 +252,7 @@ class Merges:
 
     def bounds(
         self,
-        known: Sequence[Booking],
+        known: Sequence[ModelVersion],
         cuts: VersionVector,
         siblings: Sequence[Version | Write] = (),
     ) -> Bounds:
@@ -297,7 +297,7 @@ class Merges:
         }
 
     def _undone(
-        self, known: Sequence[Booking], siblings: Sequence[Version | Write]
+        self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
         """Return what a sibling contains, and only a replaced version had removed."""
         undone = {effect for entry in known for effect in entry.undone}
@@ -307,7 +307,9 @@ class Merges:
         contained = {effect for entry in entries for effect in entry.live}
         return (undone & contained).difference(*[entry.removed for entry in entries])
 
-    def _outranked(self, known: Sequence[Booking]) -> tuple[set[Effect], set[Effect]]:
+    def _outranked(
+        self, known: Sequence[ModelVersion]
+    ) -> tuple[set[Effect], set[Effect]]:
         """Return the plain values that timestamps may hide, and may show again (R5)."""
         lost, back = set[Effect](), set[Effect]()
         plain = [entry for entry in known if is_plain(entry.write)]
@@ -327,7 +329,7 @@ class Merges:
         return lost, back
 
     def _too_late(
-        self, known: Sequence[Booking], named: Sequence[Booking]
+        self, known: Sequence[ModelVersion], named: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
         Return what may be ignored, and come back, when history was dropped (R34).
@@ -350,7 +352,9 @@ class Merges:
                 back |= {e for o in missed for e in o.live & entry.removed}
         return lost, back
 
-    def _may_be_ignored(self, entry: Booking, named: Sequence[Booking]) -> bool:
+    def _may_be_ignored(
+        self, entry: ModelVersion, named: Sequence[ModelVersion]
+    ) -> bool:
         """Return whether a write may be behind the horizon of its value (R34)."""
         name, strayed = actor_name(entry.write.actor), self.outdated.has_strayed
         is_set_back = entry.is_behind and name in self._cluster.set_back

@@ -12,9 +12,9 @@ from twisted_kvs.simulation.model.linearizability import Words
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
 
-from .crdts import KEYS, RACED_KEYS, Merges
+from .crdts import KEYS, RACED_KEYS, CrdtChecks
 from .invariants import minted
-from .renewals import Renewals
+from .renewals import RenewalChecks
 
 
 class Executions:
@@ -25,8 +25,8 @@ class Executions:
         cluster: SimulatedCluster,
         mint: Callable[[Version], None],
         *,
-        merges: Merges,
-        renewals: Renewals,
+        merges: CrdtChecks,
+        renewals: RenewalChecks,
     ) -> None:
         """:param mint: tells the oracle of a version."""
         self._cluster, self._mint = cluster, mint

@@ -14,7 +14,7 @@ from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
 
 
-class Separation:
+class GroupChecks:
     """Knows with how many groups each actor has written."""
 
     def __init__(self) -> None:

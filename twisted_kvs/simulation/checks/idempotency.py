@@ -35,7 +35,7 @@ class _Execution(NamedTuple):
     at: float
 
 
-class Repeats:
+class IdempotencyChecks:
     """Watches which requests the nodes of one cluster execute."""
 
     def __init__(self, facts: Facts) -> None:

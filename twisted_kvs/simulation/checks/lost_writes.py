@@ -3,8 +3,8 @@ Which writes nodes have given up, and which of these have returned (R28).
 
 * No node gives up a write that a member had when it was last asked.  Later, only a
   node that was no member, or an old disk, can have brought it.
-* A write that was given up and not lost returns with its node: ``Storm`` checks that at
-  the end, when all nodes are members again.
+* A write that was given up and not lost returns with its node: ``Simulation`` checks
+  that at the end, when all nodes are members again.
 * A delete that was made while the write was missing is not sealed for 90 days.
 """
 
@@ -35,7 +35,7 @@ KEPT_US = 90 * 86_400 * 1_000_000
 """For so long a delete hides the missing writes that it has replaced."""
 
 
-class GivenUp:
+class LostWriteChecks:
     """Follows the cuts of all nodes of one cluster."""
 
     def __init__(self, facts: Facts) -> None:

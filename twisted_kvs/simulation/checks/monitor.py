@@ -68,21 +68,21 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.simulation.world.network import Link
 from twisted_kvs.web.api import Answer
 
-from .conditional_writes import Races
-from .crdts import Merges
+from .conditional_writes import ConditionalWriteChecks
+from .crdts import CrdtChecks
 from .executions import Executions
 from .facts import Facts
-from .groups import Separation
+from .groups import GroupChecks
 from .hidden_siblings import check_hidden, is_hidden
-from .idempotency import Repeats
+from .idempotency import IdempotencyChecks
 from .invariants import Invariants, minted
-from .lost_writes import GivenUp
+from .lost_writes import LostWriteChecks
 from .queues import check_queues
-from .refusals import Refusals
-from .renewals import Renewals
-from .seed_joins import Admissions
+from .refusals import RefusalChecks
+from .renewals import RenewalChecks
+from .seed_joins import SeedJoinChecks
 from .sessions import Asking, ReadChecks
-from .stability import Stability
+from .stability import StabilityChecks
 from .unseen import UnseenChecks
 
 CHECKERS = (
@@ -119,7 +119,7 @@ QUEUES_EVERY = 16
 """Steps between two checks of all queues."""
 
 
-class Witness:
+class Monitor:
     """
     Sees every write, every commit and every answer of one cluster, and checks them.
     """
@@ -136,7 +136,7 @@ class Witness:
         self.oracle = Oracle()
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
-        self.refusals = Refusals(self.timeline, self.verdicts)
+        self.refusals = RefusalChecks(self.timeline, self.verdicts)
         self.late = LateWrites(cluster, self.oracle, self.timeline)
         facts = Facts(
             cluster=cluster,
@@ -146,9 +146,9 @@ class Witness:
             events=events,
             verdicts=self.verdicts,
         )
-        self.given_up = GivenUp(facts)
-        self.merges = Merges(cluster, self.oracle, events, self.verdicts)
-        self.stability = Stability(
+        self.given_up = LostWriteChecks(facts)
+        self.merges = CrdtChecks(cluster, self.oracle, events, self.verdicts)
+        self.stability = StabilityChecks(
             facts, self._exists, given_up=self.given_up, merges=self.merges
         )
         self.skewed: set[Name] = set()
@@ -161,17 +161,17 @@ class Witness:
         """Retired actors that the node of a write knew just before the write."""
         self._known_retired: dict[int, Retired] = {}
         """By boot id, as of the end of the last step."""
-        self.renewals = Renewals(self.oracle, events, self.verdicts)
-        self.repeats = Repeats(facts)
+        self.renewals = RenewalChecks(self.oracle, events, self.verdicts)
+        self.repeats = IdempotencyChecks(facts)
         self.unseen = UnseenChecks(self.oracle, events)
         self.reads = ReadChecks(facts, on_disk=self.on_disk, given_up=self.given_up)
-        self.races = Races(facts, self._exists)
+        self.conditional_writes = ConditionalWriteChecks(facts, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
         """Of conditional writes, by their values."""
         self.beyond_return: set[Dot] = set()
         """Writes whose last disk is gone, but not that of one which replaces them."""
-        self.admissions = Admissions(cluster)
-        self.separation = Separation()
+        self.seed_joins = SeedJoinChecks(cluster)
+        self.separation = GroupChecks()
         self._looked_at = 0.0
         self._steps = 0
         cluster.committing, cluster.started = self._committing, self._started
@@ -218,7 +218,7 @@ class Witness:
                 self._could_read[version.dot] = retired
                 if process.name in self.cluster.seeds:
                     self.verdicts.judges("membership")
-                self.admissions.minted(process.name)
+                self.seed_joins.minted(process.name)
                 self.unseen.minted(process.node, version)
                 self.repeats.minted(process, version)
                 self.given_up.minted(process.node, version)
@@ -255,7 +255,7 @@ class Witness:
         for process in self.cluster.processes:
             if not _writes_as(process.node, version.actor):
                 continue
-            self.races.minted(process.node, version)
+            self.conditional_writes.minted(process.node, version)
             before = self.repeats.known(process)
             now, key = process.node.replica.applied.vv, version.key
             news = [
@@ -312,7 +312,7 @@ class Witness:
         """Check everything that must hold after every step."""
         self.timeline.stepped()
         self.note()
-        self.admissions.look()
+        self.seed_joins.look()
         check, processes = self.invariants.check, self.cluster.processes
         with checking("invariants"):
             changed = [one for one in processes if check(one.node.replica, one.foreign)]

@@ -70,7 +70,7 @@ def kind_of(error: BaseException) -> str:
     return type(error).__name__
 
 
-class Refusals:
+class RefusalChecks:
     """Judges whether the nodes of one cluster serve the requests that they get."""
 
     def __init__(self, timeline: Timeline, verdicts: Verdicts) -> None:

@@ -37,7 +37,7 @@ from twisted_kvs.simulation.world.redis_calls import renews
 _READS = frozenset({"GET", "MGET", "TTL", "EXISTS", "SMEMBERS"})
 
 
-class Renewals:
+class RenewalChecks:
     """Sees the renewals of one cluster."""
 
     def __init__(

@@ -7,7 +7,7 @@ from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 
-class Admissions:
+class SeedJoinChecks:
     """Knows which nodes with seeds were added."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:

@@ -25,7 +25,7 @@ from twisted_kvs.web.api import Answer
 from twisted_kvs.web.kinds import show
 
 from .facts import Facts
-from .lost_writes import GivenUp
+from .lost_writes import LostWriteChecks
 
 Fields: TypeAlias = dict[str, msgspec.Raw]
 """What an answer says of a key; empty if the key has no value."""
@@ -93,7 +93,7 @@ class ReadChecks:
         facts: Facts,
         *,
         on_disk: Callable[[Dot], bool],
-        given_up: GivenUp,
+        given_up: LostWriteChecks,
     ) -> None:
         """
         Know all writes from the oracle.

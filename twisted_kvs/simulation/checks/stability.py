@@ -27,9 +27,9 @@ from twisted_kvs.simulation.excuses.promises import SETTLED_S
 from twisted_kvs.simulation.model.oracle import Write, covered, joined, shown_of
 from twisted_kvs.simulation.world.cluster import Process
 
-from .crdts import Merges
+from .crdts import CrdtChecks
 from .facts import Facts
-from .lost_writes import GivenUp
+from .lost_writes import LostWriteChecks
 
 _APART = (Cause.REMOVED, Cause.NOT_ADDED)
 """A new replica is no member, so the others do not wait for it."""
@@ -39,7 +39,7 @@ _UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.SPLIT)
 """A new replica may not reach those that are left."""
 
 
-class Stability:
+class StabilityChecks:
     """Checks all processes of a cluster, after every step."""
 
     def __init__(
@@ -47,8 +47,8 @@ class Stability:
         facts: Facts,
         exists: Callable[[Dot], bool],
         *,
-        given_up: GivenUp,
-        merges: Merges,
+        given_up: LostWriteChecks,
+        merges: CrdtChecks,
     ) -> None:
         """
         Watch a cluster.

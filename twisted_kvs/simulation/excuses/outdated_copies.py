@@ -13,12 +13,12 @@ from collections.abc import Collection, Sequence
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.values import EMPTIED
-from twisted_kvs.simulation.model.crdt_spec import Booking, Effect, is_plain
+from twisted_kvs.simulation.model.crdt_spec import Effect, ModelVersion, is_plain
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 
-class Outdated:
+class OutdatedCopies:
     """Follows the nodes that are astray, and what they have."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
@@ -89,7 +89,7 @@ class Outdated:
         return name in self._astray_at or name in self._left_at
 
     def note(
-        self, name: Name, held: Sequence[Booking], missed: Collection[Booking]
+        self, name: Name, held: Sequence[ModelVersion], missed: Collection[ModelVersion]
     ) -> None:
         """
         Note the copy of a value at a node.

@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.gc.retired_actors import NOTHING
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 from twisted_kvs.simulation.world.cluster import Process
 
-from .injector import Weather
+from .injector import FaultInjector
 
 MOMENTS: Mapping[str, Callable[[Process], object]] = {
     "commit": lambda p: p.disk.waiting,
@@ -34,9 +34,16 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
     "removed": lambda p: p.node.members.removed,
 }
 """States of a machine in which a split is worth trying."""
-UNDISTURBED = frozenset({"hop", "race", "script", "stop"})
+UNDISTURBED = frozenset({"reconnect_and_read", "race", "script", "stop"})
 """Operations whose clients do not expect a node to end; splits wait for them."""
-UNDIVIDED = frozenset({"farewell", "feud", "relaunch", "succession"})
+UNDIVIDED = frozenset(
+    {
+        "remove_during_write",
+        "remove_each_other",
+        "rejoin_with_empty_disk",
+        "remove_all_replicas",
+    }
+)
 """Stories that check what follows when a partition has healed."""
 
 
@@ -46,47 +53,49 @@ class _Due(NamedTuple):
     groups: int
 
 
-class Splitting:
+class GroupSplits:
     """Splits the machines of a storm."""
 
-    def __init__(self, scene: Scene, clients: Clients, weather: Weather) -> None:
-        self._scene, self._clients, self._weather = scene, clients, weather
-        self._cluster = scene.cluster
+    def __init__(
+        self, testbed: Testbed, clients: Clients, injector: FaultInjector
+    ) -> None:
+        self._testbed, self._clients, self._injector = testbed, clients, injector
+        self._cluster = testbed.cluster
         self._wanted = 1
         """The number of groups that all machines have in the end."""
         self._due: list[_Due] = []
         self._awaited: list[tuple[str, int, int]] = []
-        """The arguments of each ``waylay`` whose moment has not come yet."""
+        """The arguments of each ``split_at_state`` whose moment has not come yet."""
         self._held = False
 
     @operation
-    def divide(self, node: int, groups: int) -> None:
+    def split_one(self, node: int, groups: int) -> None:
         """One machine splits; if it is down, it does so at its next start."""
-        cluster, name = self._cluster, self._scene.at(node)
+        cluster, name = self._cluster, self._testbed.at(node)
         self._wanted = max(self._wanted, groups)
         if cluster.groups.get(name, 1) >= groups:
             return
         cluster.groups[name] = groups
         self._clients.narrow(cluster.placement.foreign(groups))
-        self._scene.events["split"] += 1
-        if process := self._scene.main(name):
+        self._testbed.events["split"] += 1
+        if process := self._testbed.main(name):
             for moment, holds in MOMENTS.items():
-                self._scene.events[f"split at: {moment}"] += bool(holds(process))
-            self._weather.end(node)
-            self._weather.start(node)
+                self._testbed.events[f"split at: {moment}"] += bool(holds(process))
+            self._injector.end(node)
+            self._injector.start(node)
 
     @operation
-    def roll(self, node: int, groups: int, gap_ms: int) -> None:
+    def split_all(self, node: int, groups: int, gap_ms: int) -> None:
         """All machines split, each after a gap, while the history goes on."""
         self._wanted, now = max(self._wanted, groups), self._cluster.clock.seconds()
-        for offset in range(len(self._scene.names)):
+        for offset in range(len(self._testbed.names)):
             at = now + offset * gap_ms / 1000
-            self._due.append(_Due(at, self._scene.at(node + offset), groups))
+            self._due.append(_Due(at, self._testbed.at(node + offset), groups))
         self._due.sort()
         self.look()
 
     @operation
-    def waylay(self, moment: str, groups: int, gap_ms: int) -> None:
+    def split_at_state(self, moment: str, groups: int, gap_ms: int) -> None:
         """The same, from the first machine on that gets into one of ``MOMENTS``."""
         self._wanted = max(self._wanted, groups)
         self._awaited.append((moment, groups, gap_ms))
@@ -95,18 +104,18 @@ class Splitting:
         """Split the machines whose time has come."""
         if self._held:
             return
-        names = self._scene.names
+        names = self._testbed.names
         for awaited in tuple(self._awaited):
             moment, groups, gap_ms = awaited
             found = next(filter(MOMENTS[moment], self._cluster.processes), None)
             if found is not None and awaited in self._awaited:
                 self._awaited.remove(awaited)
-                self.roll(names.index(found.name), groups, gap_ms)
+                self.split_all(names.index(found.name), groups, gap_ms)
         while self._due and self._due[0].at <= self._cluster.clock.seconds():
             _, name, groups = self._due.pop(0)
             if self._clients.observe is not None:
                 self._clients.observe(f"  {name} is started with {groups} groups")
-            self.divide(names.index(name), groups)
+            self.split_one(names.index(name), groups)
 
     @contextmanager
     def beside(self, operation: str) -> Iterator[None]:
@@ -123,5 +132,5 @@ class Splitting:
         self._level(self._wanted)
 
     def _level(self, groups: int) -> None:
-        for node in range(len(self._scene.names)):
-            self.divide(node, groups)
+        for node in range(len(self._testbed.names)):
+            self.split_one(node, groups)

@@ -19,7 +19,7 @@ from twisted_kvs.requests.view import ViewResult
 from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.fault_kinds import RECRUITS_MAX
-from twisted_kvs.simulation.testbed import DISK_S, Scene, operation
+from twisted_kvs.simulation.testbed import DISK_S, Testbed, operation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.workloads.clients import Clients
 from twisted_kvs.simulation.world.cluster import STOPPED_S, Process
@@ -40,14 +40,14 @@ ONE_VIEW_S = 20.0
 """Within this time all nodes that can reach each other must have the same view."""
 
 
-class Weather:
+class FaultInjector:
     """Every fault that can happen to a cluster."""
 
-    def __init__(self, scene: Scene, clients: Clients) -> None:
-        self.scene = scene
+    def __init__(self, testbed: Testbed, clients: Clients) -> None:
+        self.testbed = testbed
         self.clients = clients
-        self.cluster, self.names, self.at = scene.cluster, scene.names, scene.at
-        self.events, self.witness = scene.events, scene.witness
+        self.cluster, self.names, self.at = testbed.cluster, testbed.names, testbed.at
+        self.events, self.monitor = testbed.events, testbed.monitor
         self.rots = False
         self.rotten: set[Name] = set()
         """Nodes whose disks will be damaged at the end, if they are replicas then; else
@@ -70,7 +70,7 @@ class Weather:
             self.block(self.at(other), self.at(one), "cut both ways")
 
     @operation
-    def mute(self, one: int, other: int) -> None:
+    def cut_one_way(self, one: int, other: int) -> None:
         """One direction of a link breaks."""
         self.cut(one, other if self.at(one) != self.at(other) else one + 1, False)
 
@@ -89,7 +89,7 @@ class Weather:
     def isolate(self, node: int) -> None:
         """A proxy loses all its links."""
         nodes = self.cluster.nodes
-        proxies = [n for n in self.names if n in nodes and self.scene.is_proxy(n)]
+        proxies = [n for n in self.names if n in nodes and self.testbed.is_proxy(n)]
         if proxies:
             proxy = proxies[node % len(proxies)]
             for name in self.names:
@@ -116,7 +116,7 @@ class Weather:
         self.cluster.network.faults.loss = percent / 100
 
     @operation
-    def double(self, percent: int) -> None:
+    def duplicate(self, percent: int) -> None:
         """Requests of nodes arrive twice."""
         self.cluster.network.faults.duplicate = percent / 100
 
@@ -131,12 +131,12 @@ class Weather:
         self.cluster.network.faults.delay_s = (DELAY_S[0], milliseconds / 1000)
 
     @operation
-    def spoil(self, percent: int) -> None:
+    def corrupt_messages(self, percent: int) -> None:
         """Messages arrive with an invalid signature."""
         self.cluster.network.faults.garbage = percent / 100
 
     @operation
-    def quiet(self) -> None:
+    def end_noise(self) -> None:
         """Messages are lost, repeated, delayed and damaged no more."""
         self.noise(0, 0, 2)
 
@@ -149,10 +149,10 @@ class Weather:
 
     def end(self, node: int, *, keep_disk: bool = True) -> None:
         """End a process, whatever the reason."""
-        process = self.scene.main(self.at(node))
+        process = self.testbed.main(self.at(node))
         if process is None:
             return
-        if process.node.members.view.members <= set(self.scene.recruits):
+        if process.node.members.view.members <= set(self.testbed.recruits):
             # All members were added later, so they have no VIEW.  Without its disk,
             # such a node would start a new cluster.  A planned loss counts as happened.
             self.events["disk lost"] += not keep_disk
@@ -161,7 +161,7 @@ class Weather:
         self.clients.lost_with(process)
         self.events["killed"] += 1
         if not keep_disk:
-            self.witness.disk_lost()
+            self.monitor.disk_lost()
             self.rotten.discard(process.name)
             self.events["disk lost"] += 1
 
@@ -177,13 +177,13 @@ class Weather:
         self.start(node)
 
     @operation
-    def ambush(self, node: int, other: int, kind: str) -> None:
+    def replace_at_message(self, node: int, other: int, kind: str) -> None:
         """A machine is replaced just as it and a peer send something (H5)."""
         if self._until_sent(node, other, kind):
             self.replace(node)
 
     @operation
-    def trip(self, node: int, other: int, kind: str) -> None:
+    def restart_at_message(self, node: int, other: int, kind: str) -> None:
         """A process is killed and started again just as something is sent."""
         if self._until_sent(node, other, kind):
             self.restart(node)
@@ -207,10 +207,10 @@ class Weather:
             self._start(name)
 
     def _start(self, name: Name) -> None:
-        if name in self.scene.recruits:
+        if name in self.testbed.recruits:
             self.cluster.start_alone(name)
         else:
-            first = [n for n in self.names if n not in self.scene.recruits]
+            first = [n for n in self.names if n not in self.testbed.recruits]
             self.cluster.start([name], view=first)
 
     @operation
@@ -235,7 +235,7 @@ class Weather:
         self.replace(node + 1)
 
     @operation
-    def relieve(self, node: int) -> None:
+    def return_after_failover(self, node: int) -> None:
         """A process is down until a proxy has replaced it, and returns."""
         self.end(node)
         self.cluster.advance(RELIEVED_S)
@@ -249,10 +249,10 @@ class Weather:
 
     def stop_during(self, node: int, work: Callable[[], None], *, drains: bool) -> None:
         """Stop a process in order, and call ``work`` as soon as it was told to stop."""
-        process = self.scene.main(self.at(node))
+        process = self.testbed.main(self.at(node))
         if process is None or process.paused_at is not None:
             return
-        self.scene.timeline.stops(process)
+        self.testbed.timeline.stops(process)
         stopped = self.cluster.stop(process, drains=drains)
         work()
         self.cluster.wait(stopped, limit_s=STOPPED_S)
@@ -269,27 +269,27 @@ class Weather:
 
     def suspend(self, node: int, milliseconds: int, *, frozen: bool) -> None:
         """Suspend a process; a frozen machine's clock stands still, too."""
-        process = self.scene.main(self.at(node))
+        process = self.testbed.main(self.at(node))
         if process is not None and process.paused_at is None:
             self.cluster.pause(process, frozen=frozen)
-            self.scene.pauses[process.boot_id] = (
-                self.scene.pauses.get(process.boot_id, 0) + 1
+            self.testbed.pauses[process.boot_id] = (
+                self.testbed.pauses.get(process.boot_id, 0) + 1
             )
             self.cluster.clock.callLater(
                 milliseconds / 1000,
                 self._resume,
                 process,
-                self.scene.pauses[process.boot_id],
+                self.testbed.pauses[process.boot_id],
             )
 
     def _resume(self, process: Process, pause: int) -> None:
         """Resume a process, unless it has died or this pause was ended before."""
         began = process.paused_at
-        if began is None or self.scene.pauses.get(process.boot_id) != pause:
+        if began is None or self.testbed.pauses.get(process.boot_id) != pause:
             return
         if process in self.cluster.processes:
             paused_s = self.cluster.clock.seconds() - began
-            self.scene.timeline.look()
+            self.testbed.timeline.look()
             self.clients.resumed(process, paused_s)
             self.events["stood still"] += self.cluster.resume(process)
 
@@ -317,7 +317,7 @@ class Weather:
         self.end(self.names.index(name))
         self.events["restored"] += 1
         self.cluster.disks[name] = self._backups[name].copied()
-        self.witness.disk_lost()
+        self.monitor.disk_lost()
         self.rotten.discard(name)
         self._start(name)
 
@@ -329,47 +329,47 @@ class Weather:
     def twin(self, node: int, clone: bool) -> None:
         """A second process is started under a name, on an empty disk or a copy."""
         name = self.at(node)
-        if name in self.cluster.twins or name in self.scene.recruits:
+        if name in self.cluster.twins or name in self.testbed.recruits:
             return
         disk = self.cluster.disks.get(name)
         copied = disk.copied() if clone and disk is not None else None
-        first = [n for n in self.names if n not in self.scene.recruits]
+        first = [n for n in self.names if n not in self.testbed.recruits]
         self.cluster.start_twin(name, view=first, disk=copied)
         self.events["twin"] += 1
         self.events["two under one name"] += name in self.cluster.nodes
 
     @operation
-    def untwin(self, node: int) -> None:
+    def stop_twin(self, node: int) -> None:
         """The second process under a name ends, and its machine with it."""
         name = self.at(node)
         if name in self.cluster.twins:
             twin = self.cluster.twins[name]
             self.cluster.kill_twin(name)
             self.clients.lost_with(twin)
-            self.witness.disk_lost()
+            self.monitor.disk_lost()
 
     # Clocks.
 
     @operation
     def skew(self, node: int, seconds: int) -> None:
         """A wall clock is set, perhaps back."""
-        self.witness.note()
+        self.monitor.note()
         self.cluster.set_skew(self.at(node), seconds * 1_000_000)
-        self.witness.skewed.add(self.at(node))
+        self.monitor.skewed.add(self.at(node))
 
     @operation
     def rewind(self, node: int, seconds: int) -> None:
         """A wall clock steps back between two writes."""
         self.clients.put(node, node, 0)
         self.cluster.advance(0.01)
-        self.back(node, seconds)
+        self.step_clock_back(node, seconds)
         self.clients.put(node + 1, node, 0)
 
     @operation
-    def back(self, node: int, seconds: int) -> None:
+    def step_clock_back(self, node: int, seconds: int) -> None:
         """A wall clock steps back."""
-        self.witness.note()
-        self.witness.skewed.add(self.at(node))
+        self.monitor.note()
+        self.monitor.skewed.add(self.at(node))
         now = self.cluster.skew_us.get(self.at(node), 0)
         self.cluster.set_skew(self.at(node), now - seconds * 1_000_000)
 
@@ -384,23 +384,23 @@ class Weather:
     @operation
     def full(self, node: int, full: bool) -> None:
         """A disk fills up, or has room again."""
-        for disk in self.scene.disks(self.at(node)):
+        for disk in self.testbed.disks(self.at(node)):
             disk.full = full
 
     @operation
     def slow(self, node: int, delay_ms: int) -> None:
         """Commits of a node take up to this long."""
-        for disk in self.scene.disks(self.at(node)):
+        for disk in self.testbed.disks(self.at(node)):
             disk.delay_s = (DISK_S[0], 0.0003 + delay_ms / 1000)
 
     @operation
-    def shed(self, node: int) -> None:
+    def close_snapshots(self, node: int) -> None:
         """A store closes its snapshots, which breaks off deltas in parts."""
-        for disk in self.scene.disks(self.at(node)):
+        for disk in self.testbed.disks(self.at(node)):
             self.events["snapshot closed"] += disk.close_snapshots()
 
     @operation
-    def rot(self, node: int) -> None:
+    def corrupt_disk(self, node: int) -> None:
         """Data on a disk is damaged silently; this is done at the end."""
         self.rots = True
         self.rotten.add(self.at(node))
@@ -416,10 +416,10 @@ class Weather:
         self.events["view change asked"] += 1
         kind = "add" if add else "remove"
         asked = self.cluster.clock.seconds()
-        changing = self.scene.timeline.change_view(node, kind, self.at(target))
+        changing = self.testbed.timeline.change_view(node, kind, self.at(target))
         changing.addCallbacks(self._changed, self.refused)
         changing.addCallback(lambda _: self.look_at_time(node, asked))
-        changing.addErrback(self.scene.failed)
+        changing.addErrback(self.testbed.failed)
 
     @operation
     def join(self, at: int, target: int) -> None:
@@ -427,7 +427,7 @@ class Weather:
         self.view(at, target, add=True)
 
     @operation
-    def recruit(self, at: int) -> None:
+    def add_new_node(self, at: int) -> None:
         """An operator starts a new node and adds it."""
         name = self.new_name()
         if name is not None:
@@ -436,10 +436,10 @@ class Weather:
 
     def new_name(self) -> Name | None:
         """Return the name of one more recruit; None if there are enough."""
-        if len(self.scene.recruits) >= RECRUITS_MAX:
+        if len(self.testbed.recruits) >= RECRUITS_MAX:
             return None
-        name = parse_name(f"10.0.0.{100 - len(self.scene.recruits)}:8080")
-        self.scene.recruits.append(name)
+        name = parse_name(f"10.0.0.{100 - len(self.testbed.recruits)}:8080")
+        self.testbed.recruits.append(name)
         self.names.append(name)
         if self.cluster.groups:
             self.cluster.groups[name] = max(self.cluster.groups.values())
@@ -450,11 +450,11 @@ class Weather:
     def k(self, node: int, k: int) -> None:
         """An operator starts a node again with another K."""
         name = self.at(node)
-        if name in self.scene.recruits or name not in self.cluster.nodes:
+        if name in self.testbed.recruits or name not in self.cluster.nodes:
             return
         before = self.cluster.nodes[name].members.k
         self.cluster.k_given[name] = k
-        self.scene.timeline.view_changes(name)
+        self.testbed.timeline.view_changes(name)
         self.restart(node)
         self.events["K changed"] += self.cluster.nodes[name].members.k != before
 
@@ -466,9 +466,9 @@ class Weather:
         """
         if self.cluster.process(node) is None:
             return
-        stood = self.scene.timeline.find((Cause.PAUSE,), since=asked, node=node.me)
+        stood = self.testbed.timeline.find((Cause.PAUSE,), since=asked, node=node.me)
         took = self.cluster.clock.seconds() - asked
-        judged = self.scene.verdicts.judges("answers: operators", stood)
+        judged = self.testbed.verdicts.judges("answers: operators", stood)
         if judged and took > ANSWER_S + SLACK_S:
             raise Violation("answers", f"{node.me} took {took:.3f} s for a view change")
 
@@ -486,32 +486,32 @@ class Weather:
     # The end of a storm.
 
     @operation
-    def revive(self) -> None:
+    def repair_nodes(self) -> None:
         """All disks have room and are fast, and all nodes run, in this release."""
         for index in range(len(self.names)):
-            self.untwin(index)
+            self.stop_twin(index)
             self.full(index, False)
             self.slow(index, 2)
             self.update(index)
             if self.at(index) not in self.cluster.nodes:
                 self._start(self.at(index))
         for process in list(self.cluster.processes):
-            self._resume(process, self.scene.pauses.get(process.boot_id, 0))
+            self._resume(process, self.testbed.pauses.get(process.boot_id, 0))
 
     @operation
-    def regroup(self) -> bool:
+    def readd_removed(self) -> bool:
         """
         Removed nodes are added again, once all nodes know of their removal.
 
         :returns: whether any node had to be added.
         """
         # A recruit was not added if the node to ask was down.
-        if not (self.events["view change asked"] or self.scene.recruits):
+        if not (self.events["view change asked"] or self.testbed.recruits):
             return False
         added = False
         self.heal()
-        self.quiet()
-        self.revive()
+        self.end_noise()
+        self.repair_nodes()
         # View changes under way are answered after this.
         self.cluster.advance(1.1)
         self.cluster.advance(ONE_VIEW_S, until=self._is_one_cluster)
@@ -530,8 +530,8 @@ class Weather:
             for name in [n for n in self.names if n not in members][:1]:
                 assert member is not None
                 added = True
-                adding = self.scene.timeline.change_view(member, "add", name)
-                adding.addErrback(self.refused).addErrback(self.scene.failed)
+                adding = self.testbed.timeline.change_view(member, "add", name)
+                adding.addErrback(self.refused).addErrback(self.testbed.failed)
             self.cluster.advance(0.5)
         return added
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.workloads.clients import Clients
 
-from .injector import Weather
+from .injector import FaultInjector
 
 TRIES_S = 4.0
 """Within this time a node has asked its seeds several times."""
@@ -15,17 +15,19 @@ TRIES_S = 4.0
 class Joins:
     """Nodes that are started with ``KVS_JOIN``."""
 
-    def __init__(self, scene: Scene, clients: Clients, weather: Weather) -> None:
+    def __init__(
+        self, testbed: Testbed, clients: Clients, injector: FaultInjector
+    ) -> None:
         """Prepare the operations on these clients and faults."""
-        self.scene, self.cluster, self.names = scene, scene.cluster, scene.names
+        self.testbed, self.cluster, self.names = testbed, testbed.cluster, testbed.names
         self.clients = clients
-        self.weather = weather
+        self.injector = injector
 
     @operation
-    def enlist(self, seed: int, key: int) -> None:
+    def join_by_seeds(self, seed: int, key: int) -> None:
         """A new node is told two of the first nodes, and a client writes there."""
-        first = [name for name in self.names if name not in self.scene.recruits]
-        name = self.weather.new_name()
+        first = [name for name in self.names if name not in self.testbed.recruits]
+        name = self.injector.new_name()
         if name is None:
             return
         seeds = (first[(seed + offset) % len(first)] for offset in range(2))
@@ -34,23 +36,23 @@ class Joins:
         self.clients.put(seed, self.names.index(name), key)
 
     @operation
-    def relaunch(self, seed: int, key: int) -> None:
+    def rejoin_with_empty_disk(self, seed: int, key: int) -> None:
         """A node that has joined is removed, and starts again with an empty disk."""
-        cluster, weather = self.cluster, self.weather
-        self.enlist(seed, key)
+        cluster, injector = self.cluster, self.injector
+        self.join_by_seeds(seed, key)
         if not cluster.seeds:
             return
         name = min(cluster.seeds)
-        weather.regroup()
-        weather.view(seed, self.names.index(name))
+        injector.readd_removed()
+        injector.view(seed, self.names.index(name))
 
         def is_out() -> bool:
             return all(n.members.view.removed(name) for n in cluster.nodes.values())
 
         if cluster.advance(TRIES_S, until=is_out):
-            weather.replace(self.names.index(name))
+            injector.replace(self.names.index(name))
             cluster.advance(TRIES_S)
-            self.scene.verdicts.judges("membership")
+            self.testbed.verdicts.judges("membership")
             with checking("membership"):
                 back = [
                     node.me

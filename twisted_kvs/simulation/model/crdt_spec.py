@@ -66,7 +66,7 @@ NO_TTL = Ttl(0)
 
 
 @dataclass(slots=True, eq=False)
-class Booking:
+class ModelVersion:
     """A version, with all effects that it has seen."""
 
     write: Write
@@ -86,7 +86,7 @@ class Booking:
     """These may be missing, even if they were not removed."""
     undone: set[Effect] = field(default_factory=set)
     """These were removed in versions that it has replaced without having them."""
-    missed: set[Booking] = field(default_factory=set)
+    missed: set[ModelVersion] = field(default_factory=set)
     """Entries that became stable at a node which lacked this one."""
     ttls: set[Ttl] = field(default_factory=lambda: {NO_TTL})
     """It has one of these."""
@@ -96,7 +96,7 @@ class Booking:
     def live(self) -> set[Effect]:
         return self.added - self.removed
 
-    def take(self, other: Booking) -> None:
+    def take(self, other: ModelVersion) -> None:
         """Learn all that another entry has seen."""
         self.added |= other.added
         self.removed |= other.removed

@@ -14,7 +14,15 @@ import math
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from .crdt_spec import NO_TTL, Booking, Bounds, Ttl, cell_of, is_plain, only_removes
+from .crdt_spec import (
+    NO_TTL,
+    Bounds,
+    ModelVersion,
+    Ttl,
+    cell_of,
+    is_plain,
+    only_removes,
+)
 from .linearizability import Words
 from .oracle import Write, covered, shown_of
 
@@ -24,7 +32,7 @@ def plain_ttl(write: Write) -> Ttl:
     return Ttl(write.expires, write.ts, write)
 
 
-def joined_siblings(siblings: Sequence[Booking]) -> list[Booking]:
+def joined_siblings(siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
     """Return the siblings that are joined: of the plain ones, only the winner."""
     won = shown_of([one.write for one in siblings if is_plain(one.write)])
     return [
@@ -35,7 +43,7 @@ def joined_siblings(siblings: Sequence[Booking]) -> list[Booking]:
 
 
 def allowed_ttls(
-    siblings: Sequence[Booking], bounds: Bounds, ignored: Collection[Write] = ()
+    siblings: Sequence[ModelVersion], bounds: Bounds, ignored: Collection[Write] = ()
 ) -> set[Ttl]:
     """
     Return the TTLs that a key may have; only an excuse allows several.
@@ -71,11 +79,11 @@ def allowed_ttls(
     return {ttl for ttl in found if _length(ttl) >= max(floors)}
 
 
-def _cells(sibling: Booking) -> set[str]:
+def _cells(sibling: ModelVersion) -> set[str]:
     return {effect.cell for effect in sibling.live | sibling.unsure}
 
 
-def _is_left(sibling: Booking, bounds: Bounds) -> bool:
+def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
     """Return whether the join certainly shows a part of a sibling."""
     # Of concurrent writes of a string, only the later one is shown.
     strings = [e for e in bounds.may if not (e.cell or e.counts)]
@@ -85,14 +93,14 @@ def _is_left(sibling: Booking, bounds: Bounds) -> bool:
     )
 
 
-def _has_changed(other: Booking, ttl: Ttl, holder: Booking) -> bool:
+def _has_changed(other: ModelVersion, ttl: Ttl, holder: ModelVersion) -> bool:
     """Return whether a sibling has certainly seen the TTL of another and changed it."""
     # Joins may have led each of two siblings to drop the TTL of the other one.
     is_mutual = any(_may_have_changed(holder, own) for own in other.ttls - {NO_TTL})
     return ttl in other.ttls_seen and ttl not in other.ttls and not is_mutual
 
 
-def _may_have_changed(other: Booking, ttl: Ttl) -> bool:
+def _may_have_changed(other: ModelVersion, ttl: Ttl) -> bool:
     if other.ttls == {ttl} or is_plain(other.write):
         return False
     # A write of the whole value also comes after what its node lacks (R33).

@@ -1,11 +1,11 @@
-"""Stories in which values that merge drop their history (R34); see ``stories``."""
+"""Stories in which values that merge drop their history (R34); see ``scenarios``."""
 
 from __future__ import annotations
 
 from twisted_kvs.simulation.checks.crdts import SET
-from twisted_kvs.simulation.faults.injector import Weather
-from twisted_kvs.simulation.testbed import Scene, operation
-from twisted_kvs.simulation.workloads.crdt_clients import Counting
+from twisted_kvs.simulation.faults.injector import FaultInjector
+from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.workloads.crdt_clients import CrdtClients
 
 from .replication import EXILE_S, HEARD_S, REPORTED_S
 
@@ -13,114 +13,120 @@ PULLED_S = 2.0
 """After this the replicas have the writes that a proxy has made alone."""
 
 
-class Forgetting:
+class CrdtScenarios:
     """Lets nodes change a value while others compact it, or fold its writers."""
 
-    def __init__(self, scene: Scene, weather: Weather, counting: Counting) -> None:
-        self._scene, self._weather, self._counting = scene, weather, counting
-        self._advance = scene.cluster.advance
+    def __init__(
+        self, testbed: Testbed, injector: FaultInjector, crdt_clients: CrdtClients
+    ) -> None:
+        self._testbed, self._injector, self._crdt_clients = (
+            testbed,
+            injector,
+            crdt_clients,
+        )
+        self._advance = testbed.cluster.advance
 
     def _cut_off(self, node: int) -> None:
-        self._weather.partition(1 << node % len(self._scene.names))
+        self._injector.partition(1 << node % len(self._testbed.names))
 
     def _delete(self, node: int, key: int) -> None:
-        self._counting.ask(node, "DEL key", self._counting.key(key))
+        self._crdt_clients.ask(node, "DEL key", self._crdt_clients.key(key))
 
     @operation
-    def split(self, node: int, draw: int) -> None:
+    def change_on_both_sides(self, node: int, draw: int) -> None:
         """Both sides of a short partition change values that they share."""
-        self._counting.tally(draw)
+        self._crdt_clients.change_crdts_at_all(draw)
         self._cut_off(node)
         for offset in range(1, 4):
-            self._counting.tally(draw + offset)
-        self._weather.heal()
+            self._crdt_clients.change_crdts_at_all(draw + offset)
+        self._injector.heal()
 
     @operation
-    def halve(self, node: int) -> None:
+    def empty_from_both_sides(self, node: int) -> None:
         """Each side of a partition removes the member of a set that the other keeps."""
         for name in "xy":
-            self._counting.ask(node, f"SADD key {name}", SET)
+            self._crdt_clients.ask(node, f"SADD key {name}", SET)
         self._advance(HEARD_S)
         self._cut_off(node)
         for offset, name in enumerate("xy"):
-            self._counting.ask(node + offset, f"SREM key {name}", SET)
-        self._weather.heal()
+            self._crdt_clients.ask(node + offset, f"SREM key {name}", SET)
+        self._injector.heal()
 
     @operation
-    def churn(self, key: int, times: int) -> None:
+    def restart_and_count(self, key: int, times: int) -> None:
         """All nodes restart again and again, and a client counts each time."""
         for _ in range(times):
-            for node in range(len(self._scene.names)):
-                self._weather.restart(node)
+            for node in range(len(self._testbed.names)):
+                self._injector.restart(node)
             self._advance(HEARD_S)
-            self._counting.add(0, key)
+            self._crdt_clients.add(0, key)
         self._advance(REPORTED_S)
 
     @operation
-    def refold(self, node: int, key: int) -> None:
+    def fold_in_partition(self, node: int, key: int) -> None:
         """One side of a partition folds writers; the other one has just restarted."""
-        self.churn(key, 2)
+        self.restart_and_count(key, 2)
         self._cut_off(node)
-        self._weather.restart(node)
+        self._injector.restart(node)
         for offset in (0, 1, 1):
-            self._counting.add(node + offset, key)
-        self._weather.heal()
+            self._crdt_clients.add(node + offset, key)
+        self._injector.heal()
 
     @operation
-    def recount(self, node: int, key: int) -> None:
+    def count_during_delete(self, node: int, key: int) -> None:
         """One side of a partition deletes a value and goes on; the other one counts."""
-        self._counting.add(node, key)
+        self._crdt_clients.add(node, key)
         self._cut_off(node)
         self._delete(node + 1, key)
         for offset, name in ((1, "y"), (1, "y"), (0, "x")):
-            self._counting.add(node + offset, key, name)
-        self._weather.heal()
+            self._crdt_clients.add(node + offset, key, name)
+        self._injector.heal()
 
     @operation
-    def straggle(self, node: int, key: int) -> None:
+    def count_at_isolated_proxy(self, node: int, key: int) -> None:
         """A proxy that is cut off counts, and again after the value was deleted."""
-        last = len(self._scene.names) - 1
+        last = len(self._testbed.names) - 1
         self._cut_off(last)
-        self._counting.add(last, key)
-        self._weather.heal()
+        self._crdt_clients.add(last, key)
+        self._injector.heal()
         self._advance(PULLED_S)
         self._delete(node % last, key)
         self._advance(REPORTED_S)
         self._cut_off(last)
-        self._counting.add(last, key, "y")
-        self._weather.heal()
+        self._crdt_clients.add(last, key, "y")
+        self._injector.heal()
 
     @operation
-    def banish(self, node: int, key: int) -> None:
+    def change_at_removed_member(self, node: int, key: int) -> None:
         """A member is cut off and removed; it changes a value that others delete."""
-        self._counting.add(node, key)
+        self._crdt_clients.add(node, key)
         self._advance(HEARD_S)
         self._cut_off(node)
-        self._counting.add(node, key, "y")
-        self._weather.view(node + 1, node)
+        self._crdt_clients.add(node, key, "y")
+        self._injector.view(node + 1, node)
         self._delete(node + 1, key)
-        self._advance(self._scene.cluster.settings.leaving_s + EXILE_S)
-        self._weather.heal()
-        self._weather.join(node + 1, node)
+        self._advance(self._testbed.cluster.settings.leaving_s + EXILE_S)
+        self._injector.heal()
+        self._injector.join(node + 1, node)
 
     @operation
-    def mourn(self, node: int, other: int) -> None:
+    def empty_with_dead_member(self, node: int, other: int) -> None:
         """Siblings empty each other while removals are kept for a dead member."""
-        last = len(self._scene.names) - 1
-        self._weather.kill(last)
-        self._weather.view(other % last, last)
-        self.halve(node % last)
-        self._advance(self._scene.cluster.settings.leaving_s + EXILE_S)
+        last = len(self._testbed.names) - 1
+        self._injector.kill(last)
+        self._injector.view(other % last, last)
+        self.empty_from_both_sides(node % last)
+        self._advance(self._testbed.cluster.settings.leaving_s + EXILE_S)
 
     @operation
-    def revert(self, node: int, key: int) -> None:
+    def change_in_old_backup(self, node: int, key: int) -> None:
         """A node changes a value in its old backup that others have deleted."""
-        self._counting.add(node, key)
+        self._crdt_clients.add(node, key)
         self._advance(HEARD_S)
-        self._weather.backup(node)
+        self._injector.backup(node)
         self._delete(node, key)
         self._advance(REPORTED_S)
         self._cut_off(node)
-        self._weather.restore(node)
-        self._counting.add(node, key, "y")
-        self._weather.heal()
+        self._injector.restore(node)
+        self._crdt_clients.add(node, key, "y")
+        self._injector.heal()

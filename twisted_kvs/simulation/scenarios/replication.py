@@ -15,9 +15,9 @@ from twisted_kvs.core.causality import Name, VersionVector, leq, meet
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.replica.cuts import below
-from twisted_kvs.simulation.faults.injector import AMBUSH_S, RELIEVED_S, Weather
+from twisted_kvs.simulation.faults.injector import AMBUSH_S, RELIEVED_S, FaultInjector
 from twisted_kvs.simulation.model.oracle import joined
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.workloads.clients import Clients
 
@@ -44,32 +44,34 @@ PAGES = 3
 """After so many pages, it has everything."""
 
 
-class Stories:
+class Scenarios:
     """Several faults and requests in a certain order."""
 
-    def __init__(self, scene: Scene, clients: Clients, weather: Weather) -> None:
+    def __init__(
+        self, testbed: Testbed, clients: Clients, injector: FaultInjector
+    ) -> None:
         """Prepare stories about these clients and faults."""
-        self.scene = scene
+        self.testbed = testbed
         self.clients = clients
-        self.weather = weather
-        self.cluster, self.names, self.at = scene.cluster, scene.names, scene.at
-        self.events, self.witness = scene.events, scene.witness
+        self.injector = injector
+        self.cluster, self.names, self.at = testbed.cluster, testbed.names, testbed.at
+        self.events, self.monitor = testbed.events, testbed.monitor
 
     @operation
-    def schism(self, one: int, target: int) -> None:
+    def readd_on_both_sides(self, one: int, target: int) -> None:
         """Both sides of a partition remove and add the same member."""
         other, third = one + 1, target + 1
-        self.weather.partition(1 << one % len(self.names))
-        self.weather.view(one, third)
-        self.weather.view(other, target)
+        self.injector.partition(1 << one % len(self.names))
+        self.injector.view(one, third)
+        self.injector.view(other, target)
         self.cluster.advance(0.7)
-        self.weather.view(one, target)
-        self.weather.join(other, target)
+        self.injector.view(one, target)
+        self.injector.join(other, target)
         self.cluster.advance(0.7)
-        self.weather.heal()
+        self.injector.heal()
 
     @operation
-    def feud(self, alone: int, dead: int) -> None:
+    def remove_each_other(self, alone: int, dead: int) -> None:
         """
         Both sides of a partition remove each other, and last a dead machine (R16).
 
@@ -80,27 +82,27 @@ class Stories:
         if len(self.names) < 3 or len(views) > 1:
             return
         down = alone + 1 + dead % (len(self.names) - 1)
-        self.weather.kill(down)
-        self.weather.partition(1 << alone % len(self.names))
+        self.injector.kill(down)
+        self.injector.partition(1 << alone % len(self.names))
         self.cluster.advance(STRANDED_S)
         one, gone = self.at(alone), self.at(down)
         sides = [one], [n for n in self.names if n not in (one, gone)]
         for side, others in (sides, sides[::-1]):
             for name in (*others, gone):
-                self.weather.view(self.names.index(side[0]), self.names.index(name))
+                self.injector.view(self.names.index(side[0]), self.names.index(name))
                 self.cluster.advance(0.7)
         nodes = self.cluster.nodes
         apart = all(
             side[0] in nodes and nodes[side[0]].members.view.members == set(side)
             for side in sides
         )
-        self.weather.heal()
+        self.injector.heal()
         self.cluster.advance(EXILE_S)
         if apart and all(node.members.removed for node in nodes.values()):
             raise Violation("answers", "all nodes that run were removed")
 
     @operation
-    def exile(self, target: int, key: int) -> None:
+    def return_after_compaction(self, target: int, key: int) -> None:
         """A member is removed, and returns after the others have compacted a delete."""
         name = self.at(target)
         others = [n for n in self.names if n != name and n in self.cluster.nodes]
@@ -109,47 +111,47 @@ class Stories:
         self.clients.put(0, target, key)
         self.cluster.advance(1.0)
         self._leave(target)
-        self.weather.partition(1 << self.names.index(name))
+        self.injector.partition(1 << self.names.index(name))
         self.clients.put(1, target, key + 1)
         at = self.names.index(others[0])
-        self.weather.view(at, target)
+        self.injector.view(at, target)
         self.cluster.advance(0.7)
-        self.clients.erase(at, key)
+        self.clients.delete_and_compact(at, key)
         self.cluster.advance(self.cluster.settings.leaving_s + EXILE_S)
         removed = name not in self.cluster.nodes[others[0]].members.view.members
         alone = self._knows_alone(name)
-        self.weather.heal()
-        self.weather.join(at, target)
+        self.injector.heal()
+        self.injector.join(at, target)
         self.cluster.advance(0.7)
         self.events["exiled"] += alone and removed
 
     @operation
-    def funeral(self, target: int, key: int, found: bool = False) -> None:
+    def lose_only_copy(self, target: int, key: int, found: bool = False) -> None:
         """A disk dies with the only copy of a write; it may be found later (R28)."""
-        self.weather.partition(1 << target % len(self.names))
+        self.injector.partition(1 << target % len(self.names))
         self.clients.put(0, target, key)
         self.cluster.advance(1.0)
-        self.weather.backup(target)
+        self.injector.backup(target)
         self._leave(target)
-        self.weather.wipe(target)
-        self.weather.heal()
-        self.weather.start(target)
+        self.injector.wipe(target)
+        self.injector.heal()
+        self.injector.start(target)
         self.clients.put(0, target + 1, key + 1)
         self.cluster.advance(self.cluster.settings.lost_after_s + REPORTED_S)
         if found:
-            self.weather.restore(target)
+            self.injector.restore(target)
 
     @operation
-    def divorce(self, alone: int, key: int) -> None:
+    def give_up_on_both_sides(self, alone: int, key: int) -> None:
         """Two sides give up each other's writes; one has deleted a key (R28)."""
         self.clients.put(1, alone + 1, key)
         self.cluster.advance(HEARD_S)
-        self.weather.partition(1 << alone % len(self.names))
+        self.injector.partition(1 << alone % len(self.names))
         self.cluster.advance(STRANDED_S)
-        self.clients.erase(alone, key)
+        self.clients.delete_and_compact(alone, key)
         for offset in range(1, len(self.names)):
-            self.weather.view(alone, alone + offset)
-        self.weather.view(alone + 1, alone)
+            self.injector.view(alone, alone + offset)
+        self.injector.view(alone + 1, alone)
         settings = self.cluster.settings
         self.cluster.advance(settings.leaving_s + EXILE_S)
         # The payload of this client names the delete and its seal.
@@ -157,7 +159,7 @@ class Stories:
         self.cluster.advance(HEARD_S)
         self.clients.put(0, alone + 1, key + 1)
         self.cluster.advance(settings.lost_after_s + REPORTED_S)
-        self.weather.heal()
+        self.injector.heal()
         self.cluster.advance(STRANDED_S)
 
     def _knows_alone(self, name: Name) -> bool:
@@ -171,20 +173,20 @@ class Stories:
         )
 
     @operation
-    def freeze(self, node: int, key: int) -> None:
+    def suspend_vm(self, node: int, key: int) -> None:
         """
         A virtual machine is paused, and a client writes elsewhere.
 
         Afterwards only the wall clock of the machine shows that its data is old (R25).
         """
-        self.weather.suspend(node, FROZEN_MS, frozen=True)
+        self.injector.suspend(node, FROZEN_MS, frozen=True)
         self.clients.put(0, node + 1, key + 1)
         self.cluster.advance(FROZEN_MS / 1000)
         self.clients.forget(1)
-        self.clients.recent(1, node, key + 1)
+        self.clients.get_with_max_staleness(1, node, key + 1)
 
     @operation
-    def strand(self, key: int) -> None:
+    def isolate_proxies(self, key: int) -> None:
         """Proxies are cut off together, without a replica to catch up from (R15)."""
         proxies = [n for n in self.names if self._is_running_proxy(n)]
         at = self._least_replica()
@@ -192,34 +194,34 @@ class Stories:
             return
         self.clients.put(0, at, key)
         self.cluster.advance(1.5)
-        self.weather.partition(sum(1 << self.names.index(name) for name in proxies))
+        self.injector.partition(sum(1 << self.names.index(name) for name in proxies))
         self.cluster.advance(STRANDED_S)
         for client, name in enumerate(proxies):
             self.clients.get(client, self.names.index(name), key)
         self.cluster.advance(HEARD_S)
-        self.weather.heal()
+        self.injector.heal()
 
     @operation
-    def recopy(self, node: int, key: int) -> None:
+    def copy_without_snapshots(self, node: int, key: int) -> None:
         """
         A node copies everything from stores that cannot keep their snapshots (R7).
 
         Meanwhile clients write and delete, and the others compact that.
         """
         for index in range(len(self.names)):
-            self.weather.partition(1 << index)
+            self.injector.partition(1 << index)
         # All write all keys, so that there are many versions of many actors.
         for number in range(len(self.clients.keys)):
-            self.clients.everywhere(key + number)
+            self.clients.write_at_all_nodes(key + number)
             self.cluster.advance(1.0)
-        self.weather.heal()
+        self.injector.heal()
         self.cluster.advance(REPORTED_S)
-        self.weather.replace(node)
+        self.injector.replace(node)
         for number in range(COPIED_PARTS):
             self.cluster.advance(AMBUSH_S / 5, until=lambda: self._receives(node))
             self.cluster.advance(0.002 * (1 + number % 3))
             for offset in range(1, len(self.names)):
-                self.weather.shed(node + offset)
+                self.injector.close_snapshots(node + offset)
             self.clients.delete(1, node + 1, key + number)
             self.clients.put(0, node + 2, key + number)
 
@@ -228,7 +230,7 @@ class Stories:
         return running is not None and running.receiver.receiving is not None
 
     @operation
-    def rift(self, alone: int, key: int) -> None:
+    def restart_in_partition(self, alone: int, key: int) -> None:
         """
         A member is cut off and writes; all others restart, then one deletes a key.
 
@@ -238,27 +240,27 @@ class Stories:
         name = self.at(alone)
         if name not in self.cluster.nodes or len(self.cluster.nodes) < 3:
             return
-        self.weather.partition(1 << self.names.index(name))
+        self.injector.partition(1 << self.names.index(name))
         self.clients.put(0, alone, key)
         self.cluster.advance(0.3)
         for offset in range(1, len(self.names)):
-            self.weather.restart(alone + offset)
+            self.injector.restart(alone + offset)
         self.cluster.advance(1.0)
         self.clients.put(1, alone + 1, key)
         self.cluster.advance(0.1)
-        self.clients.erase(alone + 1, key)
+        self.clients.delete_and_compact(alone + 1, key)
         self.cluster.advance(EXILE_S)
-        self.weather.heal()
+        self.injector.heal()
 
     @operation
-    def succession(self, at: int, key: int) -> None:
+    def remove_all_replicas(self, at: int, key: int) -> None:
         """
         All replicas are removed, one after the other, while they are alive.
 
         Their successors must have what all of them had before they serve (R15).
         """
-        self.weather.heal()
-        self.weather.quiet()
+        self.injector.heal()
+        self.injector.end_noise()
         self.clients.put(0, at, key)
         self.cluster.advance(HEARD_S)
         nodes = self.cluster.nodes
@@ -276,13 +278,13 @@ class Stories:
             return
         # Slow lines, so that the data may come after everything else that a successor
         # waits for.
-        self.weather.delay(SLOW_MS)
+        self.injector.delay(SLOW_MS)
         had = functools.reduce(meet, (nodes[n].replica.durable.vv for n in replicas))
         for name in replicas:
-            self.weather.view(self.names.index(heirs[0]), self.names.index(name))
+            self.injector.view(self.names.index(heirs[0]), self.names.index(name))
             self._watch_heirs(heirs, had, seconds=READ_MS / 1000)
         self._watch_heirs(heirs, had, seconds=SUCCEEDED_S)
-        self.weather.quiet()
+        self.injector.end_noise()
 
     def _watch_heirs(
         self, heirs: list[Name], had: VersionVector, *, seconds: float
@@ -299,16 +301,16 @@ class Stories:
             self.cluster.advance(seconds, until=look)
 
     @operation
-    def crowd(self, node: int, other: int) -> None:
+    def pull_from_twins(self, node: int, other: int) -> None:
         """
         Two processes under one name write, and a node that was cut off pulls from them.
         """
-        self.weather.twin(node, True)
-        self.weather.cut(node, other if self.at(node) != self.at(other) else node + 1)
+        self.injector.twin(node, True)
+        self.injector.cut(node, other if self.at(node) != self.at(other) else node + 1)
         for client in range(6):
             self.clients.put(client, node, client)
             self.cluster.advance(0.005)
-        self.weather.heal()
+        self.injector.heal()
 
     # Releases.
 
@@ -316,32 +318,32 @@ class Stories:
     def downgrade(self, node: int) -> None:
         """A node is put back to the last release, if that can open its store."""
         name = self.at(node)
-        if name not in self.cluster.nodes or name in self.scene.recruits:
+        if name not in self.cluster.nodes or name in self.testbed.recruits:
             return
         membership = self.cluster.nodes[name].replica.membership
         if membership.record.protocol == PROTOCOL_MIN:
-            self.weather.end(node)
+            self.injector.end(node)
             self.cluster.speaks[name] = PROTOCOL_MIN
-            self.weather.start(node)
+            self.injector.start(node)
             self.events["put back"] += 1
 
     @operation
-    def overhaul(self, node: int, key: int) -> None:
+    def update_all_but_one(self, node: int, key: int) -> None:
         """All nodes are updated but one, which is cut off meanwhile and returns."""
-        self.weather.partition(1 << self.names.index(self.at(node)))
+        self.injector.partition(1 << self.names.index(self.at(node)))
         self.cluster.advance(STRANDED_S)
         for offset in range(1, len(self.names)):
-            self.weather.update(node + offset)
+            self.injector.update(node + offset)
         self.clients.put(0, node, key)
         self.clients.put(1, node + 1, key)
         self.cluster.advance(REPORTED_S)
-        self.weather.heal()
+        self.injector.heal()
         self.cluster.advance(REPORTED_S)
 
     # Deletes that are compacted at the wrong moment.
 
     @operation
-    def whisper(self, node: int, key: int) -> None:
+    def send_only_vectors(self, node: int, key: int) -> None:
         """
         A member writes concurrently with a delete, and only its vectors get out (H17).
 
@@ -356,7 +358,7 @@ class Stories:
         self.cluster.advance(HEARD_S)
         others = [other for other in self.names if other != name]
         for other in others:
-            self.weather.block(name, other, "one way")
+            self.injector.block(name, other, "one way")
         self.clients.forget(1)
         self.clients.put(1, node, key)
         self.clients.until_answered(self.clients.sessions[1])
@@ -364,12 +366,12 @@ class Stories:
         link = (name, self.at(at))
         self.cluster.network.faults.cuts.discard(link)
         self._until_said(link, "HelloAnswer")
-        self.weather.block(*link, "one way")
+        self.injector.block(*link, "one way")
         self.cluster.advance(self._forgets_s)
-        self.weather.heal()
+        self.injector.heal()
 
     @operation
-    def hearsay(self, node: int, key: int) -> None:
+    def hear_of_missing_write(self, node: int, key: int) -> None:
         """
         A replica about to seal a delete hears of a write that it cannot get (H18).
 
@@ -388,16 +390,16 @@ class Stories:
         self.cluster.advance(
             REPORTED_S, until=lambda: leq(known, sealer.compactor.stable)
         )
-        self.weather.partition(1 << self.names.index(name))
+        self.injector.partition(1 << self.names.index(name))
         self.clients.forget(1)
         self.clients.put(1, node, key)
         self.clients.until_answered(self.clients.sessions[1])
         self.clients.put(1, at, key + 1)
         self.cluster.advance(self._forgets_s)
-        self.weather.heal()
+        self.injector.heal()
 
     @operation
-    def backlog(self, node: int, key: int) -> None:
+    def delete_during_commit(self, node: int, key: int) -> None:
         """
         A proxy hears of a delete while it still stores an older write (H20).
 
@@ -409,18 +411,18 @@ class Stories:
         proxy = self.cluster.nodes[self.names[index]]
         self.clients.put(0, at, key)
         self.cluster.advance(HEARD_S)
-        self.weather.partition(1 << index)
-        self.weather.slow(index, SLOW_DISK_MS)
+        self.injector.partition(1 << index)
+        self.injector.slow(index, SLOW_DISK_MS)
         self.clients.forget(1)
         self.clients.put(1, index, key)
         self.cluster.advance(AMBUSH_S, until=lambda: not proxy.replica.idle)
-        self.weather.heal()
+        self.injector.heal()
         self._delete(at, key, heard_s=0.0)
         self.cluster.advance(self._forgets_s)
-        self.weather.slow(index, 0)
+        self.injector.slow(index, 0)
 
     @operation
-    def blind(self, node: int, key: int) -> None:
+    def write_at_isolated_proxy(self, node: int, key: int) -> None:
         """
         A client finds no value at a proxy that is cut off, and writes one (R13).
 
@@ -431,17 +433,17 @@ class Stories:
             return
         self.clients.put(0, at, key)
         self.cluster.advance(REPORTED_S / 2)
-        self.weather.partition(1 << index)
+        self.injector.partition(1 << index)
         self.clients.put(0, index, key + 1)
         self.clients.until_answered(self.clients.sessions[0])
         self.clients.forget(1)
         for ask in (self.clients.get, self.clients.put):
             ask(1, index, key)
             self.clients.until_answered(self.clients.sessions[1])
-        self.weather.heal()
+        self.injector.heal()
 
     @operation
-    def handover(self, node: int, key: int) -> None:
+    def drop_writes_at_proxy(self, node: int, key: int) -> None:
         """
         A proxy drops its own writes when all replicas but one have them (R12).
 
@@ -455,20 +457,20 @@ class Stories:
         index = self.names.index(proxies[-1 - node % len(proxies)])
         self.clients.put(0, at, key)
         self.cluster.advance(HEARD_S)
-        self.weather.partition(1 << index)
+        self.injector.partition(1 << index)
         self.clients.forget(1)
         self.clients.put(1, index, key)
         self.clients.until_answered(self.clients.sessions[1])
         self.clients.put(2, at, key)
         self.cluster.advance(REPORTED_S / 2)
-        self.weather.heal()
-        self.weather.partition(1 << at)
+        self.injector.heal()
+        self.injector.partition(1 << at)
         self.cluster.advance(2 * RELIEVED_S + self.cluster.settings.demotion_s)
-        self.weather.heal()
+        self.injector.heal()
         self.cluster.advance(HEARD_S)
 
     @operation
-    def relic(self, node: int, key: int) -> None:
+    def seal_without_loser(self, node: int, key: int) -> None:
         """
         A delete is sealed without a write that it had beaten, which is then shown (R9).
 
@@ -481,17 +483,17 @@ class Stories:
             return
         self._leave(node)
         seals = sealer.compactor.seals
-        self.weather.view(at, node)
+        self.injector.view(at, node)
         self.cluster.advance(
             self.cluster.settings.leaving_s + EXILE_S,
             until=lambda: sealer.compactor.seals > seals,
         )
-        self.weather.heal()
-        self.weather.join(at, node)
+        self.injector.heal()
+        self.injector.join(at, node)
         self.cluster.advance(EXILE_S)
 
     @operation
-    def farewell(self, node: int, key: int) -> None:
+    def remove_during_write(self, node: int, key: int) -> None:
         """
         A member is removed while its last write is on its way (R12).
 
@@ -504,21 +506,21 @@ class Stories:
         if heir is None:
             return
         heard_at = heir.members.peer(self.at(node)).heard_at
-        self.weather.view(at, node)
+        self.injector.view(at, node)
         self.cluster.advance(self._forgets_s)
-        self.weather.heal()
+        self.injector.heal()
         self.cluster.advance(REPORTED_S)
         late = self.cluster.clock.seconds() > heard_at + self.cluster.settings.leaving_s
         if late or heir not in self.cluster.nodes.values():
             return
         known, name = heir.replica.durable.vv, self.clients.key(key)
-        excuse = self.witness.late.excuse_of_key(name, known)
-        if not self.witness.verdicts.judges("stability", excuse):
+        excuse = self.monitor.late.excuse_of_key(name, known)
+        if not self.monitor.verdicts.judges("stability", excuse):
             return
-        right = self.witness.oracle.winner(name, known, seals=False)
+        right = self.monitor.oracle.winner(name, known, seals=False)
         with checking("stability"):
-            assert right is self.witness.oracle.winner(name, known) or (
-                right and self.witness.oracle.may_hide(right)
+            assert right is self.monitor.oracle.winner(name, known) or (
+                right and self.monitor.oracle.may_hide(right)
             ), f"a seal has replaced {right} before the last write of a removed member"
 
     def _delete_without(self, node: int, key: int) -> int | None:
@@ -534,7 +536,7 @@ class Stories:
         self.cluster.advance(HEARD_S)
         for other in self.names:
             if other != name:
-                self.weather.block(name, other, "one way")
+                self.injector.block(name, other, "one way")
         self.clients.forget(1)
         self.clients.put(1, node, key)
         self.clients.until_answered(self.clients.sessions[1])
@@ -542,7 +544,7 @@ class Stories:
         return at
 
     @operation
-    def relapse(self, node: int, key: int) -> None:
+    def restore_deleted_key(self, node: int, key: int) -> None:
         """
         A node is restored from a backup with a key whose delete is compacted (R10).
 
@@ -550,11 +552,11 @@ class Stories:
         """
         self.clients.put(0, node, key)
         self.cluster.advance(HEARD_S)
-        self.weather.backup(node)
+        self.injector.backup(node)
         self._leave(node)
         self._delete(node, key)
         self.cluster.advance(EXILE_S)
-        self.weather.restore(node)
+        self.injector.restore(node)
         self.cluster.advance(HEARD_S)
 
     def _leave(self, at: int) -> None:
@@ -574,7 +576,7 @@ class Stories:
         return self.names.index(proxies[node % len(proxies)]) if proxies else None
 
     def _is_running_proxy(self, name: Name) -> bool:
-        return name in self.cluster.nodes and self.scene.is_proxy(name)
+        return name in self.cluster.nodes and self.testbed.is_proxy(name)
 
     def _least_replica(self, *, but: Name | None = None) -> int | None:
         """Return the replica that writes seals, or would without ``but``."""

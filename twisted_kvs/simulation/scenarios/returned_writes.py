@@ -1,38 +1,40 @@
-"""A story of a write that is given up and returns (R28); see ``stories``."""
+"""A story of a write that is given up and returns (R28); see ``scenarios``."""
 
 from __future__ import annotations
 
-from twisted_kvs.simulation.faults.injector import Weather
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.faults.injector import FaultInjector
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 
 from .replication import EXILE_S, REPORTED_S
 
 
-class Returns:
+class ReturnScenarios:
     """A removed node returns with a write that a client has deleted elsewhere."""
 
-    def __init__(self, scene: Scene, clients: Clients, weather: Weather) -> None:
+    def __init__(
+        self, testbed: Testbed, clients: Clients, injector: FaultInjector
+    ) -> None:
         """Prepare the story about these clients and faults."""
-        self.cluster, self.names = scene.cluster, scene.names
+        self.cluster, self.names = testbed.cluster, testbed.names
         self.clients = clients
-        self.weather = weather
+        self.injector = injector
 
     @operation
-    def revenant(self, node: int, key: int) -> None:
+    def return_deleted_write(self, node: int, key: int) -> None:
         """
         A client deletes a value whose only copy is at a member that is cut off (H27).
 
         That member is removed, and returns after the others have given the value up.
         """
-        clients, weather, settings = self.clients, self.weather, self.cluster.settings
-        weather.partition(1 << node % len(self.names))
+        clients, injector, settings = self.clients, self.injector, self.cluster.settings
+        injector.partition(1 << node % len(self.names))
         for ask, at in ((clients.put, node), (clients.delete, node + 1)):
             clients.until_answered(clients.sessions[0])
             ask(0, at, key)
-        weather.view(node + 1, node)
+        injector.view(node + 1, node)
         self.cluster.advance(settings.leaving_s + settings.lost_after_s + EXILE_S)
-        weather.heal()
-        weather.join(node + 1, node)
+        injector.heal()
+        injector.join(node + 1, node)
         self.cluster.advance(REPORTED_S)
         clients.get(0, node + 1, key)

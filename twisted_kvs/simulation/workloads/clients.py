@@ -32,7 +32,7 @@ from twisted_kvs.simulation.checks.sessions import Asking, Session
 from twisted_kvs.simulation.excuses.events import Cause, Event
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S, STALE
 from twisted_kvs.simulation.model.oracle import covered, joined
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.world.cluster import STEP_S, Process
 from twisted_kvs.simulation.world.inspection import tell
 from twisted_kvs.simulation.world.placement import SPARE_KEYS
@@ -49,11 +49,11 @@ PATIENCE_S = 1.5
 class Clients:
     """The clients of a cluster."""
 
-    def __init__(self, scene: Scene, *, keys: int, clients: int) -> None:
+    def __init__(self, testbed: Testbed, *, keys: int, clients: int) -> None:
         """Create ``keys`` keys, and ``clients`` clients that have read nothing yet."""
-        self.scene = scene
-        self.cluster, self.names, self.at = scene.cluster, scene.names, scene.at
-        self.events, self.witness = scene.events, scene.witness
+        self.testbed = testbed
+        self.cluster, self.names, self.at = testbed.cluster, testbed.names, testbed.at
+        self.events, self.monitor = testbed.events, testbed.monitor
         self.keys = [f"k{i}" for i in range(keys)]
         self.sessions = [Session() for _ in range(clients)]
         self.observe: Callable[[str], None] | None = None
@@ -61,7 +61,7 @@ class Clients:
         self.converged_at = -math.inf
         """When the cluster was last seen to have converged, after all faults."""
         self.readers = Readers(
-            self.cluster, self.witness.oracle, self.events, scene.verdicts, self._tell
+            self.cluster, self.monitor.oracle, self.events, testbed.verdicts, self._tell
         )
         self.serial = 0
         self._ids = 0
@@ -69,7 +69,7 @@ class Clients:
     def may_be_stale(self, since: float) -> Cause | None:
         """Return what allows a stale answer to a request that was sent then."""
         since = max(since - CONVERGE_S, math.nextafter(self.converged_at, math.inf))
-        return self.scene.timeline.find(STALE, since=since)
+        return self.testbed.timeline.find(STALE, since=since)
 
     def _tell(self, line: str) -> None:
         if self.observe is not None:
@@ -86,7 +86,7 @@ class Clients:
         self._ask(client, self.at(node), Operation.PUT, write)
 
     @operation
-    def lend(self, client: int, node: int, key: int, seconds: int) -> None:
+    def put_with_ttl(self, client: int, node: int, key: int, seconds: int) -> None:
         """A client writes a value that expires soon."""
         self.serial += 1
         write = Write(self.key(key), f'"{self.serial}"'.encode(), ttl_s=seconds)
@@ -108,7 +108,7 @@ class Clients:
         )
 
     @operation
-    def recent(self, client: int, node: int, key: int) -> None:
+    def get_with_max_staleness(self, client: int, node: int, key: int) -> None:
         """A client reads, and limits how stale the answer may be."""
         options = RequestOptions(max_staleness_s=key)
         write = Write(self.key(key))
@@ -129,7 +129,7 @@ class Clients:
             self._send(session, at, *session.repeatable)
 
     @operation
-    def erase(self, client: int, key: int) -> None:
+    def delete_and_compact(self, client: int, key: int) -> None:
         """A client reads and deletes a key; the nodes get time to compact it."""
         self.get(client, client, key)
         self.advance(60)
@@ -149,7 +149,7 @@ class Clients:
         self._ask(client, self.at(node), Operation.BATCH, *writes)
 
     @operation
-    def reload(self, client: int, node: int, key: int) -> None:
+    def import_siblings(self, client: int, node: int, key: int) -> None:
         """A client imports all keys, and one of them with siblings (R21)."""
         name, writes = self.key(key), []
         for one in self.keys:
@@ -162,7 +162,7 @@ class Clients:
         self._ask(client, self.at(node), Operation.BATCH, *writes, options=options)
 
     @operation
-    def stray(self, client: int, node: int, draw: int) -> None:
+    def use_any_group(self, client: int, node: int, draw: int) -> None:
         """A client reads, writes or deletes a key that may leave with a split."""
         rng = Random(draw)
         self.serial += 1
@@ -174,7 +174,7 @@ class Clients:
         self._ask(client, self.at(node), kind, Write(key, value))
 
     @operation
-    def swap(self, client: int, node: int, key: int) -> None:
+    def compare_and_set(self, client: int, node: int, key: int) -> None:
         """A client writes only if a key is as this client has last read it."""
         session, name = self.sessions[client % len(self.sessions)], self.key(key)
         etag = session.etags.get(name)
@@ -183,7 +183,7 @@ class Clients:
         self._ask(client, self.at(node), Operation.PUT, write)
 
     @operation
-    def contest(self, client: int, key: int) -> None:
+    def race_compare_and_set(self, client: int, key: int) -> None:
         """Clients at all nodes write a key at once, if it is as one node has it."""
         node = self._serving(self.at(0))
         if node is None:
@@ -196,7 +196,7 @@ class Clients:
             self._ask(client + index, at, Operation.PUT, write)
 
     @operation
-    def burst(self, client: int, node: int, key: int) -> None:
+    def concurrent_requests(self, client: int, node: int, key: int) -> None:
         """Two clients write and read at two nodes, almost at once."""
         for offset in range(2):
             self.put(client + offset, node + offset, key)
@@ -204,19 +204,19 @@ class Clients:
             self.get(client + offset, node + 1 - offset, key)
 
     @operation
-    def tie(self, client: int, node: int, key: int) -> None:
+    def write_at_same_time(self, client: int, node: int, key: int) -> None:
         """Two clients write at two nodes at the same moment."""
         self.put(client, node, key)
         self.put(client + 1, node + 1, key)
 
     @operation
-    def gather(self, client: int, node: int, key: int) -> None:
+    def read_in_one_turn(self, client: int, node: int, key: int) -> None:
         """All clients read at one node at the same moment, not all the same key."""
         for offset in range(len(self.sessions)):
             self.get(client + offset, node, key + offset)
 
     @operation
-    def throng(self, client: int, node: int, draw: int) -> None:
+    def write_in_one_turn(self, client: int, node: int, draw: int) -> None:
         """All clients write at one node in one turn, each in a way of its own (R3)."""
         rng, names = Random(draw), [*self.keys, *SPARE_KEYS]
         if draw % 2:
@@ -238,7 +238,7 @@ class Clients:
             self._ask(client + offset, self.at(node), operation, *writes)
 
     @operation
-    def roam(self, client: int, node: int, key: int) -> None:
+    def read_own_write(self, client: int, node: int, key: int) -> None:
         """A client writes at one node, then reads at all others without a pause."""
         session = self.sessions[client % len(self.sessions)]
         self.until_answered(session)
@@ -259,7 +259,7 @@ class Clients:
             self.cluster.advance(STEP_S)
 
     @operation
-    def everywhere(self, key: int) -> None:
+    def write_at_all_nodes(self, key: int) -> None:
         """Clients without history write at every node."""
         for index in range(len(self.names)):
             self.forget(index)
@@ -281,7 +281,7 @@ class Clients:
         return self.keys[number % len(self.keys)]
 
     def narrow(self, foreign: Container[str]) -> None:
-        """Leave the keys of other groups to ``stray``: a machine has split."""
+        """Leave the keys of other groups to ``use_any_group``: a machine has split."""
         self.keys[:] = [key for key in self.keys if key not in foreign]
 
     def _ask(
@@ -346,10 +346,10 @@ class Clients:
             session.repeatable = operation, writes, options
         hidden = (options.hidden or {}).items()
         siblings = [Write(key, one.value) for key, some in hidden for one in some]
-        self.witness.repeats.sent((*writes, *siblings), options.id)
+        self.monitor.repeats.sent((*writes, *siblings), options.id)
         for write in writes:
             if write.expects is not None and write.value is not None:
-                self.witness.conditions[write.value] = write.expects
+                self.monitor.conditions[write.value] = write.expects
         if self.observe is not None:
             told = ", ".join(f"{w.key}={(w.value or b'-').decode()}" for w in writes)
             what = f"{operation.lower()} {told}"
@@ -366,11 +366,11 @@ class Clients:
     def _lost_write(self, session: Session, operation: Operation) -> Event | None:
         """Return the excuse of an answer that depends on a write which may be gone."""
         causes = Cause.LOST_DISK, Cause.OLD_DISK, Cause.REMOVED, Cause.DOWN
-        if not self.scene.timeline.find(causes, since=0.0):
+        if not self.testbed.timeline.find(causes, since=0.0):
             return None
-        if operation is Operation.KEYS and self.witness.lost:
+        if operation is Operation.KEYS and self.monitor.lost:
             # A page also depends on what the writers of its keys had read.
-            known, writes = self.scene.known(), self.witness.oracle.writes.values()
+            known, writes = self.testbed.known(), self.monitor.oracle.writes.values()
             if not all(leq(w.past, known) for w in writes if covered(w, known)):
                 return Event.LOST_WRITE
         return None if self._can_be_had(session) else Event.LOST_WRITE
@@ -400,7 +400,7 @@ class Clients:
 
     def _arrive(self, asking: Asking) -> None:
         waiting = maybeDeferred(self._operate, asking)
-        waiting.addBoth(self._answered, asking).addErrback(self.scene.failed)
+        waiting.addBoth(self._answered, asking).addErrback(self.testbed.failed)
 
     def _operate(self, asking: Asking) -> Deferred[Answer]:
         node, payload = asking.node, asking.node.payloads.decode(asking.token)
@@ -425,7 +425,7 @@ class Clients:
             result.trap(KVSError)
             error = result.value
             self.events[f"answered {type(error).__name__}"] += 1
-        self.witness.refusals.check(
+        self.monitor.refusals.check(
             asking.node.me,
             error,
             sent=asking.sent,
@@ -434,7 +434,7 @@ class Clients:
         )
         if not isinstance(result, Failure):
             asking.may_be_stale = self.may_be_stale(asking.sent) or asking.may_be_stale
-            self.witness.answered(asking, result)
+            self.monitor.answered(asking, result)
 
     def _runs(self, node: Node) -> bool:
         return self.cluster.process(node) is not None

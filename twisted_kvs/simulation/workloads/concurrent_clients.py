@@ -10,13 +10,16 @@ from typing import NamedTuple
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.excuses.reply_limits import BUSY_S
 from twisted_kvs.simulation.model.linearizability import RaceCall
-from twisted_kvs.simulation.testbed import Scene
+from twisted_kvs.simulation.testbed import Testbed
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.cluster import Process
-from twisted_kvs.simulation.world.redis_calls import Racer
-from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
+from twisted_kvs.simulation.world.redis_calls import RacingClient
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+)
 
-from .redis_races import Racing
+from .redis_races import RedisRaces
 
 LIMIT_S = 2 * BUSY_S
 """For all calls of a crowd."""
@@ -26,33 +29,40 @@ _HARMLESS = frozenset({"GET", "PUBLISH", "READONLY"})
 
 class _Client(NamedTuple):
     process: Process
-    line: RedisLine
-    racer: Racer
+    line: SimulatedRedisClient
+    racer: RacingClient
 
 
-class Crowd:
+class ConcurrentClients:
     """Some clients of one storm.  What they send to a busy process waits for it."""
 
     def __init__(
-        self, scene: Scene, racing: Racing, tick: Callable[[], int] | None = None
+        self,
+        testbed: Testbed,
+        redis_races: RedisRaces,
+        tick: Callable[[], int] | None = None,
     ) -> None:
-        """:param tick: see ``Racer``; None: no call of another crowd is compared."""
-        self._scene, self._racing = scene, racing
+        """
+        :param tick: see ``RacingClient``; None: no call of another crowd is compared.
+        """
+        self._testbed, self._redis_races = testbed, redis_races
         self._tick = tick or count().__next__
         self._clients: list[_Client] = []
-        self._sent: dict[Racer, float] = {}
-        self._unqueued: dict[Racer, object] = {}
+        self._sent: dict[RacingClient, float] = {}
+        self._unqueued: dict[RacingClient, object] = {}
         """The error of a command in MULTI, which says why EXEC will be aborted."""
 
     def awake(self) -> list[Process]:
         """Return the processes that take a connection now; twins do not."""
-        processes = map(self._scene.main, self._scene.names)
+        processes = map(self._testbed.main, self._testbed.names)
         return [one for one in processes if one is not None and one.paused_at is None]
 
-    def add(self, process: Process, pipelines: Iterable[Sequence[RaceCall]]) -> Racer:
+    def add(
+        self, process: Process, pipelines: Iterable[Sequence[RaceCall]]
+    ) -> RacingClient:
         """Connect a client; it may be given more pipelines while the crowd runs."""
-        racer = Racer(pipelines, self._tick)
-        self._clients.append(_Client(process, self._racing.line(process), racer))
+        racer = RacingClient(pipelines, self._tick)
+        self._clients.append(_Client(process, self._redis_races.line(process), racer))
         return racer
 
     def run(self, look: Callable[[], None]) -> None:
@@ -61,7 +71,7 @@ class Crowd:
 
         :param look: called after every step, before the clients send.
         """
-        cluster = self._scene.cluster
+        cluster = self._testbed.cluster
 
         def step() -> bool:
             self._clients = [one for one in self._clients if self._receive(one)]
@@ -79,12 +89,12 @@ class Crowd:
         self._clients.clear()
 
     def _send(self, one: _Client) -> None:
-        cluster = self._scene.cluster
+        cluster = self._testbed.cluster
         self._sent[one.racer] = cluster.clock.seconds()
         write = partial(one.line.write, one.racer.send())
         if not cluster.network.held_up(one.process.boot_id, write):
             write()
-            self._scene.witness.note()
+            self._testbed.monitor.note()
 
     def _receive(self, one: _Client) -> bool:
         """Check the replies to a client; return whether it is still connected."""
@@ -94,14 +104,14 @@ class Crowd:
                 self._unqueued[one.racer] = reply
             elif call is not None:
                 names = {words[0] for c in one.racer.sent for words in c.wire()}
-                self._scene.witness.refusals.check(
+                self._testbed.monitor.refusals.check(
                     one.process.name,
                     self._unqueued.pop(one.racer, call.reply),
                     sent=self._sent[one.racer],
                     needs=Requires.NOTHING if names <= _HARMLESS else Requires.DECISION,
                     what=call,
                 )
-        runs = one.process in self._scene.cluster.processes
+        runs = one.process in self._testbed.cluster.processes
         if runs and one.line.closed:
             one.line.hang_up()
         return runs and not one.line.closed

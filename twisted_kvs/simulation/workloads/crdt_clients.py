@@ -38,19 +38,19 @@ from twisted_kvs.simulation.model.crdt_spec import (
     numbers_of,
 )
 from twisted_kvs.simulation.model.linearizability import Words
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.redis_calls import renews
 from twisted_kvs.simulation.world.redis_client import (
-    RedisLine,
     RefusedCommand,
+    SimulatedRedisClient,
     encode_command,
 )
 from twisted_kvs.web.answers import Answers
 
 from .clients import Clients
-from .redis_races import Racing
+from .redis_races import RedisRaces
 
 FORMS = {
     COUNTER: (*["INCRBY key power"] * 4, "SET key number"),
@@ -72,7 +72,7 @@ _READING = {"EXISTS", *(form.split()[0] for form in _READS.values())}
 @dataclass(slots=True)
 class _Connection:
     process: Process
-    line: RedisLine
+    line: SimulatedRedisClient
     awaited: deque[tuple[Words, Sequence[Words]]] = field(default_factory=deque)
     """Each command that has no reply yet, with the commands that it runs."""
     since: float = 0.0
@@ -84,14 +84,16 @@ class _Connection:
     """Of all its commands: they may run as one request."""
 
 
-class Counting:
+class CrdtClients:
     """The clients of a storm that change values which merge."""
 
-    def __init__(self, scene: Scene, clients: Clients, racing: Racing) -> None:
+    def __init__(
+        self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
+    ) -> None:
         """Use as many keys as ``clients``, and of other kinds for each seed."""
-        self._scene, self._clients, self._racing = scene, clients, racing
-        self._cluster, self._witness = scene.cluster, scene.witness
-        self.keys = Random(scene.seed).sample(KEYS, len(clients.keys[: len(KEYS)]))
+        self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
+        self._cluster, self._monitor = testbed.cluster, testbed.monitor
+        self.keys = Random(testbed.seed).sample(KEYS, len(clients.keys[: len(KEYS)]))
         self._idle: dict[Process, list[_Connection]] = {}
         self._busy: list[_Connection] = []
         self._powers: Counter[tuple[str, str]] = Counter()
@@ -101,7 +103,7 @@ class Counting:
         """The session that was last handed from one node to another."""
 
     @operation
-    def change(self, node: int, draw: int) -> None:
+    def change_crdt(self, node: int, draw: int) -> None:
         """A client sends a command, a pipeline or a transaction, and does not wait."""
         rng = Random(f"{node} {draw}")
         commands = []
@@ -111,34 +113,34 @@ class Counting:
         self._send(node, commands, together=rng.random() < 0.3)
 
     @operation
-    def tally(self, draw: int) -> None:
+    def change_crdts_at_all(self, draw: int) -> None:
         """Clients at all nodes send commands at once, and wait for the replies."""
-        for node in range(len(self._scene.names)):
-            self.change(node, draw)
+        for node in range(len(self._testbed.names)):
+            self.change_crdt(node, draw)
         self.finish()
 
     @operation
-    def carry(self, node: int, other: int, draw: int) -> None:
+    def move_crdt_session(self, node: int, other: int, draw: int) -> None:
         """A client adds something, and takes its session to another node."""
         self.add(node, draw)
         token = self.ask(node, "KVS.SESSION")
         if isinstance(token, bytes):
             self._token = token.decode()
             self.ask(other, f"KVS.SESSION {self._token}")
-        self.change(other, draw)
+        self.change_crdt(other, draw)
 
     @operation
-    def browse(self, node: int, draw: int) -> None:
+    def list_crdts(self, node: int, draw: int) -> None:
         """An HTTP client lists the keys at one node after the other, after a change."""
         clients = self._clients
-        self.change(node, draw)
+        self.change_crdt(node, draw)
         self.finish()
-        for offset in range(len(self._scene.names)):
+        for offset in range(len(self._testbed.names)):
             clients.until_answered(clients.sessions[0])
             clients.list(0, node + offset, 0)
 
     @operation
-    def reset(self, node: int, key: int) -> None:
+    def overwrite_crdt(self, node: int, key: int) -> None:
         """An HTTP client with that session replaces the counter, or deletes a key."""
         process, name = self._running(node), self.key(key)
         if process is None:
@@ -150,8 +152,8 @@ class Counting:
         asking = maybeDeferred(process.node.payloads.decode, self._token)
         asking.addCallback(change)
         asking.addErrback(lambda failure: failure.trap(KVSError))
-        asking.addErrback(self._scene.failed)
-        self._witness.note()
+        asking.addErrback(self._testbed.failed)
+        self._monitor.note()
 
     def key(self, number: int) -> str:
         return self.keys[number % len(self.keys)]
@@ -194,7 +196,7 @@ class Counting:
         return filled
 
     def _running(self, node: int) -> Process | None:
-        process = self._scene.main(self._scene.at(node))
+        process = self._testbed.main(self._testbed.at(node))
         return process if process is not None and process.paused_at is None else None
 
     def _send(
@@ -205,7 +207,11 @@ class Counting:
             return None
         idle = [one for one in self._idle.get(process, ()) if not one.line.closed]
         self._idle[process] = idle
-        one = idle.pop() if idle else _Connection(process, self._racing.line(process))
+        one = (
+            idle.pop()
+            if idle
+            else _Connection(process, self._redis_races.line(process))
+        )
         if together:
             one.awaited += [(words, ()) for words in (("MULTI",), *commands)]
             one.awaited.append((("EXEC",), commands))
@@ -214,10 +220,10 @@ class Counting:
         one.since, one.reply = self._cluster.clock.seconds(), None
         one.began = one.since
         one.needs = reduce(or_, (self._needs(process, words) for words in commands))
-        one.pauses = self._scene.pauses.get(process.boot_id, 0)
+        one.pauses = self._testbed.pauses.get(process.boot_id, 0)
         self._busy.append(one)
         one.line.write(b"".join([encode_command(*words) for words, _ in one.awaited]))
-        self._witness.note()
+        self._monitor.note()
         return one
 
     def _needs(self, process: Process, words: Words) -> Requires:
@@ -239,7 +245,7 @@ class Counting:
         """Check the replies to a client; return whether it waits for more."""
         process, now = one.process, self._cluster.clock.seconds()
         # A pause may have passed without a step.
-        has_paused = self._scene.pauses.get(process.boot_id, 0) != one.pauses
+        has_paused = self._testbed.pauses.get(process.boot_id, 0) != one.pauses
         if process not in self._cluster.processes or has_paused:
             return False
         for reply in one.line.received():
@@ -247,14 +253,14 @@ class Counting:
             self._answered(one, one.awaited.popleft()[1])
             one.since = now
         if one.line.closed:
-            find = self._scene.timeline.find
+            find = self._testbed.timeline.find
             if one.awaited and not find((Cause.STOP,), since=now, node=process.name):
                 raise Violation("answers", f"{process.name} hung up: {one.awaited[0]}")
             return False
         if not one.awaited:
             self._idle[process].append(one)
         elif now - one.since > ANSWER_S and now - one.since > SLACK_S + reply_limit_s(
-            self._scene.timeline, one.since, plain=False
+            self._testbed.timeline, one.since, plain=False
         ):
             raise Violation("answers", f"{process.name} is late with {one.awaited[0]}")
         return bool(one.awaited)
@@ -265,10 +271,10 @@ class Counting:
             self._clients.observe(f"  {line}")
         for words in self._replies.keys() & set(commands):
             self._replies[words] = one.reply
-        self._scene.events["merging command"] += len(commands)
-        self._witness.renewals.answered(commands, one.reply)
+        self._testbed.events["merging command"] += len(commands)
+        self._monitor.renewals.answered(commands, one.reply)
         if commands or isinstance(one.reply, RefusedCommand):
-            self._witness.refusals.check(
+            self._monitor.refusals.check(
                 one.process.name,
                 one.reply,
                 sent=one.began,
@@ -282,7 +288,7 @@ class Counting:
 
         :returns: the keys that had any.
         """
-        keys = [key for key in KEYS if key in self._witness.oracle.by_key]
+        keys = [key for key in KEYS if key in self._monitor.oracle.by_key]
         with checking("merging"):
             for words, reply in self._replies.items():
                 self._check_count(words, reply)
@@ -297,20 +303,20 @@ class Counting:
 
     def _check_count(self, words: Words, reply: object) -> None:
         """Check how often an increment was executed, and kept."""
-        witness, known = self._witness, self._scene.known()
-        made = witness.merges.executions.get(words, [])
+        monitor, known = self._monitor, self._testbed.known()
+        made = monitor.merges.executions.get(words, [])
         kept = [w.dot for _, w in made if known.get(w.actor, 0) >= w.counter]
         refused = isinstance(reply, RefusedCommand)
-        lost = any(write.dot in witness.lost for _, write in made)
+        lost = any(write.dot in monitor.lost for _, write in made)
         if reply is not None and not refused:
             assert kept or lost, f"{words} was acknowledged, and is lost"
-            self._scene.events["increment acknowledged"] += 1
+            self._testbed.events["increment acknowledged"] += 1
         limit = int(not refused or str(reply).startswith("UNKNOWN"))
         # Of a request that arrives twice, its sender gets only one of the answers.
         arguments = msgspec.msgpack.encode([word.encode() for word in words[1:]])
         copies = sum(arguments in packed for packed in self._cluster.network.doubled)
         excuse = Event.REPEATED_REQUEST if copies else None
-        witness.verdicts.judges(
+        monitor.verdicts.judges(
             "merging: increments", Event.LOST_WRITE if lost else excuse
         )
         processes = {process for process, write in made if write.dot in kept}
@@ -319,14 +325,14 @@ class Counting:
 
     def _check_shown(self, key: str) -> None:
         """Check that all nodes answer and list what the replicas store."""
-        nodes = [self._cluster.nodes[name] for name in self._scene.names]
+        nodes = [self._cluster.nodes[name] for name in self._testbed.names]
         antichains = next(n for n in nodes if n.members.is_replica).replica.antichains
         shown = visible(antichains.durable(key))
         listed = dict(antichains.lister(values=False)("")).get(key, ())
         assert bool(visible(listed)) == bool(shown), f"a list is wrong about {key}"
         for node in range(len(nodes)):
             found = _numbers(key, self.ask(node, _READS[key], key))
-            expired = shown and 0 < shown.expires <= self._witness.oracle.latest_us()
+            expired = shown and 0 < shown.expires <= self._monitor.oracle.latest_us()
             wanted = numbers_of(shown.value if shown else None)
             assert found == wanted or (expired and not found), (
                 f"{key}: {found} {wanted}"

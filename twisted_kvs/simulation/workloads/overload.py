@@ -18,14 +18,14 @@ from twisted_kvs.simulation.checks.refusals import ErrorKind, kind_of
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import BELIEVED_DEAD, NO_ORDER, SETTLED_S
 from twisted_kvs.simulation.model.linearizability import RaceCall, demand_order
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
-from twisted_kvs.simulation.world.redis_calls import Racer
+from twisted_kvs.simulation.world.redis_calls import RacingClient
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 from .clients import Clients
-from .concurrent_clients import Crowd
-from .redis_races import Racing
+from .concurrent_clients import ConcurrentClients
+from .redis_races import RedisRaces
 
 RIVALS = 6
 """Clients that share a key; each one that gets no result may double the search."""
@@ -34,8 +34,10 @@ RIVALS = 6
 class Overload:
     """The clients of a storm that keep a node busy."""
 
-    def __init__(self, scene: Scene, clients: Clients, racing: Racing) -> None:
-        self._scene, self._clients, self._racing = scene, clients, racing
+    def __init__(
+        self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
+    ) -> None:
+        self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._serial = count(1).__next__
         self._suspected: set[tuple[Name, Name]] = set()
         """Each node that has believed a running one dead under this load, and that."""
@@ -47,17 +49,17 @@ class Overload:
 
         :param draw: decides their nodes, and how many scripts each one sends.
         """
-        scene, rng = self._scene, Random(draw)
+        testbed, rng = self._testbed, Random(draw)
         self._clients.finish()
-        self._racing.finish()
-        crowd = Crowd(scene, self._racing)
-        awake, since = crowd.awake(), scene.cluster.clock.seconds() - SETTLED_S
+        self._redis_races.finish()
+        crowd = ConcurrentClients(testbed, self._redis_races)
+        awake, since = crowd.awake(), testbed.cluster.clock.seconds() - SETTLED_S
         if not awake:
             return
         nodes = rng.choice((awake, awake, [rng.choice(awake)]))
         rounds = rng.choice((1, 1, 2))
         self._suspected.clear()
-        races: dict[str, list[Racer]] = {}
+        races: dict[str, list[RacingClient]] = {}
         for first in range(0, clients, RIVALS):
             key = f"busy{self._serial()}"
             races[key] = [
@@ -71,8 +73,8 @@ class Overload:
         crowd.run(self._look)
         self._check([*races.values()], since)
 
-    def _check(self, races: Sequence[Sequence[Racer]], since: float) -> None:
-        find, judges = self._scene.timeline.find, self._scene.verdicts.judges
+    def _check(self, races: Sequence[Sequence[RacingClient]], since: float) -> None:
+        find, judges = self._testbed.timeline.find, self._testbed.verdicts.judges
         if judges("membership: alive under load", find(BELIEVED_DEAD, since=since)):
             with checking("membership"):
                 assert not self._suspected, (
@@ -90,17 +92,17 @@ class Overload:
         return [[RaceCall((words,))] for words in (*adding, locking)]
 
     def _look(self) -> None:
-        scene, processes = self._scene, self._scene.cluster.processes
-        scene.timeline.note(Cause.BUSY)
+        testbed, processes = self._testbed, self._testbed.cluster.processes
+        testbed.timeline.note(Cause.BUSY)
         busy = [process for process in processes if process.clock.lead_s > 0]
         for process in busy:
             with checking("answers"):
                 assert process.clock.lead_s < ANSWER_S, (
                     f"one turn holds {process.name} for {process.clock.lead_s:.3f} s"
                 )
-        scene.events["held by work"] += bool(busy)
-        running = scene.cluster.nodes.keys()
-        for name, node in scene.cluster.nodes.items():
+        testbed.events["held by work"] += bool(busy)
+        running = testbed.cluster.nodes.keys()
+        for name, node in testbed.cluster.nodes.items():
             dead = (node.members.peers & running) - node.members.alive()
             self._suspected.update((name, other) for other in dead)
 

@@ -14,14 +14,14 @@ from twisted_kvs.simulation.checks.deliveries import Message, demand_once_in_ord
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.excuses.promises import NO_DELIVERY, SETTLED_S, STALE
 from twisted_kvs.simulation.model.linearizability import RaceCall, Words
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
-from twisted_kvs.simulation.world.redis_calls import Racer
-from twisted_kvs.simulation.world.redis_client import RedisLine
+from twisted_kvs.simulation.world.redis_calls import RacingClient
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
-from .concurrent_clients import Crowd
-from .redis_races import Racing
+from .concurrent_clients import ConcurrentClients
+from .redis_races import RedisRaces
 
 CHANNEL, PATTERN = "news", "n*"
 SUBSCRIPTIONS = (("SUBSCRIBE", CHANNEL), ("PSUBSCRIBE", PATTERN))
@@ -35,28 +35,31 @@ _FORMS = ("alone", "alone", "row", "after a write", "transaction", "spoilt", "sc
 @dataclass(slots=True)
 class _Subscription:
     process: Process
-    line: RedisLine
+    line: SimulatedRedisClient
     heard: list[str] = field(default_factory=list)
 
 
-class Messaging:
+class PubSubClients:
     """The publishers and subscribers of a storm."""
 
-    def __init__(self, scene: Scene, racing: Racing) -> None:
-        self._scene, self._racing = scene, racing
+    def __init__(self, testbed: Testbed, redis_races: RedisRaces) -> None:
+        self._testbed, self._redis_races = testbed, redis_races
         self._tick, self._serial = count().__next__, count(1).__next__
         self._subscriptions: dict[tuple[int, Words], _Subscription] = {}
         """By boot id and command."""
         self._messages: dict[str, Message] = {}
-        self._readers: dict[Process, Racer] = {}
+        self._readers: dict[Process, RacingClient] = {}
         """These read the key that a message tells of, at its subscriber's node."""
         self._reads: list[tuple[Message, RaceCall]] = []
 
     @operation
     def publish(self, draw: int) -> None:
         """Clients at several nodes publish, and subscribers at all nodes listen."""
-        rng, crowd = Random(draw), Crowd(self._scene, self._racing, self._tick)
-        began, awake = self._scene.cluster.clock.seconds(), crowd.awake()
+        rng, crowd = (
+            Random(draw),
+            ConcurrentClients(self._testbed, self._redis_races, self._tick),
+        )
+        began, awake = self._testbed.cluster.clock.seconds(), crowd.awake()
         if not awake:
             return
         for one in self._subscriptions.values():
@@ -88,9 +91,12 @@ class Messaging:
         old = self._subscriptions.get((process.boot_id, words))
         if old is not None and not old.line.closed:
             return
-        line, sent = self._racing.line(process), self._scene.cluster.clock.seconds()
+        line, sent = (
+            self._redis_races.line(process),
+            self._testbed.cluster.clock.seconds(),
+        )
         reply = line.ask(*words)
-        if not self._scene.witness.refusals.check(
+        if not self._testbed.monitor.refusals.check(
             process.name, reply, sent=sent, needs=Requires.NOTHING, what=words
         ):
             self._subscriptions[process.boot_id, words] = _Subscription(process, line)
@@ -124,7 +130,7 @@ class Messaging:
                 if not isinstance(reply, list) or not reply[0].endswith(b"message"):
                     continue
                 one.heard.append(text := reply[-1].decode())
-                self._scene.verdicts.judges("messages: once, in order")
+                self._testbed.verdicts.judges("messages: once, in order")
                 message, reader = (
                     self._messages.get(text),
                     self._readers.get(one.process),
@@ -135,9 +141,9 @@ class Messaging:
 
     def _check_round(self, messages: list[Message], began: float) -> None:
         """Check what holds while nothing has happened."""
-        scene, since = self._scene, began - SETTLED_S
-        excuse = scene.timeline.find(STALE, since=since)
-        if scene.verdicts.judges("messages: writes first", excuse):
+        testbed, since = self._testbed, began - SETTLED_S
+        excuse = testbed.timeline.find(STALE, since=since)
+        if testbed.verdicts.judges("messages: writes first", excuse):
             for message, read in self._reads:
                 with checking("messages"):
                     assert read.reply == message.text.encode(), (
@@ -150,16 +156,16 @@ class Messaging:
             return all(m.text in one.heard for one in self._listening() for m in sent)
 
         self._readers.clear()
-        if not (scene.timeline.find(NO_DELIVERY, since=since) or have_arrived()):
-            scene.cluster.advance(ARRIVAL_S, until=have_arrived)
-        excuse = scene.timeline.find(NO_DELIVERY, since=since)
-        if scene.verdicts.judges("messages: delivery", excuse):
+        if not (testbed.timeline.find(NO_DELIVERY, since=since) or have_arrived()):
+            testbed.cluster.advance(ARRIVAL_S, until=have_arrived)
+        excuse = testbed.timeline.find(NO_DELIVERY, since=since)
+        if testbed.verdicts.judges("messages: delivery", excuse):
             for message in sent:
                 with checking("messages"):
                     self._demand_delivered(message)
 
     def _listening(self) -> list[_Subscription]:
-        processes = self._scene.cluster.processes
+        processes = self._testbed.cluster.processes
         return [
             one
             for one in self._subscriptions.values()
@@ -174,7 +180,7 @@ class Messaging:
         assert not missed, f"subscribers at {missed} have missed {message.call}"
         if message.call.commands[0][0] == "EVAL":
             return  # PUBLISH returns 0 in a script.
-        if self._scene.cluster.settings.redis_local:
+        if self._testbed.cluster.settings.redis_local:
             counted = [
                 one for one in listening if one.process.boot_id == message.origin
             ]

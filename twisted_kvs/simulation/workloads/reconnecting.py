@@ -17,82 +17,87 @@ from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.checks.monitor import SLACK_S
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
-from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+)
 
 from .clients import Clients
-from .redis_races import Racing
+from .redis_races import RedisRaces
 
 
-class Reconnecting:
+class ReconnectingClients:
     """Redis clients of a storm."""
 
-    def __init__(self, scene: Scene, clients: Clients, racing: Racing) -> None:
+    def __init__(
+        self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
+    ) -> None:
         """Use the same keys as ``clients``."""
-        self._scene, self._clients, self._racing = scene, clients, racing
-        self._cluster, self._witness = scene.cluster, scene.witness
+        self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
+        self._cluster, self._monitor = testbed.cluster, testbed.monitor
 
     @operation
-    def hop(self, node: int, key: int) -> None:
+    def reconnect_and_read(self, node: int, key: int) -> None:
         """A Redis client writes at each node, and at once reads at all others."""
-        for number in range(len(self._scene.names)):
+        for number in range(len(self._testbed.names)):
             self._hop(node + number, self._clients.key(key))
 
     def _hop(self, node: int, key: str) -> None:
         clients, began = self._clients, self._cluster.clock.seconds()
         clients.serial += 1
         value = str(clients.serial)
-        first = self._connect(self._scene.at(node))
+        first = self._connect(self._testbed.at(node))
         if first is None:
             return
         [wrote] = self._ask([first], "SET", key, value)
-        self._witness.note()
+        self._monitor.note()
         if isinstance(wrote, RefusedCommand):
             return
-        lines = list(filter(None, map(self._connect, self._scene.names)))
+        lines = list(filter(None, map(self._connect, self._testbed.names)))
         for found in self._ask(lines, "GET", key):
             excuse = clients.may_be_stale(began)
-            if self._scene.verdicts.judges("sessions: Redis clients", excuse):
+            if self._testbed.verdicts.judges("sessions: Redis clients", excuse):
                 self._check(key, self._dots(value.encode()), found)
 
     def _ask(
-        self, lines: Sequence[tuple[Process, RedisLine]], *words: str
+        self, lines: Sequence[tuple[Process, SimulatedRedisClient]], *words: str
     ) -> Iterator[object]:
         """Send a plain command; check that it is answered in time, and not refused."""
         now = self._cluster.clock.seconds
         sent, needs = now(), Requires.NOTHING if words[0] == "GET" else Requires.DISK
-        self._witness.repeats.sent_command(words)
+        self._monitor.repeats.sent_command(words)
         for _, line in lines:
             line.send(*words)
         # A read may wait at a node that lacks the data (R15).
-        has_all_data = self._scene.timeline.has_all_data
+        has_all_data = self._testbed.timeline.has_all_data
         plain = [words[0] == "SET" or has_all_data(one) for one, _ in lines]
         for (process, line), is_plain in zip(lines, plain, strict=True):
-            limit_s = reply_limit_s(self._scene.timeline, sent, plain=is_plain)
+            limit_s = reply_limit_s(self._testbed.timeline, sent, plain=is_plain)
             with checking("answers"):
                 reply = line.answer(limit_s=sent + SLACK_S + limit_s - now())
-            refusals = self._witness.refusals
+            refusals = self._monitor.refusals
             refusals.check(process.name, reply, sent=sent, needs=needs, what=words)
             line.hang_up()
             yield reply
 
-    def _connect(self, name: Name) -> tuple[Process, RedisLine] | None:
+    def _connect(self, name: Name) -> tuple[Process, SimulatedRedisClient] | None:
         """Connect to a node; None if it does not run."""
-        process = self._scene.main(name)
+        process = self._testbed.main(name)
         if process is None or process.paused_at is not None:
             return None
         state = PortState(self._cluster.settings, process.clock)
         port = RedisPort(process.node, state=state)
         # A new port takes the messages of its node from the subscribers of the first.
         process.node.pubsub.attach(process.ports.redis.shared.channels)
-        return process, RedisLine(self._cluster, port)
+        return process, SimulatedRedisClient(self._cluster, port)
 
     def _dots(self, value: bytes) -> list[Dot]:
         """Return the writes of a value; more than one if a node has repeated it."""
         stored = msgspec.json.encode(value.decode())
-        return self._witness.reads.values.get(stored, [])
+        return self._monitor.reads.values.get(stored, [])
 
     def _check(self, key: str, knows: list[Dot], found: object) -> None:
         """Check that a client which has made a write is not shown an older one."""
@@ -101,6 +106,6 @@ class Reconnecting:
             shown = [None] if found is None else self._dots(found)
             assert knows and shown, f"no write of {found!r}"
             if len(knows) == len(shown) == 1:
-                oracle = self._witness.oracle
+                oracle = self._monitor.oracle
                 oracle.demand_shown(key, oracle.upto(knows), shown[0])
-                self._scene.events["reconnected"] += 1
+                self._testbed.events["reconnected"] += 1

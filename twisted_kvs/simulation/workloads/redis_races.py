@@ -28,17 +28,20 @@ from twisted_kvs.simulation.excuses.promises import (
 )
 from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
 from twisted_kvs.simulation.model.linearizability import RaceCall, demand_order
-from twisted_kvs.simulation.testbed import Scene, operation
+from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.redis_calls import (
-    Racer,
-    Scripts,
+    CallGenerator,
+    RacingClient,
     is_plain,
     only_reads,
     renews,
 )
-from twisted_kvs.simulation.world.redis_client import RedisLine, RefusedCommand
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+)
 
 from .clients import Clients
 
@@ -59,9 +62,9 @@ These may leave a client without a result; ``checks/refusals.py`` checks each er
 
 @dataclass(slots=True)
 class _Connected:
-    racer: Racer
+    racer: RacingClient
     process: Process
-    line: RedisLine
+    line: SimulatedRedisClient
     since: float
     """When it last sent or received something."""
     pauses: int
@@ -72,15 +75,15 @@ class _Connected:
     """When its node was last a proxy or a new replica, which may wait (R15)."""
 
 
-class Racing:
+class RedisRaces:
     """The racing Redis clients of a storm; one race at a time."""
 
-    def __init__(self, scene: Scene, clients: Clients) -> None:
+    def __init__(self, testbed: Testbed, clients: Clients) -> None:
         """Use the keys of ``clients``, and some more."""
-        self._scene, self._clients = scene, clients
-        self._cluster, self._witness = scene.cluster, scene.witness
+        self._testbed, self._clients = testbed, clients
+        self._cluster, self._monitor = testbed.cluster, testbed.monitor
         self._tick = count().__next__
-        self._stages: deque[list[tuple[Name, Racer]]] = deque()
+        self._stages: deque[list[tuple[Name, RacingClient]]] = deque()
         """Clients that begin when those before them are done, each with its node."""
         self._connected: list[_Connected] = []
         self._calls: list[list[RaceCall]] = []
@@ -101,7 +104,7 @@ class Racing:
         keys: Sequence[str] = OWN_KEYS if apart else (clients.key(key), OWN_KEYS[0])
         counts = draw % 3 == 2
         keys = (RACED_KEYS if counts else keys)[: rng.randint(1, 2)]
-        scripts = Scripts(rng, keys, self._serial, counts=counts)
+        scripts = CallGenerator(rng, keys, self._serial, counts=counts)
         if not apart:
             # Plain HTTP writes are not part of the order.
             clients.finish()
@@ -120,18 +123,18 @@ class Racing:
         self.finish()
         rng, sets = Random(f"{draw} {self._clients.serial}"), draw % 3 == 2
         keys = RACED_SETS if sets else SCRIPTED_KEYS
-        scripts = Scripts(rng, keys, self._serial, scripts=True, sets=sets)
+        scripts = CallGenerator(rng, keys, self._serial, scripts=True, sets=sets)
         self._begin(rng, scripts, apart=apart, quiet=True)
 
     def _begin(
-        self, rng: Random, scripts: Scripts, *, apart: bool, quiet: bool
+        self, rng: Random, scripts: CallGenerator, *, apart: bool, quiet: bool
     ) -> None:
         """:param quiet: whether no HTTP client writes the keys meanwhile."""
-        self._began, names = self._cluster.clock.seconds(), self._scene.names
+        self._began, names = self._cluster.clock.seconds(), self._testbed.names
         members = self._members()
         checked = not self._cluster.settings.redis_local and bool(members)
         if checked and (excuse := self._excuse() if quiet else Cause.PAUSE):
-            checked = self._scene.verdicts.judges("order", excuse)
+            checked = self._testbed.verdicts.judges("order", excuse)
         names = members if checked else names
         stages = [[self._racer(name, scripts.draw(PIPELINES)) for name in names]]
         pipelines = scripts.draw(PIPELINES, watches=False)
@@ -151,15 +154,17 @@ class Racing:
     @operation
     def renew(self, key: int) -> None:
         """Redis clients at all nodes give a value different times to live."""
-        for node in range(len(self._scene.names)):
+        for node in range(len(self._testbed.names)):
             self.ask(node, "EXPIRE key life", key)
 
     def ask(self, node: int, form: str, key: int) -> object:
         """Let a new client send one command; return its reply, if there is one."""
         self.finish()
-        call = Scripts(Random(0), [self._clients.key(key)], self._serial).call(form)
+        call = CallGenerator(Random(0), [self._clients.key(key)], self._serial).call(
+            form
+        )
         self._began = self._cluster.clock.seconds()
-        self._stages.append([self._racer(self._scene.at(node), [[call]])])
+        self._stages.append([self._racer(self._testbed.at(node), [[call]])])
         self.look()
         self.finish()
         return call.reply
@@ -179,8 +184,8 @@ class Racing:
         pipelines: Sequence[Sequence[RaceCall]],
         *,
         readonly: bool = False,
-    ) -> tuple[Name, Racer]:
-        return at, Racer(pipelines, self._tick, readonly=readonly)
+    ) -> tuple[Name, RacingClient]:
+        return at, RacingClient(pipelines, self._tick, readonly=readonly)
 
     def look(self) -> None:
         """Take the replies of this step, and send what comes next."""
@@ -197,12 +202,12 @@ class Racing:
         if self._calls and not self._connected:
             self._check_order()
 
-    def line(self, process: Process) -> RedisLine:
+    def line(self, process: Process) -> SimulatedRedisClient:
         """Return a new connection to a process."""
-        return RedisLine(self._cluster, process.ports.redis)
+        return SimulatedRedisClient(self._cluster, process.ports.redis)
 
-    def _connect(self, name: Name, racer: Racer) -> None:
-        process = self._scene.main(name)
+    def _connect(self, name: Name, racer: RacingClient) -> None:
+        process = self._testbed.main(name)
         if process is None or process.paused_at is not None:
             return
         line = self.line(process)
@@ -212,7 +217,7 @@ class Racing:
         if racer.readonly:
             line.send("READONLY")
             assert line.received() == ["OK"]
-        pauses = self._scene.pauses.get(process.boot_id, 0)
+        pauses = self._testbed.pauses.get(process.boot_id, 0)
         self._connected.append(_Connected(racer, process, line, self._began, pauses))
 
     def _send(self, one: _Connected) -> None:
@@ -220,12 +225,12 @@ class Racing:
             for words in call.commands:
                 if not set(words).isdisjoint(SCRIPTED_KEYS):
                     continue
-                self._witness.repeats.sent_command(words)
+                self._monitor.repeats.sent_command(words)
                 if renews(words):
-                    self._witness.renewals.sent(words)
+                    self._monitor.renewals.sent(words)
         one.since = one.sent = self._cluster.clock.seconds()
         one.line.write(one.racer.send())
-        self._witness.note()
+        self._monitor.note()
 
     def _receive(self, one: _Connected) -> bool:
         """Check the replies to a client; return whether it goes on."""
@@ -233,18 +238,18 @@ class Racing:
         waited = now - one.since
         if process not in self._cluster.processes:
             return False  # Its timers have run out after its end; no client sees that.
-        if not self._scene.timeline.has_all_data(process):
+        if not self._testbed.timeline.has_all_data(process):
             one.lacked_at = now
         for reply in one.line.received():
             one.since = now
             if call := racer.receive(reply):
                 self._answered(one, call)
         # A pause may have passed without a step.
-        runs = self._scene.pauses.get(process.boot_id, 0) == one.pauses
+        runs = self._testbed.pauses.get(process.boot_id, 0) == one.pauses
         if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
             call = next(filter(None, racer.awaited))
             plain = all(map(is_plain, racer.sent)) and one.lacked_at < one.since
-            limit_s = reply_limit_s(self._scene.timeline, one.since, plain=plain)
+            limit_s = reply_limit_s(self._testbed.timeline, one.since, plain=plain)
             if waited > limit_s + SLACK_S:
                 late = f"{process.name} took {waited:.3f} s: {call}"
                 raise Violation("answers", late)
@@ -258,8 +263,8 @@ class Racing:
         name = one.process.name
         if self._clients.observe is not None:
             self._clients.observe(f"  Redis client of {name}, {call}")
-        self._scene.events["Redis command"] += 1
-        self._witness.renewals.answered(call.commands, call.reply)
+        self._testbed.events["Redis command"] += 1
+        self._monitor.renewals.answered(call.commands, call.reply)
         needs = _needs(call)
         # From its first write on, a pipeline may be one request.
         shared = [*dropwhile(only_reads, one.racer.sent)]
@@ -267,23 +272,23 @@ class Racing:
             needs |= Requires.DISK
             if any(Requires.ANSWER in _needs(other) for other in shared):
                 needs = Requires.DECISION
-        self._witness.refusals.check(
+        self._monitor.refusals.check(
             name, call.reply, sent=one.sent, needs=needs, what=call
         )
 
     def _members(self) -> list[Name]:
         """Return the nodes that run, and that are members."""
-        now, find = self._cluster.clock.seconds(), self._scene.timeline.find
+        now, find = self._cluster.clock.seconds(), self._testbed.timeline.find
         return [
             name
-            for name in self._scene.names
+            for name in self._testbed.names
             if name in self._cluster.nodes
             and not find(_OUTSIDERS, since=now, node=name)
         ]
 
     def _excuse(self) -> Cause | None:
         """Return what has ended the order since this race began, or shortly before."""
-        return self._scene.timeline.find(NO_ORDER, since=self._began - SETTLED_S)
+        return self._testbed.timeline.find(NO_ORDER, since=self._began - SETTLED_S)
 
     def _check_order(self) -> None:
         clients, self._calls = self._calls, []
@@ -293,19 +298,19 @@ class Racing:
             None in executed or not all(map(_has_result, clients[0]))
         ):
             # The model needs the first values, and the results in between.
-            excuse = self._scene.timeline.find(
+            excuse = self._testbed.timeline.find(
                 _INTERRUPTIONS, since=self._began - SETTLED_S
             )
             if excuse is None:
                 raise Violation(
                     "order", "a command has no result, and nothing is wrong"
                 )
-        if self._scene.verdicts.judges("order", excuse):
+        if self._testbed.verdicts.judges("order", excuse):
             (_, *opened), *others = (calls or [] for calls in executed)
             # The reply to the first call depends on what the keys had before.
             with checking("order"):
                 demand_order([opened, *others])
-            self._scene.events["order found"] += 1
+            self._testbed.events["order found"] += 1
 
 
 def _needs(call: RaceCall) -> Requires:

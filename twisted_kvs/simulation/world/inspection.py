@@ -13,7 +13,7 @@ from twisted_kvs.web.api import Answer
 from .cluster import SimulatedCluster
 
 
-def at_ease(node: Node) -> bool:
+def is_idle(node: Node) -> bool:
     """
     Return whether a node is at rest.
 

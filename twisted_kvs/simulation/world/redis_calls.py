@@ -54,7 +54,7 @@ CONDITIONS = ("SET key value NX", "SET key value NX", "SET key value XX", "DEL k
 _COMMANDS = (*READS, *WRITES, *RENEWALS, *DECISIONS)
 
 
-class Scripts:
+class CallGenerator:
     """Draws the calls of clients; no value or time to live occurs twice."""
 
     def __init__(
@@ -187,7 +187,7 @@ def is_plain(call: RaceCall) -> bool:
     return not call.is_transaction and (blind or only_reads(call))
 
 
-class Racer:
+class RacingClient:
     """One client: it sends a pipeline when the last one is answered."""
 
     def __init__(

@@ -18,7 +18,7 @@ class RefusedCommand(Exception):
     """The error that a command got."""
 
 
-class RedisLine:
+class SimulatedRedisClient:
     """One connection to the port of one node."""
 
     def __init__(
