@@ -229,8 +229,8 @@ def histories(session: nox.Session) -> None:
     names = (
         "tests.simulation.test_convergence",
         "tests.simulation.test_mutations",
-        "tests.simulation.test_racing",
-        "tests.requests.test_deciding",
+        "tests.simulation.workloads.test_redis_races",
+        "tests.requests.routing.test_to_primary",
     )
     run_tests(session, "env", "HYPOTHESIS_PROFILE=long", PYTHON, *TWO_AT_ONCE, *names)
 

@@ -21,6 +21,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import gettempdir
 
+from tests.hosts.fault_injector import FaultInjector, draw_plan
 from tests.process.harness import POLL_S
 from tests.process.yardstick import Stall
 from twisted_kvs.simulation.model.oracle import joined
@@ -30,7 +31,6 @@ from .checks import SETTLES_S, Figures, check_file
 from .clients import Client, Request, ask
 from .history import Agreed, Began, Done, Generations, History, Late, Phase
 from .host_case import HostCase
-from .weather import FaultInjector, draw_plan
 
 MINUTES = float(os.environ.get("KVS_HOST_MINUTES", "2"))
 STORMS = 2

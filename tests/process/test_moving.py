@@ -14,7 +14,7 @@ from typing import Any
 import trustme
 
 from tests.certificates import write_certificate
-from tests.cli.test_foreign_exports import EXPORTS
+from tests.cli.transfer.test_foreign_exports import EXPORTS
 from twisted_kvs.client import Client
 
 from .commands import CommandCase

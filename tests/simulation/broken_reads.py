@@ -120,7 +120,7 @@ READS = (
         "a node continues a feed if it covers what is done, not what was seen",
         (("leq(self._since.seen, vv)", "leq(self._since.done, vv)"),),
         test=(
-            "tests.core.test_feed.TrapTests.test_page_may_show_more_than_its_checkpoint"
+            "tests.core.queries.test_feed.TrapTests.test_page_may_show_more_than_its_checkpoint"
         ),
     ),
     Mutation(
@@ -183,7 +183,7 @@ READS = (
             ),
         ),
         test=(
-            "tests.core.test_compaction.SettledTests"
+            "tests.core.gc.test_compaction.SettledTests"
             ".test_an_expired_value_is_sealed_only_when_it_is_stable"
         ),
     ),

@@ -510,7 +510,7 @@ RULES = (
         "R21",
         "a write that comes after missing ones shares the batch of its turn",
         (("has_all(request.payload.vector, request.upto)", "has_all()"),),
-        "tests.requests.test_gathering.TurnTests.test_a_missing_write_concerns_one_client",
+        "tests.requests.write.test_coalescer.TurnTests.test_a_missing_write_concerns_one_client",
     ),
     Mutation(
         "R21",

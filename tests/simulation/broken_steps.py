@@ -6,7 +6,7 @@ Ways to break the rules for Redis clients: order, renewals, databases and messag
 
 from __future__ import annotations
 
-from tests.simulation.broken_merges import PROXY_REPORTS_CLOCK
+from tests.simulation.broken_crdts import PROXY_REPORTS_CLOCK
 from tests.simulation.mutation import Mutation
 
 _STAYS = "stays = self.readonly and needs is Needs.READS"
@@ -108,7 +108,7 @@ STEPS = (
         "R36",
         "a message does not carry the writes before it",
         (("vector=dict(batch[-1].past.vector)", "vector={}"),),
-        test="tests.resp.test_publishing.DeliveryTests.test_a_message_about_a_write",
+        test="tests.resp.test_pubsub.DeliveryTests.test_a_message_about_a_write",
     ),
     Mutation(
         "R36",
@@ -143,7 +143,7 @@ STEPS = (
         "R22",
         "the copy of a request that wrote nothing gets an answer of its own",
         (("self._unwritten.get(options.id)", "self._unwritten.get('')"),),
-        test="tests.requests.test_copies.CopyTests.test_commands",
+        test="tests.requests.write.test_copies.CopyTests.test_commands",
     ),
     Mutation(
         "R38",

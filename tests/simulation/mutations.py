@@ -22,8 +22,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_groups import GROUPS
-from tests.simulation.broken_merges import MERGES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
 from tests.simulation.broken_steps import STEPS

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from click.testing import CliRunner
 
+from tests.simulation.excuses.test_excuses import ExcuseCase
 from tests.simulation.seeds import some_seed_shows
-from tests.simulation.test_excuses import ExcuseCase
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.peer import Standing

@@ -9,14 +9,13 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.core.replica_case import ReplicaCase, Station
 from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec
 from twisted_kvs.core.queries.feed import Feed, FeedPage
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version, visible, winner
 from twisted_kvs.simulation.model.oracle import after
-
-from .replica_case import ReplicaCase, Station
 
 KEYS = ("a/1", "a/2", "b", "c")
 TOKENS = PayloadCodec(Secrets([b"a secret that is long enough"]))

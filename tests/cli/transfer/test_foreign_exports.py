@@ -15,7 +15,7 @@ from twisted_kvs.cli.transfer.migration import LeftOut, Moved
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.values import from_stored
 
-EXPORTS = Path(__file__).with_name("exports")
+EXPORTS = Path(__file__).parent.with_name("exports")
 CONSUL, ETCD = ((EXPORTS / f"{n}.json").read_text("utf-8") for n in ("consul", "etcd"))
 GREEN = "grün".encode()
 

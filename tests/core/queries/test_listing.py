@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.core.replica.test_pending import Disk
 from tests.strategies import ACTORS
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.errors import TooLarge
@@ -20,8 +21,6 @@ from twisted_kvs.core.queries.listing import (
 )
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.versions import Version, rank
-
-from .test_pending import Disk
 
 DELETED = None
 STORES = st.dictionaries(

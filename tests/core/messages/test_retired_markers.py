@@ -7,7 +7,7 @@ from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
-from tests.core.peer_messages import answers, requests
+from tests.core.messages.peer_messages import answers, requests
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc.retired_actors import NOBODY, NOTHING
 from twisted_kvs.core.messages.forwards import Forward, Forwarded, ForwardGets

@@ -13,7 +13,7 @@ from hypothesis.strategies import SearchStrategy
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
-from tests.core import peer_messages
+from tests.core.messages import peer_messages
 from tests.laws import CodecLaws
 from twisted_kvs.core.causality import COUNTER_MAX, DOT_COUNTER_MAX, Actor
 from twisted_kvs.core.errors import BadPeerMessage

@@ -7,6 +7,14 @@ from typing import Any
 
 import msgspec
 
+from tests.requests.write.test_writes import (
+    BATCH,
+    DELETE,
+    NO_VALUE,
+    PUT,
+    ChangeCase,
+    header,
+)
 from twisted_kvs.core.messages.requests import (
     Operation,
     RequestOptions,
@@ -16,8 +24,6 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.web.answers import EXPIRES, Answers
-
-from .test_writes import BATCH, DELETE, NO_VALUE, PUT, ChangeCase, header
 
 HOUR_US = 3600 * 1_000_000
 

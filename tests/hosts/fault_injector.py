@@ -15,13 +15,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.hosts.clients import Way
+from tests.hosts.clocks import WallClock
+from tests.hosts.history import Done, History
+from tests.hosts.line import Quality
+from tests.hosts.network import Host, Network
 from tests.process.harness import NodeProcess
-
-from .clients import Way
-from .clocks import WallClock
-from .history import Done, History
-from .line import Quality
-from .network import Host, Network
 
 PROCESS = ("kill", "wipe", "pause")
 LINKS = ("cut", "cut one way")

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+from tests.resp.redis_case import RedisCase
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp import channels
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
 )
-
-from .redis_case import RedisCase
 
 MIB = 2**20
 

@@ -6,12 +6,11 @@ import json
 from collections.abc import Callable
 from typing import Any
 
+from tests.cli.machines import CommandsCase
 from tests.client.memory import MemoryClient
 from tests.groups.machines import PORT, Machine, key_in
 from twisted_kvs.cli.admin import balancer
 from twisted_kvs.replication.standing import OwnStanding
-
-from .machines import CommandsCase
 
 GROUPS = 4
 KEYS = [key_in(group, GROUPS) for group in range(GROUPS)]

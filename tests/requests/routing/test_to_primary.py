@@ -8,9 +8,8 @@ from collections.abc import Sequence
 from hypothesis import settings
 from twisted.internet.defer import Deferred
 
+from tests.requests.write.test_writes import NO_VALUE, PUT, ChangeCase, header
 from twisted_kvs.core.messages.requests import Write
-
-from .test_writes import NO_VALUE, PUT, ChangeCase, header
 
 
 class RaceTests(ChangeCase):

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from itertools import product
 
+from tests.resp.redis_case import RedisCase
 from twisted_kvs.resp.fast_path import FEW_WRITES
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
 )
-
-from .redis_case import RedisCase
 
 
 class PipelineTests(RedisCase):

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
+from tests.requests.write.test_writes import (
+    BATCH,
+    DELETE,
+    NO_VALUE,
+    PUT,
+    ChangeCase,
+    fields,
+    header,
+)
 from twisted_kvs.core.errors import IdempotencyMismatch, Overloaded
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
-
-from .test_writes import BATCH, DELETE, NO_VALUE, PUT, ChangeCase, fields, header
 
 
 class TurnTests(ChangeCase):
