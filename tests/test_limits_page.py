@@ -1,0 +1,122 @@
+"""The numbers in docs/reference/limits.md are those of the code."""
+
+from __future__ import annotations
+
+import re
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs import slots
+from twisted_kvs.commands import args, channel_names, globs, keyspace
+from twisted_kvs.commands.scripts import source
+from twisted_kvs.core import databases, keys, values
+from twisted_kvs.core.crdt import draft
+from twisted_kvs.core.messages import requests
+from twisted_kvs.core.queries import listing
+from twisted_kvs.core.replica import executed
+from twisted_kvs.core.settings import MIB, Settings
+from twisted_kvs.limits import admission, outbox
+from twisted_kvs.lua import process, worker
+from twisted_kvs.requests import pubsub
+from twisted_kvs.resp import channels, input_memory, reader
+from twisted_kvs.resp import connection as redis_connection
+from twisted_kvs.resp.commands import listings, multi, sessions
+from twisted_kvs.web import batches, bulk_lines, client_api, commands, parsing
+from twisted_kvs.web.port import connection as http_connection
+from twisted_kvs.web.port import readers
+
+from .pages import PROJECT
+
+ROW = re.compile(r"^\| (.+?) \| (\d[\d,.]*) ?(KiB|MiB|ms)?", re.MULTILINE)
+"""What is limited, and the number and the unit with which the next cell begins."""
+UNITS = {"": 1, "KiB": 1024, "MiB": MIB, "ms": 0.001}
+DEFAULTS = Settings()
+LIMITS: dict[str, float] = {
+    "groups": max(slots.COUNTS),
+    "key over HTTP": keys.KEY_CODE_POINTS_MAX,
+    "key of a Redis client": databases.NAME_BYTES_MAX,
+    "databases": databases.DATABASES,
+    "value": DEFAULTS.value_bytes_max,
+    "highest `KVS_VALUE_BYTES_MAX`": values.VALUE_BYTES_MAX,
+    "binary value over HTTP": parsing.BINARY_BYTES_MAX,
+    "`Content-Type` of a value": values.MEDIA_TYPE_MAX,
+    "TTL over HTTP": requests.TTL_S_MAX,
+    "hidden versions of a key in a backup": requests.HIDDEN_MAX,
+    "items of a value": draft.ITEMS_MAX,
+    "names and contents of the items": draft.BYTES_MAX,
+    "items that a command or transaction processes": args.VISITS_MAX,
+    "request line and headers": readers.HEAD_BYTES_MAX,
+    "request body": DEFAULTS.body_bytes_max,
+    "fields in a body or query": parsing.FIELDS_MAX,
+    "depth of JSON": parsing.JSON_DEPTH_MAX,
+    "causal payload in a body": DEFAULTS.payload_bytes_max,
+    "causal payload in a header or query": DEFAULTS.payload_header_bytes_max,
+    "causal payloads in a request": client_api.TOKENS_MAX,
+    "keys and folders in a page": requests.LISTED_MAX,
+    "size of a page": listing.PAGE_BYTES_MAX,
+    "keys that a list asks for by name": requests.KEYS_MAX,
+    "writes in a batch": requests.WRITES_MAX,
+    "body of a batch": batches.BODY_BYTES_MAX,
+    "commands in a request": commands.COMMANDS_MAX,
+    # The page rounds this one down to a tenth of a MiB.
+    "line of a bulk load": bulk_lines.LINE_BYTES_MAX * 10 // MIB / 10 * MIB,
+    "time for which an `Idempotency-Key` is remembered": executed.CLIENTS_S,
+    "remembered requests with an `Idempotency-Key`": executed.REQUESTS_MAX,
+    "arguments of a command": reader.ARGUMENTS_MAX,
+    "size of a command or transaction": DEFAULTS.body_bytes_max,
+    "arguments of a command that runs in parts": reader.DIVISIBLE_MAX[0],
+    "commands in a transaction": multi.QUEUED_MAX,
+    "watched keys": multi.WATCHED_MAX,
+    "keys that a transaction or script writes": requests.STEP_WRITES_MAX,
+    "values that a command or transaction reads": args.QUOTA_BYTES,
+    "keys in a reply of `KEYS`": listings.LISTED_KEYS_MAX,
+    "inline command": reader.LINE_BYTES_MAX,
+    "pattern": globs.PATTERN_BYTES_MAX,
+    "pipeline whose replies are not read yet": (
+        DEFAULTS.body_bytes_in_flight_max / input_memory.PIPELINE_SHARE
+    ),
+    "CPU time of a script": DEFAULTS.script_cpu_s,
+    "memory of a script": worker.MEMORY_BYTES,
+    "source of a script": source.SOURCE_BYTES_MAX,
+    "keys that `KEYS` and `SCAN` examine in a script": keyspace.EXAMINED_MAX,
+    "result of a script, or one of its commands": process.MESSAGE_BYTES_MAX,
+    "message": DEFAULTS.value_bytes_max,
+    "name of a channel": channel_names.NAME_BYTES_MAX,
+    "channels and patterns of a client": channels.CHANNELS_MAX,
+    "different channels at a node": channels.NAMES_MAX,
+    "different patterns at a node": channels.PATTERNS_MAX,
+    "messages queued for another node": pubsub.QUEUE_BYTES_MAX,
+    "unread messages of a subscriber": redis_connection.MESSAGES_BYTES_MAX,
+    "names that a node lists for `PUBSUB`": channels.LISTED_BYTES_MAX,
+    "client connections": DEFAULTS.connections_max,
+    "client requests in progress": DEFAULTS.requests_in_flight_max,
+    "streams and subscribers": DEFAULTS.streams_max,
+    "request bodies in memory": DEFAULTS.body_bytes_in_flight_max,
+    "bulk loads in progress": admission.LOADS_MAX,
+    "unread answers of a connection": http_connection.UNREAD_BYTES_MAX,
+    "unread answers of all connections": admission.ANSWER_BYTES_MAX,
+    "sending an HTTP request": http_connection.REQUEST_S,
+    "receiving an answer, or the next piece of a stream": outbox.CLOSE_S,
+    "idle HTTP connection": http_connection.IDLE_S,
+    "sending a Redis command": redis_connection.COMMAND_S,
+    "`WAIT`": sessions.WAIT_MAX_S,
+    "Redis command at a busy node or a slow disk": DEFAULTS.redis_wait_s,
+}
+
+
+class LimitsPageTests(SynchronousTestCase):
+    """Readers can rely on the page of limits."""
+
+    def test_numbers(self) -> None:
+        """The main limits on the page equal the constants and the default settings."""
+        page = (PROJECT / "docs/reference/limits.md").read_text("utf-8")
+        shown = {
+            what: float(number.replace(",", "")) * UNITS[unit]
+            for what, number, unit in ROW.findall(page)
+        }
+        wrong = {
+            what: {"page": shown.get(what), "code": limit}
+            for what, limit in LIMITS.items()
+            if shown.get(what) != limit
+        }
+        self.assertEqual(wrong, {})
