@@ -8,11 +8,16 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.simulation.excuses.events import Event
+from twisted_kvs.simulation.excuses.promises import NO_ORDER, TWO_WINNERS
+
 from .pages import PAGES, PROJECT, prints, read_commands
 from .test_house_rules import ROOTS
 
 README_BYTES_MAX = 8 * 1024
 """The README introduces; whatever does not fit has a page in docs/."""
+GUIDE_WORDS_MAX = 12_000
+"""The guide is read in an evening; details belong in reference or operations."""
 SETTING = re.compile(r"demo|new cluster|containers|no, .+")
 BLOCK = re.compile(r"^ *```.*?^ *```$", re.DOTALL | re.MULTILINE)
 CODE = re.compile(r"(`+)[^`].*?\1")
@@ -134,6 +139,24 @@ class PageTests(SynchronousTestCase):
         """The README has at most 8 KB."""
         size = (PROJECT / "README.md").stat().st_size
         self.assertLessEqual(size, README_BYTES_MAX)
+
+    def test_guide_is_short(self) -> None:
+        """The guide and the README have at most 12,000 words, counted as by ``wc``."""
+        pages = [PROJECT / "README.md", *PROJECT.glob("docs/guide/*.md")]
+        words = {page.name: len(page.read_text("utf-8").split()) for page in pages}
+        self.assertLessEqual(sum(words.values()), GUIDE_WORDS_MAX, words)
+
+    def test_events(self) -> None:
+        """The guarantees name the events by which the simulator's checkers excuse."""
+        text = (PROJECT / "docs/guide/guarantees.md").read_text("utf-8")
+        section = text.partition("\n## Events\n")[2].partition("\n## ")[0]
+        self.assertEqual([name.lower() for name in HEADING.findall(section)], [*Event])
+        for promise, causes in ("One winner", TWO_WINNERS), ("One order", NO_ORDER):
+            [events] = re.findall(
+                rf"^\| \*\*\[{promise}.*\|(.*)\|$", text, re.MULTILINE
+            )
+            named = set(re.findall(r"\[(.*?)\]", events))
+            self.assertEqual(named, {cause.event for cause in causes}, promise)
 
     def test_output_is_compared(self) -> None:
         """Tokens and times may differ from what a page shows, names and values not."""

@@ -1,5 +1,5 @@
 """
-Which copies of merging values the guarantees allow to be outdated (exceptions 5 and 6).
+Which copies of CRDTs may be outdated, by the event "stale node" of the guarantees.
 
 A node is *astray* while the others may drop history without it.  Its copy of a value
 is outdated if it lacks a write that was made by then, and that has become stable or
