@@ -230,7 +230,7 @@ def histories(session: nox.Session) -> None:
         "tests.simulation.test_convergence",
         "tests.simulation.test_mutations",
         "tests.simulation.workloads.test_redis_races",
-        "tests.requests.routing.test_to_primary",
+        "tests.requests.routing.test_policy",
     )
     run_tests(session, "env", "HYPOTHESIS_PROFILE=long", PYTHON, *TWO_AT_ONCE, *names)
 

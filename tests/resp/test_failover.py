@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NoReturn
 
-from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from tests.resp.test_order import NODES, OrderCase
+from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.messages.peer import Refused
-from twisted_kvs.requests.catching_up import Postponed
-from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.simulation.world.cluster import STOPPED_S, Process
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
@@ -265,11 +263,11 @@ class RepeatTests(FailoverCase):
         """Found by `kvs simulate`: its refusal denied an increment that counts."""
         node = self.node(3)
 
-        async def postpone(request: KeyRequest) -> NoReturn:
+        async def lose(*_: object) -> NoReturn:
             self.simulation.injector.view(3, 3)
-            raise Postponed(replace(request, unanswered_at=node.runtime.now()))
+            raise Unanswered("no answer")
 
-        self.patch(node.writes, "_ask_others", postpone)
+        self.patch(node.forwarder, "ask", lose)
         self.assert_refused(self.lines[3].ask("INCR", "n"), "UNKNOWN")
 
     def test_a_silent_death(self) -> None:

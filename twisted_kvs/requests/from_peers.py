@@ -29,7 +29,7 @@ from twisted_kvs.replication.standing import OwnStanding
 
 from .reads import ReadRequests
 from .request import KeyRequest
-from .routing.to_primary import PrimaryRouter
+from .routing.router import Router
 from .write.writes import WriteRequests
 
 
@@ -43,7 +43,7 @@ class ForwardedRequests:
     _: KW_ONLY
     standing: OwnStanding
     primary_order: PrimaryOrder
-    primary_router: PrimaryRouter
+    router: Router
     reads: ReadRequests
     writes: WriteRequests
 
@@ -114,7 +114,7 @@ class ForwardedRequests:
         try:
             if request.needs_primary:
                 if not self.primary_order.is_primary:
-                    return await self.primary_router.pass_on(request, sender)
+                    return await self.router.pass_on(request, sender)
                 if request.options.tried:
                     # The takeover has fetched the last writes of these replicas.
                     request = request.with_options(tried=())

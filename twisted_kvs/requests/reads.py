@@ -43,7 +43,7 @@ from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 
-from .catching_up import CatchingUp
+from .catching_up import check_caught_up
 from .causal_fetch import CausalFetch
 from .feed.watching import Watches
 from .in_flight import InFlight
@@ -52,7 +52,7 @@ from .page_throttle import PageThrottle
 from .request import KeyRequest
 from .routing.batched_gets import BatchedGets
 from .routing.forwarding import Forwarder
-from .routing.to_primary import PrimaryRouter
+from .routing.router import Router
 from .staleness import StalenessBound
 
 _Shown = TypeVar("_Shown", Read, Listed, Examined, Replied)
@@ -68,7 +68,7 @@ class ReadRequests:
         *,
         standing: OwnStanding,
         forwarder: Forwarder,
-        primary_router: PrimaryRouter,
+        router: Router,
         fetch: CausalFetch,
         lookups: Lookups,
         staleness_bound: StalenessBound,
@@ -76,13 +76,12 @@ class ReadRequests:
         throttle: PageThrottle,
         lost_writes: LostWrites,
         in_flight: InFlight,
-        catching_up: CatchingUp,
     ) -> None:
         self._runtime = runtime
         self._replica_set = replica_set
         self._standing = standing
         self._forwarder = forwarder
-        self._primary_router = primary_router
+        self._router = router
         self._fetch = fetch
         self._lookups = lookups
         self._staleness_bound = staleness_bound
@@ -90,7 +89,6 @@ class ReadRequests:
         self._throttle = throttle
         self._lost_writes = lost_writes
         self._in_flight = in_flight
-        self._catching_up = catching_up
         self._shared = BatchedGets(
             runtime,
             replica_set.replica,
@@ -239,25 +237,15 @@ class ReadRequests:
         return msgspec.structs.replace(found, fresh=False)
 
     async def _answer(self, request: KeyRequest) -> Result:
-        return await self._catching_up.retrying(self._try, request)
-
-    async def _try(self, request: KeyRequest) -> Result:
-        """Answer a read through a serving replica, or here if none can be reached."""
-        await self._forwarder.ready()
-        stays = request.options.ordered or bool(request.options.steps)
-        if request.options.ordered:
-            answer = await self._primary_router.ask(request)
-            if not isinstance(answer, KeyRequest):
-                return answer
-            request = answer
-        targets = self._forwarder.others(writing=False, stays=stays)
-        return await self._answer_through(request, targets)
+        return await self._router.answer(request, self._read_or_ask)
 
     async def _answer_through(self, request: KeyRequest, targets: list[Name]) -> Result:
         """Answer a read through one of these replicas, or here if none answers."""
         answer = await self._forwarder.forward(request, targets) if targets else None
-        if answer is not None:
-            return answer
+        return answer or await self._read_or_ask(request)
+
+    async def _read_or_ask(self, request: KeyRequest) -> Result:
+        """Read at this node; ask the other replicas if a value is damaged here."""
         try:
             return await self.read(request)
         except ValueDamaged:
@@ -269,7 +257,7 @@ class ReadRequests:
 
     async def read(self, request: KeyRequest) -> Result:
         """Read here, after asking other members if the client wants that."""
-        self._catching_up.check(request)
+        check_caught_up(self._standing, request)
         request, since = await self._staleness_bound.prepare(request)
         found = await self._read_here(request)
         # If another replica has answered, that has dated it.

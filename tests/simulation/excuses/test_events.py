@@ -14,7 +14,7 @@ from twisted_kvs.core.replica.executed import ExecutedRequests
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.routing.to_primary import PrimaryRouter
+from twisted_kvs.requests.routing.router import Router
 from twisted_kvs.requests.write.writes import WriteRequests
 from twisted_kvs.simulation.checks.crdts import COUNTER
 from twisted_kvs.simulation.checks.monitor import CHECKERS
@@ -77,7 +77,7 @@ class RefusalTests(ExcuseCase):
         """The dead replica is no longer asked, although it stays down."""
         self.injector.kill(0)
         self.cluster.advance(4)
-        self.refuse(PrimaryRouter, "ask", Unanswered("no answer"))
+        self.refuse(Router, "answer", Unanswered("no answer"))
         with self.caught("answers", "UNKNOWN"):
             self.simulation.crdt_clients.ask(2, "INCRBY key power", COUNTER)
 

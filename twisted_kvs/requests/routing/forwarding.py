@@ -1,20 +1,12 @@
 """
-Forwards clients' requests to replicas, in turn and within the time budget (R13).
+Sends a client's request to another replica, within the request's time budget (R13).
 
-A request is forwarded at most once; the receiving replica answers it or refuses.  The
-exceptions are a read that needs writes which that replica cannot get (R14), and a
-request for a primary that its sender cannot reach (R23).
-
-* Reads are hedged: a second replica is asked if the first one is slow.
-* A write that gets no answer is sent to a second replica.  If that does not answer
-  either, this node writes itself.  All of them get the same id, so that a replica which
-  has heard of the write does not execute it again (R22).  A change of a merging
-  value is sent again only for a Redis client, and only runs if it cannot count twice
-  (R33).
-* A replica that cannot be connected to does not count as a try.
+``policy.py`` decides which replica gets a request, and what happens if a try fails.
 """
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 import msgspec
 from twisted.internet.defer import ensureDeferred
@@ -24,25 +16,32 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.errors import (
     MAYBE_EXECUTED,
+    KVSError,
+    NotServing,
     Overloaded,
     PeerError,
     PeerTimedOut,
     PeerUnreachable,
-    SlowDisk,
     Unanswered,
+    ValueDamaged,
 )
 from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.messages.forwards import Forward, Forwarded
-from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest, Refused, Standing
+from twisted_kvs.core.messages.peer import (
+    DAMAGED_VALUE,
+    PeerAnswer,
+    PeerRequest,
+    Refused,
+    Standing,
+)
 from twisted_kvs.core.messages.results import Changed, Result
-from twisted_kvs.core.protocol import REPEATS_PROTOCOL
 from twisted_kvs.core.replica.executed import forwarding_id
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.request import KeyRequest
 
-from .hedging import HedgedRead, raise_if_overloaded
+from .hedging import HedgedRead
 from .keepalive import KeepAlive
 
 
@@ -146,7 +145,9 @@ class Forwarder:
         self._turn += 1
         return serving + others
 
-    async def forward(self, request: KeyRequest, targets: list[Name]) -> Result | None:
+    async def forward(
+        self, request: KeyRequest, targets: Sequence[Name]
+    ) -> Result | None:
         """
         Let a replica answer a read.
 
@@ -166,71 +167,35 @@ class Forwarder:
                 return None
             raise
 
-    async def write(
-        self, request: KeyRequest, targets: list[Name]
-    ) -> Result | KeyRequest:
+    async def ask(
+        self, name: Name, request: KeyRequest, limit_s: float | None = None
+    ) -> Result:
         """
-        Let a replica execute a write; return the request if none has done so in time.
+        Return the result of a request from one replica, in one try.
 
-        :raises Overloaded: if all replicas refused an HTTP client because of overload.
-        :raises Unanswered: if one may have executed it, and it must not be repeated.
+        :param limit_s: None: wait for as long as the replica works on the request.
+        :raises Unanswered: if the replica may have executed it.
+        :raises KVSError: if it has not: ``PeerUnreachable``, ``Overloaded``,
+            ``ValueDamaged``, or ``NotServing`` for any other refusal.
         """
-        limits = iter(self.runtime.settings.write_try_s)
-        limit, refusals, asked = next(limits, None), [], 0
-        request = self.with_id(request)
-        for name in targets:
-            left, sent_at = self.left(request), self.runtime.now()
-            if limit is None or left <= 0:
-                break
-            try:
-                if request.once:
-                    answer = await self.try_patiently(name, request)
-                else:
-                    answer = await self.try_one(name, request, min(limit, left))
-            except PeerUnreachable:
-                continue
-            except PeerError:
-                silence = unanswered(request)
+        try:
+            if limit_s is None:
+                answer = await self._try_patiently(name, request)
             else:
-                if not isinstance(answer, Refused):
-                    return answer
-                if answer.status != SlowDisk.status:
-                    refusals.append(answer)
-                    asked += 1
-                    continue
-                # The write may or may not be kept, as if there was no answer.
-                silence = SlowDisk(answer.message)
-            request = self.to_repeat(request, silence, name, sent_at)
-            limit, asked = next(limits, None), asked + 1
-        if not request.waits:
-            raise_if_overloaded(refusals, asked)
-        return request
-
-    def to_repeat(
-        self, request: KeyRequest, silence: Unanswered, name: Name, sent_at: float
-    ) -> KeyRequest:
-        """
-        Return a request that a replica may have executed, for another try (R22, R33).
-
-        :raises Unanswered: ``silence``, if the request must not be sent again.
-        """
-        if request.once:
-            if not request.waits or self._messenger.version < REPEATS_PROTOCOL:
-                raise silence
-            first = sent_at if request.unanswered_at is None else request.unanswered_at
-            request = self.with_time(request)
-            request = msgspec.structs.replace(request, unanswered_at=first)
-        if name in request.options.tried:
-            return request
-        return request.with_options(tried=(*request.options.tried, name))
-
-    def with_time(self, request: KeyRequest) -> KeyRequest:
-        """Give a Redis request that has waited beyond its deadline a new one."""
-        now = self.runtime.now()
-        if request.deadline > now and not request.conditional:
-            return request
-        least = min(now + self.runtime.settings.request_s, request.waits_until)
-        return msgspec.structs.replace(request, deadline=max(least, request.deadline))
+                answer = await self.try_one(name, request, limit_s)
+        except PeerUnreachable:
+            raise
+        except PeerError:
+            raise unanswered(request) from None
+        if not isinstance(answer, Refused):
+            return answer
+        if answer.status == Overloaded.status:
+            raise Overloaded(answer.message)
+        if answer.message.endswith(DAMAGED_VALUE):
+            raise ValueDamaged(answer.message)
+        if answer.status in (Unanswered.status, KVSError.status):
+            raise Unanswered(answer.message)
+        raise NotServing(answer.message)
 
     def with_id(self, request: KeyRequest) -> KeyRequest:
         """Return a request to write with an id, its own or a new one (R22)."""
@@ -261,7 +226,7 @@ class Forwarder:
             self._members.skip(name)
             raise
 
-    async def try_patiently(self, name: Name, request: KeyRequest) -> Result | Refused:
+    async def _try_patiently(self, name: Name, request: KeyRequest) -> Result | Refused:
         """
         Send a request to one replica, and wait for as long as its client does.
 

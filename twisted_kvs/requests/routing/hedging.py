@@ -19,6 +19,7 @@ from twisted_kvs.core.errors import Overloaded, PeerError, PeerUnreachable
 from twisted_kvs.core.messages.peer import Refused
 
 _T = TypeVar("_T")
+ALL_OVERLOADED = "all replicas are overloaded; try again later"
 
 
 class HedgedRead(Generic[_T]):
@@ -64,8 +65,9 @@ class HedgedRead(Generic[_T]):
             # cancel one only by closing its connection, which is expensive with high
             # latency.
             self._stop_timer()
-        if answer is None:
-            raise_if_overloaded(self._refusals, self._asked)
+        refused = [r for r in self._refusals if r.status == Overloaded.status]
+        if answer is None and 0 < len(refused) == self._asked:
+            raise Overloaded(ALL_OVERLOADED)
         return answer
 
     def _next(self) -> None:
@@ -107,10 +109,3 @@ class HedgedRead(Generic[_T]):
     def _stop_timer(self) -> None:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
-
-
-def raise_if_overloaded(refusals: Sequence[Refused], asked: int) -> None:
-    """Raise ``Overloaded`` if every replica that was asked refused with that."""
-    overloaded = [r for r in refusals if r.status == Overloaded.status]
-    if overloaded and len(overloaded) == asked:
-        raise Overloaded("all replicas are overloaded; try again later")

@@ -83,6 +83,8 @@ class KeepAlive:
             del self._awaited[awaited]
 
     def _tick(self) -> None:
+        # A cancelled request may go on at once: wait again, or let the node stop.
+        self._ticking = None
         members, late = self._members, set()
         for awaited in list(self._awaited):
             peer = awaited.peer
@@ -97,8 +99,7 @@ class KeepAlive:
         for peer in sorted(late - self._asked):
             self._asked.add(peer)
             ensureDeferred(self._ask(peer))
-        self._ticking = None
-        if self._awaited:
+        if self._awaited and self._ticking is None:
             self._ticking = self._runtime.clock.callLater(TICK_S, self._tick)
 
     async def _ask(self, peer: Name) -> None:

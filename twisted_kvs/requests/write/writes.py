@@ -14,7 +14,6 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import (
-    KVSError,
     NotPrimary,
     StorageFull,
     Unanswered,
@@ -29,12 +28,13 @@ from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.requests.catching_up import CatchingUp, Postponed
+from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.catching_up import check_caught_up
 from twisted_kvs.requests.causal_fetch import CausalFetch
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
-from twisted_kvs.requests.routing.to_primary import PrimaryRouter
+from twisted_kvs.requests.routing.router import Router
 from twisted_kvs.requests.staleness import StalenessBound
 
 from .coalescer import WriteCoalescer
@@ -51,19 +51,19 @@ class WriteRequests:
         *,
         forwarder: Forwarder,
         primary_order: PrimaryOrder,
-        primary_router: PrimaryRouter,
+        router: Router,
         fetch: CausalFetch,
         staleness_bound: StalenessBound,
         executor: WriteExecutor,
         in_flight: InFlight,
-        catching_up: CatchingUp,
+        standing: OwnStanding,
         on_executed: Callable[[], None],
     ) -> None:
         self._runtime = runtime
         self._replica_set = replica_set
         self._forwarder = forwarder
         self._primary_order = primary_order
-        self._primary_router = primary_router
+        self._router = router
         self._fetch = fetch
         self._staleness_bound = staleness_bound
         self._executor = executor
@@ -71,7 +71,7 @@ class WriteRequests:
             runtime, replica_set.committer, executor, on_executed=on_executed
         )
         self._in_flight = in_flight
-        self._catching_up = catching_up
+        self._standing = standing
         self._under_way: dict[str, list[Deferred[None]]] = {}
         """Requests that have an id of their client and are not answered yet, each with
         the repeated ones that wait for it."""
@@ -143,7 +143,7 @@ class WriteRequests:
         """Answer a request when an earlier one with the same id was answered."""
         name = request.options.id
         if not name:
-            return await self._answer(request)
+            return await self._router.answer(request, self.execute)
         while name in self._under_way:
             earlier: Deferred[None] = Deferred()
             self._under_way[name].append(earlier)
@@ -153,53 +153,15 @@ class WriteRequests:
                 raise Unanswered("an earlier request with this id was not answered")
         self._under_way[name] = []
         try:
-            return await self._answer(request)
+            return await self._router.answer(request, self.execute)
         finally:
             for waiting in self._under_way.pop(name):
                 waiting.callback(None)
 
-    async def _answer(self, request: KeyRequest) -> Result:
-        return await self._catching_up.retrying(self._try, request)
-
-    async def _try(self, request: KeyRequest) -> Result:
-        """Let a serving replica execute a request, or execute it here."""
-        try:
-            await self._forwarder.ready()
-        except KVSError as error:
-            raise request.worded(error) from None
-        # A replica that answers too late may still push the write that it executed.
-        request = self._forwarder.with_id(request)
-        if self._executor.find(request) is None:
-            answer = await self._ask_others(request)
-            if not isinstance(answer, KeyRequest):
-                return answer
-            request = answer
-        was_full = self._replica_set.committer.full
-        try:
-            return await self.execute(request)
-        except Postponed:
-            raise
-        except KVSError as error:
-            found_full = isinstance(error, StorageFull) and not was_full
-            if not (found_full or isinstance(error, NotPrimary)):
-                raise request.worded(error) from None
-        # Nothing of it is stored, so another replica can take it.
-        return await self._try(request)
-
-    async def _ask_others(self, request: KeyRequest) -> Result | KeyRequest:
-        """Return the result of another replica; the request if this node must act."""
-        if request.needs_primary:
-            answer = await self._primary_router.ask(request)
-            if not isinstance(answer, KeyRequest) or answer.needs_primary:
-                return answer
-            request = answer
-        others = self._forwarder.others(writing=True, stays=bool(request.options.steps))
-        return await self._forwarder.write(request, others) if others else request
-
     async def execute(self, request: KeyRequest) -> Result:
         """Execute a request here, after waiting for what its payload names."""
         if self._executor.find(request) is None:
-            self._catching_up.check(request)
+            check_caught_up(self._standing, request)
             request, _ = await self._staleness_bound.prepare(request)
             if self._executor.lacks(request):
                 wait = self._fetch.for_read if request.judges else self._fetch.for_write

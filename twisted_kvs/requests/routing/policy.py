@@ -1,0 +1,362 @@
+"""
+The routing policy: which node gets the next try of a client's request.
+
+A request goes through up to three stages, until a try succeeds:
+
+1. *The primary*, for conditional writes (R23) and for the Redis commands that it puts
+   into one order (R30).  No other replica decides while the primary is only slow: a
+   conditional write waits until there is a primary, or its time is up.  Any other
+   request leaves the order when the primary is silent.
+2. *Other replicas* (R13).  A request that has left the order goes to the next replica
+   in the queue first, so that the clients of all nodes still see each other's writes.
+   A write goes on after at most two replicas have not answered.
+3. *This node*.  If it lacks data, has stepped down, or finds its disk full, the request
+   begins again.
+
+All tries of a write have the same id, so that a replica which has heard of the write
+does not execute it again (R22).  This module sends nothing; ``router.py`` does.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass, field
+
+from msgspec.structs import replace
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name, join
+from twisted_kvs.core.errors import (
+    MAYBE_EXECUTED,
+    KVSError,
+    NotPrimary,
+    NotServing,
+    Overloaded,
+    PeerUnreachable,
+    StorageFull,
+    Unanswered,
+    ValueDamaged,
+)
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.protocol import REPEATS_PROTOCOL
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.probes import Probes
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.replication.takeover import Takeover
+from twisted_kvs.requests.catching_up import Postponed
+from twisted_kvs.requests.in_flight import InFlight
+from twisted_kvs.requests.request import KeyRequest
+
+from .forwarding import Forwarder
+from .hedging import ALL_OVERLOADED
+
+RETRY_S = 0.1
+"""Pause between the tries of a request that waits for long.  The requests of many
+clients must not slow down the failover or the copy that they wait for."""
+NO_PRIMARY = "this node reaches no primary, so nothing was written; try again"
+
+
+class Stage(enum.Enum):
+    """Where the next try of a request goes."""
+
+    START = enum.auto()
+    """Not chosen yet."""
+    PRIMARY = enum.auto()
+    REPLICAS = enum.auto()
+    HERE = enum.auto()
+
+
+@dataclass(slots=True, eq=False)
+class Route:
+    """The state of one client request between its tries."""
+
+    request: KeyRequest
+    """As the next try sends it."""
+    ordered: bool
+    """Whether the client has asked for the primary's order, which a try may leave."""
+    ends_at: float
+    """No replica gets a try after this time.  Time at a busy node postpones it."""
+    stage: Stage = Stage.START
+    tried_at: float = 0.0
+    """When the last try began."""
+    target: Name | None = None
+    """The replica that got the last try, or would have got it as the primary."""
+    waits_since: float = 0.0
+    """Since when the request has waited for a primary."""
+    replicas: Iterator[Sequence[Name]] = field(default_factory=lambda: iter(()))
+    """The tries of the second stage; that of a read may have several replicas."""
+    unanswered: int = 0
+    """How many tries of the second stage got no answer."""
+    overloaded: bool | None = None
+    """Whether all replicas that were reached are overloaded; None: none was reached."""
+    was_full: bool = False
+    """Whether this node knew before its own try that its disk is full."""
+
+
+@dataclass(eq=False, repr=False)
+class RoutingPolicy:
+    """Chooses the node for each try of a request, and says what a failed try means."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    primary_order: PrimaryOrder
+    takeover: Takeover
+    probes: Probes
+    forwarder: Forwarder
+    in_flight: InFlight
+
+    def new_route(self, request: KeyRequest) -> Route:
+        """Return the state of a request that has had no try yet."""
+        ends_at = self.runtime.now() + self.runtime.settings.failover_s
+        return Route(request, request.options.ordered, ends_at)
+
+    def choose(self, route: Route) -> Sequence[Name]:
+        """
+        Return the replicas that get the next try; none if this node runs it.
+
+        :raises KVSError: if the try fails before anything is sent.
+        """
+        route.tried_at = self.runtime.now()
+        if route.stage is Stage.START:
+            self._start(route)
+        if route.stage is Stage.PRIMARY:
+            route.target = primary = self.find_primary()
+            if primary != self.members.me:
+                if primary is None or not self.may_send(primary, route.request):
+                    raise NotServing(NO_PRIMARY)
+                return [primary]
+            route.request = self._with_time(route.request)
+        elif route.stage is Stage.REPLICAS:
+            names = next(route.replicas, ())
+            if names and self._has_time(route):
+                route.target = names[0]
+                return names
+        is_refused = route.stage is Stage.REPLICAS and route.overloaded
+        route.stage, route.was_full = Stage.HERE, self.replica_set.committer.full
+        if is_refused and not route.request.waits:
+            raise Overloaded(ALL_OVERLOADED)
+        return ()
+
+    def failed(self, route: Route, error: KVSError) -> float:
+        """
+        Record that a try has failed; return the seconds to wait before the next one.
+
+        :raises KVSError: if there is no next try; the client gets this error.
+        """
+        if route.stage is Stage.PRIMARY:
+            return self._failed_at_primary(route, error)
+        if route.stage is Stage.REPLICAS:
+            if isinstance(error, Unanswered):
+                self._got_no_answer(route, error)
+                route.unanswered += 1
+            if not isinstance(error, PeerUnreachable):
+                so_far = route.overloaded is not False
+                route.overloaded = so_far and isinstance(error, Overloaded)
+            return 0.0
+        if route.stage is Stage.HERE:
+            return self._failed_here(route, error)
+        raise route.request.worded(error) from None
+
+    def find_primary(self) -> Name | None:
+        """Return the primary, or a member that reaches it; None if there is neither."""
+        order, me = self.primary_order, self.members.me
+        self.takeover.advance()
+        if order.is_primary:
+            return me
+        queue = order.queue()
+        if queue and queue[0] != me:
+            return queue[0]
+        if not queue:
+            # A replica may have begun to serve since its last message.
+            for name in self.members.replicas():
+                if name != me:
+                    self.probes.start(name)
+        return self.takeover.objector if queue and order.unreachable() else None
+
+    def may_send(self, primary: Name, request: KeyRequest) -> bool:
+        """Return whether the primary answers well enough to get a request now."""
+        peer = self.members.peer(primary)
+        # If it gets no answer, the result of a request that counts once stays unknown.
+        return not (peer.silent or (request.once and peer.failed_since is not None))
+
+    def _start(self, route: Route) -> None:
+        request, replica = route.request, self.replica_set.replica
+        reads, needs_primary = request.operation.reads, request.needs_primary
+        # A replica that answers too late may still push the write that it executed.
+        # A busy primary confirms by the id that it still works on a read.
+        if not reads or (needs_primary and request.waits):
+            route.request = request = self.forwarder.with_id(request)
+        route.unanswered, route.overloaded = 0, None
+        if not reads and replica.executed.find(request.options.id) is not None:
+            route.stage = Stage.HERE
+        elif needs_primary:
+            route.stage, route.waits_since = Stage.PRIMARY, route.tried_at
+            route.request = self._after_all_seen(request)
+        else:
+            route.stage, route.replicas = Stage.REPLICAS, self._replicas(route, None)
+
+    def _after_all_seen(self, request: KeyRequest) -> KeyRequest:
+        """Add this node's writes to the payload, so that the primary has them, too."""
+        replica = self.replica_set.replica
+        here = replica.durable.closed
+        if not request.operation.reads and not (here and request.options.steps):
+            # This loads the values, so Redis commands do without it if they can.
+            here = replica.has(request.keys)
+        vector, lamport = request.payload
+        return replace(request, payload=Payload(join(vector, here), lamport))
+
+    def _failed_at_primary(self, route: Route, error: KVSError) -> float:
+        settings, now, request = (
+            self.runtime.settings,
+            self.runtime.now(),
+            route.request,
+        )
+        is_busy = isinstance(error, Overloaded)
+        if isinstance(error, Unanswered):
+            self._got_no_answer(route, error)
+        elif isinstance(error, ValueDamaged) and not request.conditional:
+            return self._leave_order(route, route.target)
+        elif isinstance(error, ValueDamaged) or (is_busy and not request.waits):
+            raise request.worded(error) from None
+        elif not is_busy and route.target is not None:
+            # The two nodes disagree about the queue, until they exchange their headers.
+            self.probes.start(route.target)
+            is_busy = now - route.tried_at > settings.write_try_s[0]
+        if is_busy and request.waits:
+            # The time at a busy primary does not count as a wait for a failover.
+            route.waits_since, route.ends_at = now, now + settings.failover_s
+            deadline = min(now + settings.request_s, request.waits_until)
+            route.request = replace(request, deadline=deadline)
+        if self._waits_for_primary(route):
+            is_long = now - route.waits_since > settings.request_s
+            return RETRY_S if is_long else settings.busy_wait_s
+        return self._give_up_on_primary(route, error)
+
+    def _waits_for_primary(self, route: Route) -> bool:
+        """Return whether a request waits for a primary that it has not reached yet."""
+        settings, now, request = (
+            self.runtime.settings,
+            self.runtime.now(),
+            route.request,
+        )
+        if route.target is not None:
+            peer = self.members.peer(route.target)
+            silent_s = now - max(route.waits_since, peer.answered_at)
+            if silent_s >= settings.write_try_s[0]:
+                peer.silent = True
+            if peer.silent and not request.conditional:
+                return False
+        elif self.replica_set.committer.full and not self.primary_order.queue():
+            return False
+        if now >= route.ends_at or self.in_flight.stopping:
+            return False
+        if request.conditional:
+            left_s = request.limit - settings.answer_reserve_s - now
+            is_early = self.takeover.vacant_s < settings.failover_s
+            return is_early and left_s > settings.busy_wait_s
+        # It needs time for another replica: more if one has not answered already.
+        spare_s = (
+            settings.read_try_s if request.options.tried else settings.read_hedge_s
+        )
+        waited_s = max(now - route.waits_since, self.takeover.vacant_s)
+        return waited_s < settings.handover_s and self.forwarder.left(request) > spare_s
+
+    def _give_up_on_primary(self, route: Route, error: KVSError) -> float:
+        request, primary = route.request, route.target
+        request.check_client()
+        if isinstance(error, Overloaded):
+            raise request.worded(error) from None
+        if not request.conditional:
+            is_silent = primary is not None and self.members.peer(primary).silent
+            return self._leave_order(route, primary if is_silent else None)
+        if not self.replica_set.committer.full:
+            raise request.worded(NotServing(NO_PRIMARY)) from None
+        route.stage = Stage.HERE  # The client gets the error of the disk.
+        return 0.0
+
+    def _leave_order(self, route: Route, failed: Name | None) -> float:
+        """
+        Let a request go on as a plain one, first at the next replica in the queue.
+
+        :param failed: the primary, if it is silent or cannot run the request.
+        """
+        members, order = self.members, self.primary_order
+        queue = order.queue()
+        skipped = [n for n in queue if n == failed or members.peer(n).silent]
+        route.request = request = self._with_time(route.request).with_options(
+            ordered=False, skipped=(*skipped, *order.unreachable())
+        )
+        left_out = (*skipped, *request.options.tried)
+        name = next((name for name in queue if name not in left_out), members.me)
+        first = None if name == members.me or members.skipped(name) else name
+        route.stage, route.replicas = Stage.REPLICAS, self._replicas(route, first)
+        return 0.0
+
+    def _replicas(self, route: Route, first: Name | None) -> Iterator[Sequence[Name]]:
+        """List the tries of the second stage, each when the one before has failed."""
+        if first is not None:
+            yield [first]
+        request = route.request
+        reads, stays = request.operation.reads, bool(request.options.steps)
+        others = self.forwarder.others(writing=not reads, stays=stays or route.ordered)
+        yield from [others] if reads else [[name] for name in others]
+
+    def _has_time(self, route: Route) -> bool:
+        """Return whether a request may have another try at a replica."""
+        return (
+            route.unanswered < len(self.runtime.settings.write_try_s)
+            and self.forwarder.left(route.request) > 0
+            and route.tried_at < route.ends_at
+        )
+
+    def _got_no_answer(self, route: Route, silence: Unanswered) -> None:
+        """
+        Prepare a request that a replica may have executed for another try (R22, R33).
+
+        :raises Unanswered: ``silence``, if the request must not be sent again.
+        """
+        request, name, settings = route.request, route.target, self.runtime.settings
+        # A longer try was confirmed by a replica that worked on it.
+        busy_s = self.runtime.now() - route.tried_at - settings.dead_after_s
+        route.ends_at += max(busy_s, 0)
+        if request.once:
+            if not request.waits or self.forwarder.version < REPEATS_PROTOCOL:
+                raise silence from None
+            request = self._with_time(request)
+            if request.unanswered_at is None:
+                request = replace(request, unanswered_at=route.tried_at)
+        if name not in request.options.tried:
+            request = request.with_options(tried=(*request.options.tried, name))
+        route.request = request
+
+    def _failed_here(self, route: Route, error: KVSError) -> float:
+        request, now = route.request, self.runtime.now()
+        route.stage = Stage.START
+        if isinstance(error, Postponed):
+            if now < route.ends_at and not self.in_flight.stopping:
+                route.request = replace(
+                    request.with_options(ordered=route.ordered, skipped=()),
+                    deadline=now + RETRY_S + self.runtime.settings.request_s,
+                )
+                return RETRY_S
+            if request.options.tried and not request.operation.reads:
+                raise Unanswered(MAYBE_EXECUTED) from None
+        elif isinstance(error, NotPrimary) or (
+            isinstance(error, StorageFull) and not route.was_full
+        ):
+            # Nothing of the write is stored, so another replica can take it.
+            route.ends_at += now - route.tried_at
+            return 0.0
+        raise request.worded(error) from None
+
+    def _with_time(self, request: KeyRequest) -> KeyRequest:
+        """Give a Redis request that has waited beyond its deadline a new one."""
+        now = self.runtime.now()
+        if request.deadline > now and not request.conditional:
+            return request
+        least = min(now + self.runtime.settings.request_s, request.waits_until)
+        return replace(request, deadline=max(least, request.deadline))

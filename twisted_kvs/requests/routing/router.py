@@ -1,0 +1,113 @@
+"""
+The retry loop of client requests: it makes the tries that the routing policy chooses.
+
+A request is forwarded at most once; the receiving replica answers it or refuses.  The
+exceptions are a read that needs writes which that replica cannot get (R14), and a
+request for a primary that its sender cannot reach (R23).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import KVSError, NotServing, PeerUnreachable
+from twisted_kvs.core.messages.peer import NOT_PRIMARY, Refused
+from twisted_kvs.core.messages.results import Changed, Result
+from twisted_kvs.requests.request import KeyRequest
+
+from .forwarding import Forwarder
+from .policy import Route, RoutingPolicy, Stage
+
+LOOK_S = 0.002
+"""How often to look whether a write of another replica has arrived here."""
+
+
+@dataclass(eq=False, repr=False)
+class Router:
+    """Brings each read or write of a client to a node that can answer it."""
+
+    runtime: Runtime
+    policy: RoutingPolicy
+    forwarder: Forwarder
+
+    async def answer(
+        self, request: KeyRequest, run_here: Callable[[KeyRequest], Awaitable[Result]]
+    ) -> Result:
+        """
+        Return the result of a request, from the first node that can run it.
+
+        :param run_here: runs the request at this node.
+        :raises Unanswered: if a replica may have executed it.
+        :raises KVSError: if none has.
+        """
+        policy = self.policy
+        route = policy.new_route(request)
+        while True:
+            try:
+                if route.stage is Stage.START:
+                    await self.forwarder.ready()
+                if replicas := policy.choose(route):
+                    return await self._send(route, replicas)
+                return await run_here(route.request)
+            except KVSError as error:
+                pause_s = policy.failed(route, error)
+            if pause_s:
+                await deferLater(self.runtime.clock, pause_s)
+                route.request.check_client()
+
+    async def pass_on(self, request: KeyRequest, sender: Name) -> Result | Refused:
+        """
+        Answer a forwarded request for the primary at a node that is not the primary.
+
+        It is passed on if its sender has lost contact with the primary; else refused.
+        """
+        policy, me = self.policy, self.runtime.me
+        primary = policy.find_primary()
+        if primary is not None and primary != me:
+            is_lost = primary in request.options.tried and primary != sender
+            try:
+                if is_lost and policy.may_send(primary, request):
+                    return await self.forwarder.ask(
+                        primary, request.with_options(tried=())
+                    )
+            except (NotServing, PeerUnreachable):
+                pass
+            policy.probes.start(primary)
+        return Refused(NOT_PRIMARY, f"{me} is not the primary")
+
+    async def _send(self, route: Route, replicas: Sequence[Name]) -> Result:
+        """Make one try at other replicas; raise what ``Forwarder.ask`` raises."""
+        request, forwarder, limit_s = route.request, self.forwarder, None
+        if route.stage is Stage.PRIMARY:
+            # A replica passes the request on if it still reaches one of these.
+            tried = self.policy.primary_order.unreachable()
+            if tried or request.options.tried:
+                request = request.with_options(tried=tried)
+        elif request.operation.reads:
+            if answer := await forwarder.forward(request, replicas):
+                return answer
+            raise NotServing("no replica has answered")
+        elif not request.once:
+            try_s = self.runtime.settings.write_try_s[route.unanswered]
+            limit_s = min(try_s, forwarder.left(request))
+        result = await forwarder.ask(replicas[0], request, limit_s)
+        if route.ordered or route.stage is Stage.PRIMARY:
+            await self._receive(request, result)
+        return result
+
+    async def _receive(self, request: KeyRequest, result: Result) -> None:
+        """Wait until this node has a write, so that its next reader here finds it."""
+        runtime, replica = self.runtime, self.policy.replica_set.replica
+        until = runtime.now() + runtime.settings.push_ack_s
+        while (
+            isinstance(result, Changed)
+            and replica.holds_all
+            and replica.lacks(request.key, result.payload.vector)
+            and runtime.now() < until
+        ):
+            await deferLater(runtime.clock, LOOK_S)
