@@ -11,9 +11,7 @@ from tests.simulation.mutation import Mutation
 
 _STAYS = "stays = self.readonly and needs is Needs.READS"
 _HANDOVER = "tests.resp.test_failover.HandoverTests"
-_PEER = (
-    "        # If it gets no answer, the result of such a request may stay unknown.\n"
-)
+_PEER = "        peer = self.members.peer(primary)\n"
 
 STEPS = (
     Mutation(

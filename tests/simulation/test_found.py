@@ -50,3 +50,34 @@ class FoundTests(SynchronousTestCase):
         """A replica need not catch up with a store of its own (R15)."""
         history = "kill 0; add_new_node 0; kill 0; move_crdt_session 2 0 0"
         self.assert_passes(history, seed=2000691, nodes=2, k=1, brief=True)
+
+    def test_old_disk_after_a_move(self) -> None:
+        """A starting replica does not catch up with one that was just demoted (R15)."""
+        history = "use_any_group 1 0 497; rotate 4 0 3; rollback 0; "
+        history += "write_in_one_turn 0 1 0; reorder 10; change_crdts_at_all 0"
+        self.assert_passes(history, seed=3100222, nodes=3, k=2)
+
+    def test_restart_in_a_partition(self) -> None:
+        """A replica that has only restarted does not wait for one that is cut off."""
+        self.assert_passes(
+            "k 0 1; restart_in_partition 4 0", seed=3100392, nodes=3, k=2
+        )
+
+    def test_write_on_the_disk_of_a_dead_twin(self) -> None:
+        """Compaction cannot wait for a node while another process has its name."""
+        history = "twin 0 0; duplicate 10; race_compare_and_set 0 0; kill 0; "
+        history += "return_after_compaction 4 0"
+        self.assert_passes(history, seed=3100084, nodes=3, k=3)
+
+    def test_stop_while_a_request_times_out(self) -> None:
+        """A node whose last request ends in the tick of its timer stops cleanly."""
+        history = "change_crdts_at_all 0; cut_one_way 4 1; pause 0 4000; "
+        history += "move_crdt_session 0 4 172; stop 1 1"
+        self.assert_passes(history, seed=3100306, nodes=3, k=3, older=True, brief=True)
+
+    def test_many_silent_tries(self) -> None:
+        """All tries of an increment together end within the promised 12 s."""
+        history = "change_crdts_at_all 0; list_crdts 0 796; reorder 50; "
+        history += "readd_on_both_sides 4 0; move_crdt_session 4 1 0; lose 20; "
+        history += "list_crdts 3 607; fill 0; change_crdts_at_all 0"
+        self.assert_passes(history, seed=2000127, nodes=3, k=2, brief=True)

@@ -242,7 +242,10 @@ class OwnStanding:
             return
         self._replica_set.forget_strangers()
         late = self._members.is_replica and not self.serves
-        if late and change.moved:
+        if change.moved and not self._members.is_replica:
+            # At once, or a peer that starts could take its data for the newest.
+            self.level = Standing.LAGGING
+        elif late and change.moved:
             self._replica_set.replica.membership.set_after_move(True)
         self._replica_set.committer.kick()
         if change.joined or (late and (change.removed or change.moved)):

@@ -89,7 +89,7 @@ class PrimaryTests(ExcuseCase):
         """A node cannot turn off the check of the order."""
         self.start(3)
         self.patch(Members, "skipped", lambda *_: True)
-        self.patch(PrimaryOrder, "leads", True)
+        self.patch(PrimaryOrder, "is_primary", True)
         with self.caught("order", "no order"):
             for draw in range(3):
                 self.simulation.redis_races.race(draw, 0, False)
@@ -115,7 +115,7 @@ class UpdateTests(ExcuseCase):
         """Here every replica decides."""
         self.start(3).injector.update(2)
         self.cluster.advance(1)
-        self.patch(PrimaryOrder, "leads", True)
+        self.patch(PrimaryOrder, "is_primary", True)
         with self.caught("conditions", "both won"):
             self.simulation.clients.race_compare_and_set(0, 0)
 

@@ -73,6 +73,8 @@ class StabilityChecks:
         """What all serving replicas have had at the same moment."""
         self._owed: dict[int, VersionVector] = {}
         """By boot id: ``_common`` when the process became a replica."""
+        self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
+        """The process under each name that became a replica, and what it owed then."""
         self._promoted_at: dict[int, float] = {}
         self._serving: set[int] = set()
         self._views: dict[int, View] = {}
@@ -172,12 +174,16 @@ class StabilityChecks:
             # believed alive.
             if not node.standing.was_replica:
                 self._owed.pop(process.boot_id, None)
+                self._first_owed.pop(process.name, None)
                 self._serving.discard(process.boot_id)
                 continue
             if process.boot_id not in self._owed:
                 self._promoted_at[process.boot_id] = now
                 due = by_view.get(process.boot_id)
-                self._owed[process.boot_id] = self._common() if due is None else due
+                self._owed[process.boot_id] = due = (
+                    self._common() if due is None else due
+                )
+                self._first_owed.setdefault(process.name, (process.boot_id, due))
             if node.standing.level is not Standing.SERVING:
                 self._serving.discard(process.boot_id)
                 continue
@@ -202,8 +208,15 @@ class StabilityChecks:
             and leq(owed, one.node.replica.durable.vv)
             for one in self._cluster.processes
         )
-        if not has_source or find(_UNREACHED, since=since):
+        unreached = find(_UNREACHED, since=since)
+        if not has_source or unreached:
             excuse = excuse or find(_GONE, since=since)
+        # A replica that has only restarted is itself one of "all replicas".
+        boot_id, first_owed = self._first_owed.get(
+            process.name, (process.boot_id, owed)
+        )
+        if boot_id != process.boot_id and leq(first_owed, vv):
+            excuse = excuse or unreached
         if self._verdicts.judges("stability: catching up", excuse):
             assert leq(owed, vv), (
                 f"{process.name} serves with {vv}, but all replicas had {owed}"

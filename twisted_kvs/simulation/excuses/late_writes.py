@@ -76,10 +76,11 @@ class LateWrites:
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
         new = timeline.touched(Cause.NOT_ADDED, since=0.0)
         held = [(p.name, p.node.replica.applied.vv) for p in cluster.processes]
-        # A node may be removed because it is down.
-        held += [
-            (name, self._had([name])) for name in removed if name not in cluster.nodes
+        # A node may be down while it is removed, or while another one has its name.
+        down = [
+            name for name in (*removed, *cluster.twins) if name not in cluster.nodes
         ]
+        held += [(name, self._had([name])) for name in down]
         for name, vv in held:
             if name in cluster.twins:
                 others = [p for p in cluster.processes if p.name != name]
