@@ -19,7 +19,7 @@ first."""
 NODE = range(5)
 KEY = range(3)
 DRAW = range(1000)
-RECRUITS_MAX = 2
+NEW_NODES_MAX = 2
 """Nodes that operators add to those."""
 YES_NO = (True, False)
 MESSAGES = (
@@ -66,7 +66,7 @@ class Fault:
 def _of_all(*op: object) -> tuple[Op, ...]:
     """Return an operation for each node, also for those that were recruited."""
     name, *arguments = op
-    return tuple((name, node, *arguments) for node in range(len(NODE) + RECRUITS_MAX))
+    return tuple((name, node, *arguments) for node in range(len(NODE) + NEW_NODES_MAX))
 
 
 _ROWS = (

@@ -8,8 +8,8 @@ ten seconds, and after that no answer may be flagged stale.
 A history is a list of small tuples, so that it shrinks well.  The numbers in it are
 taken modulo what exists.
 
-What is checked is in ``checkers``, what clients do in ``clients``, faults are in
-``injector`` and ``scenarios``.
+What is checked is in ``checks``, what clients do in ``workloads``, faults are in
+``faults`` and ``scenarios``.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class Simulation:
         if afterwards:
             self._serve_again(afterwards)
         self.pubsub.check()
-        self._find_rot()
+        self._find_corruption()
         for name in planned:
             if not self._happened(FAULTS[name]):
                 raise FaultMissing(f"a planned fault did not happen: {name}")
@@ -491,7 +491,7 @@ class Simulation:
         self.redis_races.finish()
         self.crdt_clients.finish()
 
-    def _find_rot(self) -> None:
+    def _find_corruption(self) -> None:
         """
         Check that gossip notices damaged data that the disk has not noticed (R17).
         """

@@ -62,7 +62,7 @@ class Testbed:
         self.monitor = Monitor(self.cluster, self.events)
         self.timeline, self.verdicts = self.monitor.timeline, self.monitor.verdicts
         self.names = [parse_name(f"10.0.0.{i + 9}:8080") for i in range(nodes)]
-        self.recruits: list[Name] = []
+        self.new_nodes: list[Name] = []
         """Nodes that were added later."""
         self.pauses: dict[int, int] = {}
         """How often each process was suspended, by boot id."""

@@ -79,8 +79,8 @@ def describe_groups(counts: GroupCounts) -> dict[str, object]:
     """
     Return the fields of the status that are about groups.
 
-    Only the process of a group has ``replica_set``, its number.  ``other_group_counts``
-    maps silent members and seeds to their ``group_count``, if that is another one.
+    Only the process of a group has ``group``, its number.  ``other_group_counts`` maps
+    silent members and seeds to their ``group_count``, if that is another one.
     """
     number, groups = counts.slot_range
     return {

@@ -1,5 +1,5 @@
 """
-Carries out the moves of ``placing``, through the public port of one machine (G9).
+Carries out the moves of ``placement``, through the public port of one machine (G9).
 
 A node without groups counts as a machine with one group.
 

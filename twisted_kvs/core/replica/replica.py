@@ -4,7 +4,7 @@ The state of one replica: what it knows, what it writes, what it takes from peer
 No I/O: methods take messages and return results.  ``AppliedState`` collects the changes
 into commits.
 
-Invariants (R3, R6), checked by ``simulation.invariants`` after every step:
+Invariants (R3, R6), checked by ``simulation.checks.invariants`` after every step:
 
 * Closure: a write that VV covers is live here, or dominated by a live version, or was
   reaped: the history of its key ended in a seal below the floor.

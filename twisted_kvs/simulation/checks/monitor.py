@@ -239,7 +239,7 @@ class Monitor:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
             again = is_copy or version.dot in self.oracle.renewals
-            # Only its commands say whether a merging value is renewed: see ``merges``.
+            # Only its commands say whether a merging value is renewed: see ``crdts``.
             old = version.is_seal or again or version.key in self.oracle.merging
             old = old or version.dot in self.renewals.raised
             if not (old or is_hidden(self.oracle, version)):

@@ -18,7 +18,7 @@ from twisted_kvs.node import Node
 from twisted_kvs.requests.view import ViewResult
 from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
 from twisted_kvs.simulation.excuses.events import Cause
-from twisted_kvs.simulation.fault_kinds import RECRUITS_MAX
+from twisted_kvs.simulation.fault_kinds import NEW_NODES_MAX
 from twisted_kvs.simulation.testbed import DISK_S, Testbed, operation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.workloads.clients import Clients
@@ -34,7 +34,7 @@ RELIEVED_S = 3.6
 DEMOTED_S = 5.0
 """After this the node that has replaced it may have dropped its data again, with
 ``histories.SMALL``."""
-REGROUP_TRIES = 60
+READD_TRIES = 60
 """Number of tries, each half a second, until all nodes must be members again."""
 ONE_VIEW_S = 20.0
 """Within this time all nodes that can reach each other must have the same view."""
@@ -152,7 +152,7 @@ class FaultInjector:
         process = self.testbed.main(self.at(node))
         if process is None:
             return
-        if process.node.members.view.members <= set(self.testbed.recruits):
+        if process.node.members.view.members <= set(self.testbed.new_nodes):
             # All members were added later, so they have no VIEW.  Without its disk,
             # such a node would start a new cluster.  A planned loss counts as happened.
             self.events["disk lost"] += not keep_disk
@@ -207,10 +207,10 @@ class FaultInjector:
             self._start(name)
 
     def _start(self, name: Name) -> None:
-        if name in self.testbed.recruits:
+        if name in self.testbed.new_nodes:
             self.cluster.start_alone(name)
         else:
-            first = [n for n in self.names if n not in self.testbed.recruits]
+            first = [n for n in self.names if n not in self.testbed.new_nodes]
             self.cluster.start([name], view=first)
 
     @operation
@@ -329,11 +329,11 @@ class FaultInjector:
     def twin(self, node: int, clone: bool) -> None:
         """A second process is started under a name, on an empty disk or a copy."""
         name = self.at(node)
-        if name in self.cluster.twins or name in self.testbed.recruits:
+        if name in self.cluster.twins or name in self.testbed.new_nodes:
             return
         disk = self.cluster.disks.get(name)
         copied = disk.copied() if clone and disk is not None else None
-        first = [n for n in self.names if n not in self.testbed.recruits]
+        first = [n for n in self.names if n not in self.testbed.new_nodes]
         self.cluster.start_twin(name, view=first, disk=copied)
         self.events["twin"] += 1
         self.events["two under one name"] += name in self.cluster.nodes
@@ -436,10 +436,10 @@ class FaultInjector:
 
     def new_name(self) -> Name | None:
         """Return the name of one more recruit; None if there are enough."""
-        if len(self.testbed.recruits) >= RECRUITS_MAX:
+        if len(self.testbed.new_nodes) >= NEW_NODES_MAX:
             return None
-        name = parse_name(f"10.0.0.{100 - len(self.testbed.recruits)}:8080")
-        self.testbed.recruits.append(name)
+        name = parse_name(f"10.0.0.{100 - len(self.testbed.new_nodes)}:8080")
+        self.testbed.new_nodes.append(name)
         self.names.append(name)
         if self.cluster.groups:
             self.cluster.groups[name] = max(self.cluster.groups.values())
@@ -450,7 +450,7 @@ class FaultInjector:
     def k(self, node: int, k: int) -> None:
         """An operator starts a node again with another K."""
         name = self.at(node)
-        if name in self.testbed.recruits or name not in self.cluster.nodes:
+        if name in self.testbed.new_nodes or name not in self.cluster.nodes:
             return
         before = self.cluster.nodes[name].members.k
         self.cluster.k_given[name] = k
@@ -506,7 +506,7 @@ class FaultInjector:
         :returns: whether any node had to be added.
         """
         # A recruit was not added if the node to ask was down.
-        if not (self.events["view change asked"] or self.testbed.recruits):
+        if not (self.events["view change asked"] or self.testbed.new_nodes):
             return False
         added = False
         self.heal()
@@ -517,7 +517,7 @@ class FaultInjector:
         self.cluster.advance(ONE_VIEW_S, until=self._is_one_cluster)
         if not self._is_one_cluster():
             raise Violation("convergence", "the cluster has split into two (R16)")
-        for _ in range(REGROUP_TRIES):
+        for _ in range(READD_TRIES):
             if self._all_are_members():
                 break
             # A node that was removed may bring removals that no other node knew of.

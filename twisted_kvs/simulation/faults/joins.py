@@ -26,7 +26,7 @@ class Joins:
     @operation
     def join_by_seeds(self, seed: int, key: int) -> None:
         """A new node is told two of the first nodes, and a client writes there."""
-        first = [name for name in self.names if name not in self.testbed.recruits]
+        first = [name for name in self.names if name not in self.testbed.new_nodes]
         name = self.injector.new_name()
         if name is None:
             return

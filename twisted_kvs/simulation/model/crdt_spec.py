@@ -3,7 +3,7 @@ What a value that merges must show, in terms of the commands that made it (R32).
 
 An addition or increment counts unless a removal has seen it.  A command has seen those
 that made the versions of its key at its node, and all that these had seen.  Nothing
-here knows tags, shares or folding, and no code is shared with ``core/merging``.
+here knows tags, shares or folding, and no code is shared with ``core/crdt``.
 
 Each increment of a cell is another power of two, and each written number a multiple of
 ``WRITTEN``.  So a number says which commands are in it.

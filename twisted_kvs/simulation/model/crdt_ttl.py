@@ -5,7 +5,7 @@ A version has the TTL that its commands have set, else that of the versions befo
 Of siblings, the longest TTL holds that no other one has seen and changed.  A sibling of
 which nothing is left has no say, nor has one that never got a TTL.
 
-As in ``crdt_spec.py``, no code is shared with ``core/merging``.
+As in ``crdt_spec.py``, no code is shared with ``core/crdt``.
 """
 
 from __future__ import annotations

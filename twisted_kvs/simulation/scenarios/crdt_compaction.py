@@ -7,7 +7,7 @@ from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.crdt_clients import CrdtClients
 
-from .replication import EXILE_S, HEARD_S, REPORTED_S
+from .replication import COMPACTED_S, HEARD_S, REPORTED_S
 
 PULLED_S = 2.0
 """After this the replicas have the writes that a proxy has made alone."""
@@ -105,7 +105,7 @@ class CrdtScenarios:
         self._crdt_clients.add(node, key, "y")
         self._injector.view(node + 1, node)
         self._delete(node + 1, key)
-        self._advance(self._testbed.cluster.settings.leaving_s + EXILE_S)
+        self._advance(self._testbed.cluster.settings.leaving_s + COMPACTED_S)
         self._injector.heal()
         self._injector.join(node + 1, node)
 
@@ -116,7 +116,7 @@ class CrdtScenarios:
         self._injector.kill(last)
         self._injector.view(other % last, last)
         self.empty_from_both_sides(node % last)
-        self._advance(self._testbed.cluster.settings.leaving_s + EXILE_S)
+        self._advance(self._testbed.cluster.settings.leaving_s + COMPACTED_S)
 
     @operation
     def change_in_old_backup(self, node: int, key: int) -> None:

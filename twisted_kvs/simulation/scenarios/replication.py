@@ -30,11 +30,11 @@ SLOW_DISK_MS = 900
 FROZEN_MS = 2000
 SUCCEEDED_S = 2.0
 """After this a new replica has asked all other nodes, over slow lines, too."""
-STRANDED_S = 5.0
+REPLACED_S = 5.0
 """After this replicas that cannot be reached are believed dead, and replaced."""
 REPORTED_S = 3.0
 """After this all members have reported to every node that they can reach."""
-EXILE_S = 6.0
+COMPACTED_S = 6.0
 """After this the other nodes have compacted a delete."""
 COPIED_PARTS = 6
 """So often the snapshots of a copy are closed."""
@@ -84,7 +84,7 @@ class Scenarios:
         down = alone + 1 + dead % (len(self.names) - 1)
         self.injector.kill(down)
         self.injector.partition(1 << alone % len(self.names))
-        self.cluster.advance(STRANDED_S)
+        self.cluster.advance(REPLACED_S)
         one, gone = self.at(alone), self.at(down)
         sides = [one], [n for n in self.names if n not in (one, gone)]
         for side, others in (sides, sides[::-1]):
@@ -97,7 +97,7 @@ class Scenarios:
             for side in sides
         )
         self.injector.heal()
-        self.cluster.advance(EXILE_S)
+        self.cluster.advance(COMPACTED_S)
         if apart and all(node.members.removed for node in nodes.values()):
             raise Violation("answers", "all nodes that run were removed")
 
@@ -117,7 +117,7 @@ class Scenarios:
         self.injector.view(at, target)
         self.cluster.advance(0.7)
         self.clients.delete_and_compact(at, key)
-        self.cluster.advance(self.cluster.settings.leaving_s + EXILE_S)
+        self.cluster.advance(self.cluster.settings.leaving_s + COMPACTED_S)
         removed = name not in self.cluster.nodes[others[0]].members.view.members
         alone = self._knows_alone(name)
         self.injector.heal()
@@ -147,20 +147,20 @@ class Scenarios:
         self.clients.put(1, alone + 1, key)
         self.cluster.advance(HEARD_S)
         self.injector.partition(1 << alone % len(self.names))
-        self.cluster.advance(STRANDED_S)
+        self.cluster.advance(REPLACED_S)
         self.clients.delete_and_compact(alone, key)
         for offset in range(1, len(self.names)):
             self.injector.view(alone, alone + offset)
         self.injector.view(alone + 1, alone)
         settings = self.cluster.settings
-        self.cluster.advance(settings.leaving_s + EXILE_S)
+        self.cluster.advance(settings.leaving_s + COMPACTED_S)
         # The payload of this client names the delete and its seal.
         self.clients.get(0, alone, key)
         self.cluster.advance(HEARD_S)
         self.clients.put(0, alone + 1, key + 1)
         self.cluster.advance(settings.lost_after_s + REPORTED_S)
         self.injector.heal()
-        self.cluster.advance(STRANDED_S)
+        self.cluster.advance(REPLACED_S)
 
     def _knows_alone(self, name: Name) -> bool:
         """Return whether a node has a write that no other node has."""
@@ -195,7 +195,7 @@ class Scenarios:
         self.clients.put(0, at, key)
         self.cluster.advance(1.5)
         self.injector.partition(sum(1 << self.names.index(name) for name in proxies))
-        self.cluster.advance(STRANDED_S)
+        self.cluster.advance(REPLACED_S)
         for client, name in enumerate(proxies):
             self.clients.get(client, self.names.index(name), key)
         self.cluster.advance(HEARD_S)
@@ -249,7 +249,7 @@ class Scenarios:
         self.clients.put(1, alone + 1, key)
         self.cluster.advance(0.1)
         self.clients.delete_and_compact(alone + 1, key)
-        self.cluster.advance(EXILE_S)
+        self.cluster.advance(COMPACTED_S)
         self.injector.heal()
 
     @operation
@@ -318,7 +318,7 @@ class Scenarios:
     def downgrade(self, node: int) -> None:
         """A node is put back to the last release, if that can open its store."""
         name = self.at(node)
-        if name not in self.cluster.nodes or name in self.testbed.recruits:
+        if name not in self.cluster.nodes or name in self.testbed.new_nodes:
             return
         membership = self.cluster.nodes[name].replica.membership
         if membership.record.protocol == PROTOCOL_MIN:
@@ -331,7 +331,7 @@ class Scenarios:
     def update_all_but_one(self, node: int, key: int) -> None:
         """All nodes are updated but one, which is cut off meanwhile and returns."""
         self.injector.partition(1 << self.names.index(self.at(node)))
-        self.cluster.advance(STRANDED_S)
+        self.cluster.advance(REPLACED_S)
         for offset in range(1, len(self.names)):
             self.injector.update(node + offset)
         self.clients.put(0, node, key)
@@ -485,12 +485,12 @@ class Scenarios:
         seals = sealer.compactor.seals
         self.injector.view(at, node)
         self.cluster.advance(
-            self.cluster.settings.leaving_s + EXILE_S,
+            self.cluster.settings.leaving_s + COMPACTED_S,
             until=lambda: sealer.compactor.seals > seals,
         )
         self.injector.heal()
         self.injector.join(at, node)
-        self.cluster.advance(EXILE_S)
+        self.cluster.advance(COMPACTED_S)
 
     @operation
     def remove_during_write(self, node: int, key: int) -> None:
@@ -555,7 +555,7 @@ class Scenarios:
         self.injector.backup(node)
         self._leave(node)
         self._delete(node, key)
-        self.cluster.advance(EXILE_S)
+        self.cluster.advance(COMPACTED_S)
         self.injector.restore(node)
         self.cluster.advance(HEARD_S)
 

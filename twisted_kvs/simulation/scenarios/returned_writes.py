@@ -6,7 +6,7 @@ from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 
-from .replication import EXILE_S, REPORTED_S
+from .replication import COMPACTED_S, REPORTED_S
 
 
 class ReturnScenarios:
@@ -33,7 +33,7 @@ class ReturnScenarios:
             clients.until_answered(clients.sessions[0])
             ask(0, at, key)
         injector.view(node + 1, node)
-        self.cluster.advance(settings.leaving_s + settings.lost_after_s + EXILE_S)
+        self.cluster.advance(settings.leaving_s + settings.lost_after_s + COMPACTED_S)
         injector.heal()
         injector.join(node + 1, node)
         self.cluster.advance(REPORTED_S)
