@@ -81,3 +81,9 @@ class FoundTests(SynchronousTestCase):
         history += "readd_on_both_sides 4 0; move_crdt_session 4 1 0; lose 20; "
         history += "list_crdts 3 607; fill 0; change_crdts_at_all 0"
         self.assert_passes(history, seed=2000127, nodes=3, k=2, brief=True)
+
+    def test_watch_after_a_lost_write(self) -> None:
+        """A DEL that may have to remove a lost write counts as a change for WATCH."""
+        history = "script 360 0; update 0; reinstall 4; rollback 0; put 0 0 0; "
+        history += "suspend_faults; race 141 0 0"
+        self.assert_passes(history, seed=3200084, nodes=5, k=1)

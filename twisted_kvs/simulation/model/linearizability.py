@@ -243,13 +243,22 @@ def execute(
     return RedisState(frozenset(keys.held.items()), watches, spoilt), reply
 
 
+def _spoilt(state: RedisState, client: int) -> RedisState:
+    """Return the state after a change of a key that a client watches, if it does."""
+    watchers = {watcher for watcher, _ in state.watches if watcher == client}
+    return state._replace(spoilt=state.spoilt | watchers)
+
+
 def _moves(
-    state: RedisState, calls: Mapping[int, RaceCall]
+    state: RedisState, calls: Mapping[int, RaceCall], *, may_abort: bool
 ) -> list[tuple[int, RedisState]]:
     """Return the clients whose call may be the next one, with the state after it."""
     moves = []
     for client, call in calls.items():
         later, reply = execute(state, client, call)
+        if may_abort and call.is_transaction and call.reply is None:
+            aborted, nil = execute(_spoilt(state, client), client, call)
+            moves += [(client, aborted)] * (nil is None)
         is_open = call.answered == math.inf
         if is_open or reply == call.reply:
             if call.commands[0][0] in QUERIES and not call.is_transaction:
@@ -259,7 +268,9 @@ def _moves(
     return moves
 
 
-def demand_order(clients: Sequence[Sequence[RaceCall]]) -> None:
+def demand_order(
+    clients: Sequence[Sequence[RaceCall]], *, may_abort: bool = False
+) -> None:
     """
     Check that calls are linearizable, from keys without values.
 
@@ -267,6 +278,7 @@ def demand_order(clients: Sequence[Sequence[RaceCall]]) -> None:
     answered before it was sent.  One without a reply may take effect at any later time,
     or never.
 
+    :param may_abort: whether EXEC may fail although no watched key has changed.
     :raises AssertionError: if no such order explains all replies.
     """
     clients = [[call for call in calls if call.sent < math.inf] for calls in clients]
@@ -289,7 +301,7 @@ def demand_order(clients: Sequence[Sequence[RaceCall]]) -> None:
         assert len(seen) < STATES_MAX, f"no order found in {STATES_MAX} states"
         due = min(dues[client][done[client]] for client in heads)
         able = {client: call for client, call in heads.items() if call.sent <= due}
-        for client, later in _moves(state, able):
+        for client, later in _moves(state, able, may_abort=may_abort):
             step = (*done[:client], done[client] + 1, *done[client + 1 :]), later
             if step not in seen:
                 seen.add(step)

@@ -309,7 +309,8 @@ class RedisRaces:
             (_, *opened), *others = (calls or [] for calls in executed)
             # The reply to the first call depends on what the keys had before.
             with checking("order"):
-                demand_order([opened, *others])
+                # A DEL of a missing key may have to delete a lost write.
+                demand_order([opened, *others], may_abort=bool(self._monitor.lost))
             self._testbed.events["order found"] += 1
 
 
