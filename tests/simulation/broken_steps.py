@@ -11,7 +11,7 @@ from tests.simulation.mutation import Mutation
 
 _STAYS = "stays = self.readonly and needs is Needs.READS"
 _HANDOVER = "tests.resp.test_failover.HandoverTests"
-_PEER = "        peer = self.members.peer(primary)\n"
+_PEER = "a request that counts once stays unknown.\n"
 
 STEPS = (
     Mutation(

@@ -87,3 +87,51 @@ class FoundTests(SynchronousTestCase):
         history = "script 360 0; update 0; reinstall 4; rollback 0; put 0 0 0; "
         history += "suspend_faults; race 141 0 0"
         self.assert_passes(history, seed=3200084, nodes=5, k=1)
+
+    def test_increment_over_a_one_way_link(self) -> None:
+        """An increment is not sent to a replica whose answers do not arrive."""
+        self.assert_passes(
+            "cut_one_way 0 0; list_crdts 4 158; change_crdts_at_all 0; advance 700; "
+            "change_crdts_at_all 0",
+            seed=3100561,
+            nodes=3,
+            k=1,
+            brief=True,
+        )
+
+    def test_page_while_pushes_cross(self) -> None:
+        """A page of keys waits for a write that one of its keys comes after (R24)."""
+        self.assert_passes(
+            "restart 2; seal_without_loser 0 0; read_own_write 0 0 2; "
+            "return_after_compaction 2 2; change_in_old_backup 2 1; read_own_write 0 "
+            "1 0; overwrite_crdt 0 0; overwrite_crdt 0 0; rollback 3; race 188 0 1; "
+            "list 0 0 0; change_crdts_at_all 761; overwrite_crdt 0 0; "
+            "seal_without_loser 3 4; change_crdts_at_all 77; compare_and_set 1 0 0; "
+            "advance 200",
+            seed=3200472,
+            nodes=4,
+            k=3,
+            keys=3,
+            settings="local",
+        )
+
+    def test_write_that_waits_for_the_data_in_vain(self) -> None:
+        """A write that may have run gets UNKNOWN when its wait for a replica ends."""
+        self.assert_passes(
+            "k 0 1; downgrade 0; fill 0; lose 5; race_compare_and_set 0 0; race 0 0 0",
+            seed=3200552,
+            nodes=4,
+            k=2,
+        )
+
+    def test_renewal_beside_its_value(self) -> None:
+        """A counter keeps the TTL of a renewal that is concurrent with its value."""
+        self.assert_passes(
+            "change_crdts_at_all 0; wipe 0; change_crdts_at_all 734; "
+            "change_crdts_at_all 576; delete_and_compact 0 0; move_crdt_session 1 0 0",
+            seed=4100234,
+            nodes=4,
+            k=1,
+            keys=2,
+            brief=True,
+        )

@@ -56,6 +56,8 @@ from .routing.router import Router
 from .staleness import StalenessBound
 
 _Shown = TypeVar("_Shown", Read, Listed, Examined, Replied)
+RELISTS_MAX = 3
+"""How often a page of keys is made again, while new writes keep making it stale."""
 
 
 class ReadRequests:
@@ -287,6 +289,23 @@ class ReadRequests:
         await self._lookups.wait_for_turn(request)
         if request.operation is Operation.QUERY:
             return self._flagged(self._lookups.query(request))
+        found = self._list(request)
+        for _ in range(RELISTS_MAX):
+            if (
+                not isinstance(found, Listed)
+                or found.fresh
+                or not self._standing.serves
+            ):
+                break
+            # A key of the page comes after writes whose push is still on its way.
+            await self._fetch.for_read("", found.payload.vector, request.deadline)
+            if replica.lacks("", found.payload.vector):
+                break
+            found = self._list(request)
+        return found
+
+    def _list(self, request: KeyRequest) -> Result:
+        """Return a page of keys, or the versions of a key, as this node has them."""
         began = self._runtime.now()
         try:
             if request.operation is Operation.KEYS:

@@ -177,9 +177,9 @@ class RoutingPolicy:
                     self.probes.start(name)
         return self.takeover.objector if queue and order.unreachable() else None
 
-    def may_send(self, primary: Name, request: KeyRequest) -> bool:
-        """Return whether the primary answers well enough to get a request now."""
-        peer = self.members.peer(primary)
+    def may_send(self, name: Name, request: KeyRequest) -> bool:
+        """Return whether a replica answers well enough to get a request now."""
+        peer = self.members.peer(name)
         # If it gets no answer, the result of a request that counts once stays unknown.
         return not (peer.silent or (request.once and peer.failed_since is not None))
 
@@ -303,7 +303,14 @@ class RoutingPolicy:
         request = route.request
         reads, stays = request.operation.reads, bool(request.options.steps)
         others = self.forwarder.others(writing=not reads, stays=stays or route.ordered)
-        yield from [others] if reads else [[name] for name in others]
+        if reads:
+            yield others
+            return
+        for name in others:
+            if not request.once or self.may_send(name, request):
+                yield [name]
+            else:
+                self.probes.start(name)
 
     def _has_time(self, route: Route) -> bool:
         """Return whether a request may have another try at a replica."""
