@@ -274,7 +274,8 @@ class Simulation:
 
     def _let_commits_end(self) -> None:
         """Wait for commits and pushes that compaction may just have begun."""
-        for _ in range(100):
+        # Seals are not pushed, so they take a few rounds of gossip.
+        for _ in range(300):
             nodes, known = list(self.cluster.nodes.values()), self.testbed.known()
             if all(node.replica.idle for node in nodes) and all(
                 self._has_all(node, known) for node in nodes if node.members.is_replica

@@ -23,6 +23,7 @@ from twisted_kvs.simulation.excuses.promises import (
     NO_REPLICA,
     SETTLED_S,
     SILENT_S,
+    WAITS_S,
 )
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
@@ -121,6 +122,8 @@ class RefusalChecks:
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
         if Requires.REPLICA in needs:
             again = again or find(NO_REPLICA, since=sent - SETTLED_S)
+        if Requires.DISK in needs and self._timeline.now - sent >= WAITS_S:
+            unknown = unknown or find(NO_REPLICA, since=sent - SETTLED_S)
         return {
             ErrorKind.REMOVED: find((Cause.REMOVED,), since=sent, node=node),
             ErrorKind.FULL: full,

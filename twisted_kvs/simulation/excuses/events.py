@@ -145,6 +145,11 @@ class Timeline:
         self._cuts: set[tuple[Name, Name]] = set()
         self._lost = self._duplicated = 0
 
+    @property
+    def now(self) -> float:
+        """The simulated time, in seconds."""
+        return self._cluster.clock.seconds()
+
     def find(
         self, causes: Iterable[Cause], *, since: float, node: Name | None = None
     ) -> Cause | None:

@@ -16,6 +16,9 @@ CONVERGE_S = 10.0
 """For so long after an event an answer may be marked as stale."""
 SILENT_S = 3.0
 """For so long after a replica has fallen silent, requests are still sent to it."""
+WAITS_S = 7.0
+"""A Redis write that has waited this long for a replica with all data gets ``UNKNOWN``
+instead of ``TRYAGAIN`` if one of its tries may have run."""
 DISK_RETRY_S = 1.5
 """For so long after a disk was full or slow, writes may be refused: a full disk is
 tried once a second."""

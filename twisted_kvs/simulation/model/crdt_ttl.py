@@ -97,7 +97,22 @@ def _has_changed(other: ModelVersion, ttl: Ttl, holder: ModelVersion) -> bool:
     """Return whether a sibling has certainly seen the TTL of another and changed it."""
     # Joins may have led each of two siblings to drop the TTL of the other one.
     is_mutual = any(_may_have_changed(holder, own) for own in other.ttls - {NO_TTL})
-    return ttl in other.ttls_seen and ttl not in other.ttls and not is_mutual
+    return _has_seen(other, ttl) and ttl not in other.ttls and not is_mutual
+
+
+def _has_seen(other: ModelVersion, ttl: Ttl) -> bool:
+    """Return whether a sibling has seen a TTL, or a later renewal of its value."""
+    # A renewal is concurrent with its value if that comes after a lost write.
+    renewed = ttl.origin
+    return ttl in other.ttls_seen or (
+        renewed is not None
+        and is_plain(renewed)
+        and any(
+            seen.origin.value == renewed.value and seen.origin.ts > renewed.ts
+            for seen in other.ttls_seen
+            if seen.origin is not None
+        )
+    )
 
 
 def _may_have_changed(other: ModelVersion, ttl: Ttl) -> bool:
@@ -105,7 +120,7 @@ def _may_have_changed(other: ModelVersion, ttl: Ttl) -> bool:
         return False
     # A write of the whole value also comes after what its node lacks (R33).
     is_after = ttl.origin is not None and covered(ttl.origin, other.write.past)
-    return is_after or ttl in other.ttls_seen
+    return is_after or _has_seen(other, ttl)
 
 
 def _length(ttl: Ttl) -> float:
