@@ -23,7 +23,8 @@ from twisted_kvs.core.replica.replica import Replica
 from .runtime import Runtime
 
 LEAVERS_MAX = 8
-"""At most this many removed members are asked for writes that no member may have."""
+"""At most this many removed members are asked for writes of which they may have the
+only copy."""
 RESTART_LOGGED_S = 10.0
 """Restarts of one peer are logged at most this often."""
 
@@ -33,7 +34,8 @@ class Seeds(NamedTuple):
 
     names: tuple[Name, ...] = ()
     has_secret: bool = True
-    """False if this node has the public default; explains why a seed refuses it."""
+    """Whether this node was given a cluster secret.  False if it has the public
+    default, which explains why a seed refuses it."""
 
 
 NO_SEEDS = Seeds()
@@ -45,31 +47,40 @@ class Peer:
 
     boot_id: int = 0
     speaks: int = PROTOCOL_MIN
-    """The newest protocol version that this process has announced (R29)."""
+    """The newest protocol version that the peer's process has announced (R29)."""
     heard_at: float = -math.inf
-    """When its last message came; kept up to date after its removal, too."""
+    """When the peer's last message came; also updated after its removal from the
+    view."""
     view: View | None = None
-    """The last view that it sent; None if it has sent none since this node started."""
+    """The last view that the peer sent; None if it has sent none since this node
+    started."""
     removed_at: float | None = None
-    """When this node learned of its removal from the view; None for a member."""
+    """When this node learned of the peer's removal from the view; None for a member."""
     restarted_at: float = -math.inf
-    """When this node noticed its last restart."""
+    """When this node noticed the peer's last restart."""
     skip_until: float = 0.0
-    """Clients' requests avoid this peer until then (monotonic seconds)."""
+    """Backoff after a failure: clients' requests avoid the peer until this time, in
+    monotonic seconds."""
     restart_logged: float = -1e9
     answered_at: float = -math.inf
-    """When it last answered a message of this node."""
+    """When the peer last answered a message of this node."""
     failed_since: float | None = None
-    """When the first message after that failed; None: none has."""
+    """When messages to the peer began to fail, after its last answer; None if none
+    has."""
     silent: bool = False
-    """Whether a request has waited in vain for it as the primary since then (R30)."""
+    """Whether a request has waited in vain for the peer as the primary, since the peer
+    last answered (R30)."""
     unreachable: bool = False
-    """Whether it has refused a connection since then, or messages have failed for
-    ``dead_after_s``.  It then has no place in this node's queue (R23)."""
+    """Whether, since its last answer, the peer has refused a connection, or messages to
+    it have failed for ``dead_after_s``.  This node then leaves it out of the failover
+    order (R23)."""
 
 
 class Members:
-    """What one node knows about the members of its view."""
+    """
+    What one node knows about the members of its view: which are alive, and which are
+    replicas.
+    """
 
     _log = Logger()
 
@@ -106,10 +117,11 @@ class Members:
     @property
     def reported_view(self) -> View:
         """
-        The view that gossip shows: without this node's removal until that is durable.
+        The view that this node sends in gossip: without its own removal until that is
+        durable.
 
-        Peers take the version vector beside a removal for the node's last one, and it
-        lacks the writes that still wait for the disk (R12).
+        Peers treat the version vector that comes with a removal as the node's final
+        one, but that vector lacks the writes that still wait for the disk (R12).
         """
         membership = self._replica.membership
         if self.removed and membership.durable is not membership.record:
@@ -139,7 +151,10 @@ class Members:
 
     @property
     def joining(self) -> bool:
-        """Whether this node has seeds and no view, and so must not serve (R37)."""
+        """
+        Whether this node is still joining its cluster: it has seeds (``KVS_JOIN``) and
+        no view, and so must not serve (R37).
+        """
         return bool(self.seeds.names) and not self.view.entries
 
     def check_member(self) -> None:
@@ -157,7 +172,7 @@ class Members:
         self.check_joined()
 
     def check_joined(self) -> None:
-        """:raises NotServing: if this node has not joined yet."""
+        """Raise ``NotServing`` if this node has not joined its cluster yet."""
         if self.joining:
             seeds = ", ".join(self.seeds.names)
             raise NotServing(
@@ -170,7 +185,8 @@ class Members:
 
     def replicas(self) -> tuple[Name, ...]:
         """
-        Return the first K live members in view order (R15); without a view, this node.
+        Return the replicas: the first K live members in view order, or this node if it
+        has no view (R15).
         """
         # Nearly every request asks, so this is computed only when an input changes.
         view, k, alive = self.view, self.k, self.alive()
@@ -206,7 +222,10 @@ class Members:
         return found
 
     def follow_view(self) -> None:
-        """Watch the members of the current view, and forget peers that never were."""
+        """
+        Track the liveness of the members of the current view, and forget peers that
+        were never members.
+        """
         view, now = self.view, self._runtime.now()
         self.liveness.watch(view.members, now)
         for name in view.entries:
@@ -219,7 +238,10 @@ class Members:
             del self._peers[name]
 
     def forget_views(self) -> None:
-        """Forget all views of peers: a rollback may have undone what came with them."""
+        """
+        Forget the views that peers have sent: a rollback may have undone the data that
+        came with them.
+        """
         for peer in self._peers.values():
             peer.view = None
 
@@ -229,7 +251,7 @@ class Members:
 
     def leavers(self) -> list[Name]:
         """
-        List removed members that may have writes which no member has.
+        List removed members that may have the only copy of a write.
 
         These are the ones heard within ``dead_after_s``, and the ones not heard at all
         since this node started.  The last removed comes first.
@@ -337,7 +359,10 @@ class Members:
             self._log.info("{peer} has restarted", peer=name)
 
     def reaches(self, name: Name) -> bool:
-        """Whether a peer may still answer: a slow one does, a refusing one does not."""
+        """
+        Whether a peer counts as reachable: a slow one does, unless it has refused a
+        connection or messages have failed for ``dead_after_s``.
+        """
         return not self.peer(name).unreachable
 
     def skipped(self, name: Name) -> bool:

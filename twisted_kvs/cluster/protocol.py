@@ -1,9 +1,12 @@
 """
-The protocol version that a node uses: the agreed one, or an assumed one (R29).
+Negotiation of the protocol version between nodes, for rolling upgrades (R29).
+
+A node uses the *agreed* version, which all members are known to speak.  A node with a
+new store *assumes* the newest version until it hears of an older member.
 
 Invariants: the agreed version only grows; above ``PROTOCOL_MIN`` it is on this node's
-disk before a header names it.  An assumed version raises no other node, and refuses no
-message.
+disk before a header names it.  An assumed version raises no other node's version, and
+refuses no message.
 """
 
 from __future__ import annotations
@@ -27,32 +30,39 @@ class CommonProtocol:
 
     def __init__(self, runtime: Runtime, members: Members, replica: Replica) -> None:
         """
-        Continue with the version that the store names.
+        Continue with the protocol version that the store names.
 
         :param replica: stores the version.
         """
         self.speaks = runtime.speaks
         self._members = members
         self._replica = replica
-        # Not read from the record each time: a full disk would bring it back.
+        # Not read from the record each time: the rollback after a full disk would
+        # restore an assumption that was dropped.
         self._assumed = min(self.speaks, replica.membership.record.assumed)
 
     @property
     def agreed(self) -> int:
-        """The version that all members are known to speak."""
+        """The protocol version that all members are known to speak."""
         # The store may name an older one, which this program no longer speaks.
         return max(PROTOCOL_MIN, self._replica.membership.durable.protocol)
 
     @property
     def version(self) -> int:
-        """The version whose features this node offers; it may fall to ``agreed``."""
+        """
+        The protocol version whose features this node offers.  On a new node it is
+        assumed, and may fall back to ``agreed``.
+        """
         if not self._members.view.entries:
             return self.speaks
         return max(self.agreed, self._assumed)
 
     @property
     def held_back_by(self) -> list[Name]:
-        """The members that keep the cluster from using the version of this program."""
+        """
+        The members that keep the cluster from using this program's newest protocol
+        version, because they have not announced it.
+        """
         if self.version >= self.speaks:
             return []
         members = self._members
@@ -60,7 +70,8 @@ class CommonProtocol:
 
     def settle(self) -> None:
         """
-        Agree on a newer version if the present process of every member speaks it.
+        Agree on a newer protocol version if the present process of every member speaks
+        it.
 
         Members that are believed dead count, too: they may come back.  A node without a
         view agrees on nothing, as it may still be added to an older cluster.
@@ -72,11 +83,14 @@ class CommonProtocol:
             self._agree(min([self.speaks, *(peer.speaks for peer in peers)]))
 
     def heard(self, peer: Name, header: Header) -> None:
-        """Learn which version a peer speaks, and which one it uses."""
+        """
+        Learn from a message header which protocol version a peer speaks, and which one
+        it uses.
+        """
         members = self._members
         if peer in members.view.entries:
             members.peer(peer).speaks = header.speaks
-        # Not from a node of another cluster.
+        # Follow only members, not a node of another cluster.
         if peer in members.peers:
             self._agree(min(self.speaks, header.protocol))
         # A node without a view is about to share one with this peer.
@@ -84,7 +98,10 @@ class CommonProtocol:
             self._compare(peer, max(header.protocol, header.uses))
 
     def _compare(self, peer: Name, used: int) -> None:
-        """Stop assuming a version if a peer uses an older one."""
+        """
+        Fall back from the assumed, newest protocol version to the agreed one if a peer
+        uses an older version.
+        """
         if max(used, self.agreed) < self._assumed:
             self._log.info(
                 "{peer} does not use protocol version {version} yet; this node waits "
@@ -99,11 +116,12 @@ class CommonProtocol:
         self, peer: Name, boot_id: int, version: int, header: Header | None
     ) -> None:
         """
-        Check that a process speaks the agreed version.
+        Check that the sender of a message speaks the cluster's agreed protocol version.
 
-        :param version: of its message.
-        :param header: of its message; None if there is none.
-        :raises BadPeerMessage: if it does not, or has not announced it yet.
+        :param version: the protocol version of the message.
+        :param header: the header of the message; None if there is none.
+        :raises BadPeerMessage: if the sender does not speak the agreed version, or has
+            not announced it yet.
         """
         known = self._members.peer(peer)
         spoken = max(

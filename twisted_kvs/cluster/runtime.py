@@ -19,7 +19,7 @@ from .turn_budget import TurnBudget
 
 class Moment(NamedTuple):
     """
-    When something happened, by both clocks of a node.
+    A point in time, by both clocks of a node: the monotonic one and the wall clock.
 
     While a virtual machine is paused, all of its clocks stand still.  Only the wall
     clock shows the pause, as soon as it is corrected.
@@ -29,44 +29,55 @@ class Moment(NamedTuple):
     wall_us: float
 
     def before(self, other: Moment) -> bool:
-        """Return whether this was earlier by either clock."""
+        """Return whether this moment is earlier than ``other`` by either clock."""
         return self.steady_s < other.steady_s or self.wall_us < other.wall_us
 
 
 NEVER = Moment(-math.inf, -math.inf)
 NO_AUTH_FILE = (b"",)
-"""``Runtime.auth_marks`` of a node whose clients need no token."""
+"""The auth file fingerprints (``Runtime.auth_marks``) of a node without an auth file,
+whose clients need no token."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Runtime:
-    """One process of one node; given to every part of the node."""
+    """
+    The identity, settings, clocks and random generator of one node's process; given to
+    every part of the node.
+    """
 
     me: Name
     boot_id: int
-    """64 random bits that name this process (R1)."""
+    """64 random bits that identify this process, so that peers notice a restart
+    (R1)."""
     settings: Settings
     clock: IReactorTime
     wall_us: Callable[[], int]
-    """Wall clock in microseconds since the epoch; only for timestamps of writes, the
-    expiry of values and access tokens, and moments."""
+    """Returns the wall clock in microseconds since the epoch; only for timestamps of
+    writes, the expiry of values and access tokens, and ``Moment``."""
     cpu_s: Callable[[], float]
     """CPU time that the thread of the event loop has used, in seconds."""
     rng: random.Random
     speaks: int = PROTOCOL_VERSION
-    """The newest protocol version of this program; simulations have older ones."""
+    """The newest protocol version that this program speaks; simulated nodes may have an
+    older one."""
     holds: Callable[[str], bool] | None = None
-    """Returns whether a key belongs to this cluster; None: every key does."""
+    """Returns whether a key belongs to this node's group (shard); None: every key
+    does."""
     auth_marks: Callable[[], Sequence[bytes]] = lambda: NO_AUTH_FILE
-    """Returns ``Header.auth`` of this node, then what a node with the same auth file
-    sends that signs with another of the cluster's secrets."""
+    """Returns fingerprints of this node's auth file, to detect peers with a different
+    one.  The first is sent as ``Header.auth``; the others are what a node with the same
+    file sends if it signs with another of the cluster's secrets."""
     now: Callable[[], float] = field(init=False)
     """Returns monotonic seconds."""
     turn: TurnBudget = field(init=False)
-    """The time for commands in each turn of the reactor."""
+    """The time budget for clients' commands in each turn of the reactor."""
 
     def __post_init__(self) -> None:
-        """Every request asks for the time, so this is the clock's own method."""
+        """
+        Bind ``now`` directly to the clock's method, because every request calls it, and
+        create the turn budget.
+        """
         object.__setattr__(self, "now", self.clock.seconds)
         object.__setattr__(self, "turn", TurnBudget(self.clock))
 

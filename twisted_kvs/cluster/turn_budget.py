@@ -17,12 +17,16 @@ from twisted.internet.interfaces import IReactorTime
 TURN_BUDGET_S = 0.03
 """Long enough for a pipeline of 500 commands, which should share one commit."""
 REST_SHARE, REST_MAX_S = 0.1, 0.01
-"""After a turn that has taken twice its budget, work rests for this share of the time.
-An answer to a peer needs several turns, each of which must not wait for a script."""
+"""After a reactor turn that took over twice its budget, commands pause for this share
+of the turn's duration, up to the maximum.  An answer to a peer needs several turns,
+none of which should wait for a Lua script."""
 
 
 class TurnBudget:
-    """The time that is left in this turn, and the work that waits for a later one."""
+    """
+    Limits the time that clients' commands take in one reactor turn, and queues the work
+    that must wait for a later turn.
+    """
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock, self._now = clock, clock.seconds
@@ -31,7 +35,10 @@ class TurnBudget:
         self._queue: deque[Callable[[], object]] = deque()
 
     def has_time(self) -> bool:
-        """Return whether a piece of work may begin now; if not, call ``enqueue``."""
+        """
+        Return whether this reactor turn has budget left for a piece of work; if not,
+        call ``enqueue``.
+        """
         if self._began is not None:
             return self._now() - self._began <= TURN_BUDGET_S
         self._began = self._now()
@@ -39,23 +46,33 @@ class TurnBudget:
         return True
 
     def enqueue(self, work: Callable[[], object]) -> None:
-        """Call a function in a later turn; only after ``has_time`` has said no."""
+        """
+        Call a function in a later reactor turn; use only after ``has_time`` has
+        returned False.
+        """
         self._queue.append(work)
 
     def next_turn(self) -> Deferred[None]:
-        """Do what ``enqueue`` does, with a Deferred that may be cancelled."""
+        """
+        Return a cancellable Deferred that fires in a later reactor turn; use only after
+        ``has_time`` has returned False.
+        """
         turn: Deferred[None] = Deferred()
         self.enqueue(lambda: turn.callback(None))
         return turn
 
     async def keep(self) -> None:
-        """Wait for a later turn if this one is spent; call it before each piece."""
+        """
+        Wait for a later reactor turn if the time budget of this one is spent; call this
+        before each piece of work.
+        """
         if not self.has_time():
             await self.next_turn()
 
     def piece(self) -> Callable[[], bool]:
         """
-        Begin a piece of work; return a function that says whether it may go on.
+        Begin a piece of work, such as a batch of commands; return a function that says
+        whether it is still within its time budget.
 
         It gets a whole budget, however late in the turn it begins.  Otherwise a
         pipeline would need several commits just because others came before it.
@@ -64,7 +81,7 @@ class TurnBudget:
         return lambda: now() <= until
 
     def clear(self) -> None:
-        """Drop the work that waits."""
+        """Drop the work that waits for a later reactor turn."""
         self._queue.clear()
 
     def _end_turn(self) -> None:

@@ -1,5 +1,6 @@
 """
-Changes of a node's view: joining the views of peers, and changing its members (R16).
+Changes of a node's view (the list of members): merging the views of peers, and adding,
+removing and reordering members (R16).
 
 Nothing here sends messages or waits; for ``update_view``, ``requests.view`` does.
 """
@@ -21,25 +22,28 @@ from .members import Members
 
 
 class ViewChange(NamedTuple):
-    """A change of this node's view or K."""
+    """A change of this node's view (list of members) or of the replication factor K."""
 
     commit: int
-    """The change is durable when this commit is."""
+    """The number of the commit that makes the view change durable."""
     joined: bool
-    """Whether this node was added, and so lacks what the members have written."""
+    """Whether this node was added to the view, and so lacks what the members have
+    written."""
     removed: bool
-    """Whether other nodes were removed; they may have writes that no member has."""
+    """Whether other nodes were removed from the view; they may have writes that no
+    member has."""
     moved: bool
-    """Whether members have changed places; a former replica may have later writes."""
+    """Whether the order of the members has changed; a former replica may then have
+    writes that the new one lacks."""
 
 
 class ViewChanges:
-    """Changes the view and K of a node."""
+    """Changes a node's view (list of members) and its replication factor K."""
 
     _log = Logger()
 
     def __init__(self, members: Members, replica: Replica) -> None:
-        """:param replica: stores the view and K."""
+        """Change the view and K that ``replica`` stores."""
         self._members = members
         self._replica = replica
 
@@ -89,7 +93,8 @@ class ViewChanges:
 
     def adopt(self, theirs: View, count: ReplicaCount | None) -> ViewChange | None:
         """
-        Join the view and K of a peer into this node's, if R16 allows it.
+        Merge the view and K of a peer into this node's, unless the peer belongs to
+        another cluster (R16).
 
         :returns: the change; None if nothing has changed.
         """
@@ -119,6 +124,8 @@ class ViewChanges:
 
     def remove(self, name: Name) -> ViewChange | None:
         """
+        Remove a member from the view.
+
         :raises BadRequest: if it is the last member or never was one; nothing is
             changed.
         """
@@ -127,14 +134,15 @@ class ViewChanges:
 
     def put_last(self, name: Name, theirs: Mapping[Name, View]) -> ViewChange | None:
         """
-        Move a member to the end of the order.
+        Move a member to the end of the view, where it is the last to become a replica.
 
-        A move would undo a removal with a smaller n.  No member has made one, or will
-        make one, if all have the view of this node.
+        A move raises the change number n of the member's entry, so it would undo a
+        removal with a smaller n.  No member has made such a removal, or will make one,
+        if all have the view of this node.
 
         :param theirs: the views that other members have just sent.
-        :raises BadRequest: if it is no member; nothing is changed.
-        :raises NotServing: if a member has sent no view, or another one; nothing is
+        :raises BadRequest: if ``name`` is no member; nothing is changed.
+        :raises NotServing: if a member has sent no view, or a different one; nothing is
             changed.
         """
         members, mine = self._members, self._members.view
@@ -157,7 +165,10 @@ class ViewChanges:
         return self._change(view)
 
     def check_removable(self, name: Name) -> None:
-        """:raises BadRequest: if it is the last member, or never was one."""
+        """
+        Raise ``BadRequest`` if a node cannot be removed from the view: it is the last
+        member, or never was one.
+        """
         view = self._members.view
         if (view.members or {self._members.me}) == {name}:
             raise BadRequest(f"{name} is the last member and cannot be removed")

@@ -1,1 +1,5 @@
-"""Keeps replicas equal: gossip, deltas, pushes and compaction (R7 to R12, R19)."""
+"""
+Replication between nodes: anti-entropy by gossip and deltas, eager pushes, compaction
+of tombstones, catch-up of replicas, and failover of the primary (R7 to R12, R15, R19,
+R38).
+"""

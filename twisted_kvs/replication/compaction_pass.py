@@ -1,10 +1,11 @@
 """
-One pass of compaction over the store, in slices (R9, R11, R27).
+One pass of compaction over the store, in slices: it garbage-collects tombstones,
+expired values and causal history (R9, R11, R27).
 
 Each slice reads some versions, changes them in one commit and pauses, so that clients
 are served in between.  But a pass must be faster than the writes that come meanwhile,
-or a store of expiring values would grow without limit.  So new writes end its pause,
-and it goes on in their turn until it is ahead of them.
+or a store of expiring values would grow without limit.  So new writes end the pause,
+and the pass continues in their reactor turn until it is ahead of them.
 """
 
 from __future__ import annotations
@@ -24,33 +25,41 @@ from twisted_kvs.storage.api import START, Cursor, Expiry
 from .replica_set import ReplicaSet
 
 VISITS_PER_WRITE = 4
-"""A value that expires is read up to three times until it is gone."""
+"""How many keys a compaction pass must read for each new write in order to keep up.  A
+value with a TTL is read up to three times until it is gone."""
 RANGE_SHARE = 10
-"""To forget so many pasts by range takes less time than to visit one key."""
+"""Deleting the pasts (causal histories) of this many versions as one range counts as
+reading one key; it takes less time than that."""
 BEHIND_TURN_S = 0.25
-"""How long a pass that is behind may keep the event loop: enough for a batch of 500
-writes on a slow machine."""
+"""How long a compaction pass that has fallen behind the writes may keep the event loop:
+enough for a batch of 500 writes on a slow machine."""
 SLICE_S_MAX = 0.5
-"""More does not count for the duration of a pass: the machine was suspended."""
+"""The most that one slice adds to the measured duration of a compaction pass.  A longer
+time means that the machine was suspended."""
 
 
 class CompactionGoal(NamedTuple):
-    """What a pass goes by."""
+    """The inputs that decide what one compaction pass may remove."""
 
     stable: VersionVector
-    """What every member has reported (R12)."""
+    """The version vector of the writes that every member has confirmed (R12)."""
     seal: bool
-    """Whether this node writes seals."""
+    """Whether this node writes seals: the markers that replace tombstones and expired
+    values, and that every replica drops later (R9)."""
     due: Expiry | None
-    """The version that has expired last; None: write no seals for these."""
+    """The expiry of the most recently expired version; the pass seals expired values up
+    to it.  None: the pass does not look for expired values."""
 
 
 class Interrupted(Exception):
-    """The pass cannot go on."""
+    """
+    A compaction pass must end early: its inputs are outdated, or the node cannot
+    compact now.
+    """
 
 
 class CompactionPasses:
-    """Runs the passes of one node, one at a time."""
+    """Runs the compaction passes of one node, one at a time."""
 
     def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
         self._runtime = runtime
@@ -65,18 +74,23 @@ class CompactionPasses:
         self._valid: Callable[[], bool] = lambda: True
         self._turn_ends = self._slice_began = self._counted_at = 0.0
         self.took_s = 0.0
-        """The duration of the last pass."""
+        """The duration of the last compaction pass."""
         self.stopped = False
         self.done: CompactionGoal | None = None
-        """Of the last complete pass."""
+        """The goal of the last compaction pass that ran to its end; None if there is
+        none to build on."""
         self.examined = 0
         self.compacted = 0
-        """Versions that lost their past, and keys that lost or got a seal."""
+        """How many versions have lost their past (causal history), plus how many keys
+        had a seal (final tombstone) written or dropped."""
         self.seals = 0
 
     @property
     def able(self) -> bool:
-        """Whether compaction may run: no stage is being folded, the disk has room."""
+        """
+        Whether compaction may run now.  It needs room on the disk, and must not run
+        while a large delta is being merged into the store.
+        """
         committer = self._replica_set.committer
         return (
             self._replica_set.replica.compactable
@@ -94,13 +108,15 @@ class CompactionPasses:
         valid: Callable[[], bool],
     ) -> None:
         """
-        Remove what can be removed.
+        Run one compaction pass: remove tombstones, expired values and causal history
+        that no member needs any more.
 
         :param passed_us: a time that the wall clocks of all members have passed.
-        :param kept_from_us: merging values that were emptied since then stay (R34).
+        :param kept_from_us: CRDTs that were emptied since this time are kept (R34).
         :param valid: returns whether the other arguments still hold.
-        :raises Interrupted: if they do not, or compaction is not ``able`` any more.
-        :raises DiskFull: if one of its commits fails.
+        :raises Interrupted: if ``valid`` returns False, or compaction is not ``able``
+            any more.
+        :raises DiskFull: if a commit of the pass fails.
         """
         replica, self._valid = self._replica_set.replica, valid
         self._writes, self._visits = self._count_writes(), 0
@@ -129,7 +145,10 @@ class CompactionPasses:
         self.done = goal
 
     async def _forget_pasts(self, stable: VersionVector) -> None:
-        """Forget the pasts of small plain values, a range of dots at a time (R11)."""
+        """
+        Delete the pasts (causal histories) of small non-CRDT values that every member
+        has confirmed, a range of dots at a time (R11).
+        """
         replica, after = self._replica_set.replica, START
         covered: list[Pasts] = []
         while found := self._replica_set.storage.pasts(
@@ -142,12 +161,16 @@ class CompactionPasses:
             if not self._hurries(pasts.count / RANGE_SHARE if pasts else 0):
                 await self._forget(covered)
         await self._forget(covered)
-        # Else the next slices would find these versions again.
+        # Wait for the commit, or the next slices would find these versions again.
         await self._replica_set.committer.durable(replica.last_commit, with_others=True)
         self._go_on()
 
     async def _forget(self, covered: list[Pasts]) -> None:
-        """Wait until the floor is durable, pause, and forget the ranges below it."""
+        """
+        Delete the pasts (causal histories) of the ranges in ``covered``, after a pause.
+
+        The floor, the vector below which history is forgotten, must be durable first.
+        """
         replica = self._replica_set.replica
         if covered:
             await self._replica_set.committer.durable(
@@ -164,9 +187,10 @@ class CompactionPasses:
         self, goal: CompactionGoal, before: CompactionGoal | None
     ) -> Iterator[list[str]]:
         """
-        Yield the keys on which there may be work, a slice at a time.
+        Yield the keys that may have something to compact, a slice at a time.
 
-        :param before: if given, only keys whose values have expired since that pass.
+        :param before: the goal of an earlier pass; if given, yield only keys whose
+            values have expired since that pass.
         """
         storage, settings = self._replica_set.storage, self._runtime.settings
         after = START if before is None else None
@@ -187,7 +211,10 @@ class CompactionPasses:
             yield list(dict.fromkeys(key for _, key in found))
 
     def _count_writes(self) -> int:
-        """Return a number that grows with each write but the seals of this node."""
+        """
+        Return a number that grows with each applied write, except for the seals (final
+        tombstones) that this node's compaction writes.
+        """
         return sum(self._replica_set.replica.applied.vv.values()) - self.seals
 
     @property
@@ -195,7 +222,10 @@ class CompactionPasses:
         return self._visits < VISITS_PER_WRITE * (self._count_writes() - self._writes)
 
     def _hurries(self, visits: float) -> bool:
-        """End a slice; return whether the next one follows in the same turn."""
+        """
+        Account for a finished slice of compaction; return whether the next slice
+        follows without a pause, because the pass is behind the writes.
+        """
         now = self._runtime.now()
         self._fit(now - self._slice_began)
         self._visits += visits
@@ -205,7 +235,10 @@ class CompactionPasses:
         return now < self._turn_ends and self._is_behind
 
     def _fit(self, took_s: float) -> None:
-        """Adapt the size of the next slice: pasts with many actors take longer."""
+        """
+        Adapt the size of the next compaction slice to the duration of the last one:
+        versions with long causal histories take longer.
+        """
         settings = self._runtime.settings
         if took_s > settings.compact_turn_s:
             self._versions = max(1, self._versions // 2)
@@ -214,7 +247,10 @@ class CompactionPasses:
             self._versions = min(grown, settings.compact_versions)
 
     async def _rest(self, commit: int) -> None:
-        """Wait for a commit and pause, unless new writes end that."""
+        """
+        Wait for a commit, and pause between two slices of compaction.  New writes end
+        the wait if the pass falls behind.
+        """
         self._resting = resting = Deferred[None]()
 
         def stored(failure: Failure | None) -> None:
@@ -238,7 +274,10 @@ class CompactionPasses:
         self._turn_ends = self._slice_began + BEHIND_TURN_S
 
     def keep_pace(self) -> None:
-        """Let a pass go on if it is behind; call it after writes were applied."""
+        """
+        Resume a paused compaction pass if it has fallen behind the writes; call this
+        after writes were applied.
+        """
         if self._resting is not None and self._is_behind:
             self._wake()
 

@@ -1,11 +1,12 @@
 """
-Compaction: removes the pasts of stable versions, and stable deletions (R9 to R12).
+Compaction: garbage collection of tombstones and of the causal history (pasts) of stable
+versions (R9 to R12).
 
-A write is stable when every member has reported it.
+A write is stable when every member has reported that it has it.
 
 A pass starts every few seconds; see ``compaction_pass.py``.  A member that is away
 blocks compaction, on purpose: it must still learn what was deleted.  Nothing else waits
-for it.
+for that member.
 """
 
 from __future__ import annotations
@@ -42,13 +43,15 @@ from .replica_set import ReplicaSet
 from .standing import OwnStanding
 
 USEFUL_SHARE = 10
-"""A pass that changes fewer than one in ten of the keys that it reads was wasted."""
+"""A compaction pass counts as wasted if it changes fewer than one in this many of the
+keys that it reads."""
 VAIN_REST = 9
-"""After a wasted pass the next one waits for this many times its duration."""
+"""Backoff after a wasted compaction pass, as a multiple of the duration of that
+pass."""
 
 
 class Compactor:
-    """Compacts the store of one node, and finds out what blocks that."""
+    """Compacts the store of one node, and finds out what blocks compaction."""
 
     _log = Logger()
 
@@ -70,21 +73,25 @@ class Compactor:
         self._passes = CompactionPasses(runtime, replica_set)
         self.keep_pace = self._passes.keep_pace
         self._unreported: dict[Name, tuple[VersionVector, float]] = {}
-        """For each late member: a VV of this node that it has not reported, and since
-        when this node has it."""
+        """For each member that is behind: a version vector of this node that the member
+        has not confirmed, and since when this node has that vector."""
         self._blocking_logged: set[Name] = set()
         self._missing: dict[Actor, tuple[int, float]] = {}
-        """Writes that this node's clock covers and its VV does not: the counter up to
-        which they are missing, and since when."""
+        """Writes that this node has heard of but not received.  For each actor: the
+        counter up to which they are missing, and since when."""
         self._missing_logged: set[Actor] = set()
         self.passes = 0
         self.doubted = 0
-        """Versions of which a join may have ignored writes (R34)."""
+        """How many CRDT versions may have had increments or members ignored in a merge,
+        because they were older than the history that their keys still had (R34)."""
         self._holds = False
 
     @property
     def compacted(self) -> int:
-        """Versions that lost their past, and keys that lost or got a seal."""
+        """
+        How many versions have lost their past (causal history), plus how many keys had
+        a seal (final tombstone) written or dropped.
+        """
         return self._passes.compacted
 
     @property
@@ -93,7 +100,10 @@ class Compactor:
 
     @property
     def stable(self) -> VersionVector:
-        """The vector of the writes that every member has reported (R12)."""
+        """
+        The version vector of the writes that every member has confirmed; compaction
+        works only below it (R12).
+        """
         replica_set, members, vv = (
             self._replica_set,
             self._members,
@@ -141,7 +151,9 @@ class Compactor:
         }
 
     def beat(self) -> None:
-        """Start a pass if one is due and useful; call in every round of gossip."""
+        """
+        Start a compaction pass if one is due and useful; call in every round of gossip.
+        """
         self._note_blocking_members()
         self._note_missing_writes()
         self._replica_set.share_generation()
@@ -160,7 +172,7 @@ class Compactor:
             self.stable, seals, last[0][0] if last and seals else None
         )
         if seals:
-            # Also in a busy cluster: there, too, each restart leaves an actor behind.
+            # Retire also under constant writes: each restart leaves an actor behind.
             self._retire(goal.stable)
         if goal == self._passes.done:
             return
@@ -168,7 +180,10 @@ class Compactor:
         ensureDeferred(self._pass(goal, passed_us)).addBoth(self._ended)
 
     def _tell_editor(self) -> None:
-        """Let merging values forget what they can, and report what they lose (R34)."""
+        """
+        Tell the CRDT editor which metadata it may garbage-collect, and log the CRDT
+        versions whose changes a merge may have ignored (R34).
+        """
         editor, stable_vv = self._replica_set.replica.editor, self.stable
         ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
         kept_from_us = self._kept_from_us()
@@ -189,20 +204,29 @@ class Compactor:
             )
 
     def _kept_from_us(self) -> int:
-        """Return from when on removals are kept for a removed node that may return."""
+        """
+        Return the time since which removals in CRDTs are kept, because a removed node
+        may still return; ``COUNTER_MAX`` if no such node exists.
+        """
         if not self._members.unaware():
             return COUNTER_MAX
         return self._passed_us() - int(self._runtime.settings.removed_dial_s * 1e6)
 
     def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
-        """Return the processes that have ended; their actors are retired and stable."""
+        """
+        Return the CRDT writer ids of processes that have ended, and whose writes every
+        member has confirmed.
+        """
         applied = self._replica_set.replica.applied
         done = meet(applied.retired.entries(applied.retired.head), stable_vv)
         writing = {writer_of(a) for a, n in applied.vv.items() if done.get(a, 0) < n}
         return {writer_of(a) for a in done if not self._may_run(a)} - writing
 
     def _may_run(self, actor: Actor) -> bool:
-        """Whether the process of a retired actor may go on: its node was removed."""
+        """
+        Whether the process behind a retired actor (writer identity) may still run and
+        write, as that of a removed node can.
+        """
         name, members = actor_name(actor), self._members
         if name == members.me:
             return actor in both_actors(self._replica_set.replica.actor)
@@ -213,11 +237,12 @@ class Compactor:
 
     def _retire(self, stable_vv: VersionVector) -> None:
         """
-        Retire the actors of processes that have ended (R20).
+        Retire the actors (writer identities) of processes that have ended, so that
+        messages and payloads no longer list them (R20).
 
-        One node does it, the one that writes seals; a second one would do no harm.
-        Actors are collected for ``retire_interval_s``, as each generation is kept for
-        good.
+        One node does this, the one that writes seals; a second one would do no harm.
+        Actors are collected for ``retire_interval_s``, because each state (generation)
+        of the set of retired actors is stored forever.
         """
         replica, now = self._replica_set.replica, self._runtime.now()
         peers = [self._replica_set.of(peer) for peer in sorted(self._members.peers)]
@@ -236,7 +261,10 @@ class Compactor:
             self._replica_set.committer.kick()
 
     def _seals(self) -> bool:
-        """Whether this node writes seals: the lowest name, while it serves (R9)."""
+        """
+        Whether this node writes seals, the markers that replace confirmed tombstones.
+        The replica with the lowest name does, once it has caught up (R9).
+        """
         members = self._members
         return (
             self._standing.level is Standing.SERVING
@@ -258,7 +286,7 @@ class Compactor:
         view, kept_us = self._members.view, self._kept_from_us()
 
         def valid() -> bool:
-            # The goal and the times know nothing of a node that was added meanwhile.
+            # The goal and the times do not account for a node added meanwhile.
             return self._members.view == view and self._kept_from_us() >= kept_us
 
         await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
@@ -291,7 +319,7 @@ class Compactor:
     def _note_missing_writes(self) -> None:
         replica, now = self._replica_set.replica, self._runtime.now()
         vv, clock = replica.durable.vv, replica.durable.clock
-        # A proxy's clock always covers more than it stores.
+        # Only on replicas: a proxy has always heard of more writes than it stores.
         behind = replica.holds_all and not leq(clock, vv)
         missing = {a for a, n in clock.items() if vv.get(a, 0) < n} if behind else set()
         for actor in self._missing.keys() - missing:

@@ -1,10 +1,12 @@
 """
-Deltas between stores: made from one snapshot, applied completely or not at all (R7).
+Deltas: the transfer of missing writes from one replica to another, for anti-entropy and
+catch-up (R7).
 
-A delta that fits into one part is one message.  A larger one is fetched part by part
-from a snapshot that its sender keeps open.  Its receiver stages the parts: they are
-stored, but invisible until one small commit makes all of them valid.  Neither side ever
-holds more than one part in memory.
+A delta is made from one snapshot, and applied completely or not at all.  A delta that
+fits into one part is one message.  A larger one is fetched part by part from a snapshot
+that its sender keeps open.  The receiver stages the parts: they are stored, but
+invisible until one small commit makes all of them valid.  Neither side ever holds more
+than one part in memory.
 """
 
 from __future__ import annotations
@@ -39,24 +41,28 @@ from .standing import OwnStanding
 
 SESSION_BITS = 48
 EXPIRED = 404
-"""Status of a refusal: the sender has closed the snapshot of a delta."""
+"""The status with which the sender of a multi-part delta refuses the next part, because
+it has closed the delta's snapshot."""
 PART_TRIES = 3
-"""A lost message costs ``gossip_progress_s``, so the sender still has the snapshot."""
+"""How often one part of a delta is requested.  A lost message costs only
+``gossip_progress_s``, so the sender still has the snapshot for a retry."""
 
 
 @dataclass(slots=True)
 class _Session:
-    """A delta in parts that a peer is fetching."""
+    """The sender's state of a multi-part delta that a peer is fetching."""
 
     peer: Name
     snapshot: Snapshot
     known: VersionVector
-    """What the peer does not need."""
+    """The version vector of the writes that the peer has already; the delta omits
+    them."""
     cursor: Cursor | None
     index: int
     touched: float
     listed: Cursor | None = None
-    """Where the list of live dots of a full join continues (R10); None at its end."""
+    """Where the list of live versions continues, which a full join (complete resync)
+    sends after the missing writes (R10); None if nothing is left to list."""
     last: PartAnswer | None = None
 
     @property
@@ -65,7 +71,9 @@ class _Session:
 
 
 class DeltaSender:
-    """Makes deltas for peers, and serves their parts."""
+    """
+    Makes deltas, the writes that a peer lacks, and serves large ones part by part.
+    """
 
     _log = Logger()
 
@@ -95,20 +103,22 @@ class DeltaSender:
         """
         Make a delta of the durable versions that a peer lacks.
 
-        If the peer does not cover the floor, the delta is a full join: it also lists
-        all live dots, so that the peer can remove what was deleted (R10).
+        If the peer is behind this node's floor (the vector below which tombstones were
+        compacted), the delta is a full join: it also lists all live dots, so that the
+        peer can remove what was deleted (R10).
 
-        :param asker: the VV of the peer.
+        :param asker: the version vector of the peer.
         :param one_part: return None if the delta does not fit into one part.
-        :param staged: leave out what this covers; see ``Pull``.
+        :param staged: leave out the versions that this vector covers; the peer has them
+            from an interrupted delta, see ``Pull``.
         :returns: the delta or its first part; None if it needs several parts, and these
             are not wanted or too many such deltas are under way.
         """
         replica = self._replica_set.replica
         durable = replica.durable
         if leq(durable.vv, asker):
-            # Even an empty delta of a proxy needs a base: the asker may have lost since
-            # what it had when it asked (hole H5).
+            # Even an empty delta of a proxy needs a base: the asker may have lost data
+            # since it asked (hole H5).
             base = asker if replica.holds_all else restrict(asker, sorted(durable.vv))
             return self._delta(base, durable)
         self.forget_idle()
@@ -149,7 +159,7 @@ class DeltaSender:
 
     def _has_place(self, peer: Name) -> bool:
         """
-        Whether another delta in parts may start.
+        Whether this node may start sending another multi-part delta.
 
         At the limit, a delta is dropped that its receiver has probably given up: the
         receiver asks for a new one, or has not continued for ``gossip_progress_s``.  Of
@@ -170,7 +180,9 @@ class DeltaSender:
         return True
 
     def next_part(self, peer: Name, asked: NextPart) -> PartAnswer | Refused:
-        """Send the next part of a delta; the last one sent may be asked for again."""
+        """
+        Return the next part of a multi-part delta, or the last one again for a retry.
+        """
         self.forget_idle()
         session = self._sessions.get(asked.session)
         if session is None or session.peer != peer:
@@ -197,7 +209,10 @@ class DeltaSender:
         return part
 
     def _part(self, session: _Session) -> PartAnswer:
-        """Return the next part: first all versions, then a full join's live dots."""
+        """
+        Return the next part of a delta: first the missing versions, then, in a full
+        join (complete resync), the dots of all live versions.
+        """
         if session.cursor is not None:
             versions, session.cursor = self._list(
                 session.snapshot, session.known, session.cursor
@@ -210,7 +225,10 @@ class DeltaSender:
         return PartAnswer(versions=[], more=not session.ended, live=live)
 
     def forget_idle(self) -> None:
-        """Close the snapshots of expired deltas: their receivers no longer ask."""
+        """
+        Close the snapshots of multi-part deltas whose receivers no longer ask for
+        parts.
+        """
         limit = self._runtime.now() - self._runtime.settings.delta_session_idle_s
         for number in [n for n, s in self._sessions.items() if s.touched < limit]:
             self._sessions.pop(number).snapshot.close()
@@ -256,7 +274,10 @@ class DeltaSender:
 
 @dataclass(eq=False, repr=False)
 class DeltaReceiver:
-    """Applies the deltas of peers; receives only one in parts at a time (R7)."""
+    """
+    Applies deltas, the missing writes that peers send.  Receives only one multi-part
+    delta at a time (R7).
+    """
 
     _log = Logger()
 
@@ -269,29 +290,35 @@ class DeltaReceiver:
 
     def __post_init__(self) -> None:
         self.receiving: Name | None = None
-        """The sender of the delta in parts that is being received, if any."""
+        """The sender of the multi-part delta that is being received, if any."""
         self.received = 0
-        """How many versions of that delta are stored."""
+        """How many versions of the latest multi-part delta are stored so far."""
         self.applied = 0
         """How many versions were applied from deltas."""
 
     def may_take(self, peer: Name, delta: Delta) -> bool:
-        """Return whether this node and the sender know the same cuts (R28)."""
+        """
+        Return whether a delta may be applied: this node and the sender must agree on
+        which writes were given up as lost (the cuts, R28).  Records the sender's cuts.
+        """
         return self.lost_writes.learn(peer, delta.cuts)
 
     async def take(self, peer: Name, delta: Delta) -> bool:
         """
-        Apply a delta, after fetching its other parts if it has any.
+        Apply a delta (missing writes from a peer), after fetching its other parts if it
+        has any.
 
-        :returns: whether it was applied and is durable; False if this node does not
-            cover its base, knows other cuts, or is receiving another delta in parts.
+        :returns: whether it was applied and is durable; False if this node lacks writes
+            that the delta builds on, disagrees with the peer about lost writes, or is
+            receiving another multi-part delta.
         :raises KVSError: if the peer stopped sending or the disk is full; nothing is
             applied then.
         """
         replica_set = self.replica_set
         if not (self.may_take(peer, delta) and replica_set.replica.holds_all):
             return False
-        # Before it is applied: our next write must not reuse a dot of this delta.
+        # Check before applying: this node's next write must not reuse a dot of the
+        # delta.
         replica_set.notice_clash(peer, delta.claim)
         if delta.session:
             return self.receiving is None and await self._take_parts(peer, delta)
@@ -305,11 +332,13 @@ class DeltaReceiver:
 
     async def _take_parts(self, peer: Name, delta: Delta) -> bool:
         replica, committer = self.replica_set.replica, self.replica_set.committer
-        # First, as it raises for a bad delta, which must not count as being received.
+        # Begin first: it raises for a bad delta, which must not count as being
+        # received.
         stage = replica.staging.begin(delta)
         self.receiving, self.received = peer, 0
         if not committer.full:
-            # With a full disk this fails and starts again several times a second.
+            # Not logged with a full disk: the transfer then restarts many times a
+            # second.
             what = "missing writes and deletions" if delta.full else "missing writes"
             self._log.info(
                 "receiving {what} from {peer}, in parts", what=what, peer=peer
@@ -328,7 +357,8 @@ class DeltaReceiver:
         finally:
             self.receiving = None
             if not ended:
-                # Also if the commit that makes it valid has failed for a full disk.
+                # Also drop the staged parts if their final commit failed for a full
+                # disk.
                 replica.staging.drop(stage)
             committer.kick()
         self._log.info(
@@ -341,7 +371,8 @@ class DeltaReceiver:
 
     async def _fetch(self, peer: Name, delta: Delta, stage: Stage) -> bool:
         """
-        Store all parts; each is fetched while the one before is being committed.
+        Fetch and store all parts of a delta; each is fetched while the one before is
+        being committed.
 
         :returns: False if the sender has closed its snapshot before the last part.
         """
@@ -371,7 +402,8 @@ class DeltaReceiver:
 
     async def _resume(self, peer: Name, stage: Stage) -> Delta:
         """
-        Ask for what is still missing, from a new snapshot of the sender.
+        Resume a multi-part delta whose snapshot has expired: ask for the rest, from a
+        new snapshot of the sender.
 
         :raises PeerError: if the sender does not give it.
         """
@@ -392,7 +424,7 @@ class DeltaReceiver:
         self, peer: Name, part: NextPart | Pull
     ) -> PeerAnswer | KVSError:
         """
-        Ask for a part, again if no answer comes.
+        Request a part of a delta from a peer, and retry if no answer comes.
 
         :returns: the answer, or a failure, so that the caller can await a commit first.
         """
@@ -414,7 +446,10 @@ class DeltaReceiver:
 
 @dataclass(eq=False, repr=False)
 class Pulls:
-    """Pulls from peers on demand; callers share the one under way per peer (R14)."""
+    """
+    Pulls missing writes from peers on demand, as for a causal read.  At most one pull
+    is under way per peer, and callers share it (R14).
+    """
 
     _log = Logger()
 
@@ -436,7 +471,7 @@ class Pulls:
 
     def pull(self, peer: Name, *, connect_s: float) -> Deferred[bool]:
         """
-        Pull from a peer, with a request that is sent *after* this call.
+        Pull missing writes from a peer, with a request that is sent *after* this call.
 
         Calls made while a pull is under way share the next one.
 
@@ -495,7 +530,8 @@ class Pulls:
             if isinstance(answer, PullAnswer) and answer.delta is not None:
                 if not self.receiver.may_take(peer, answer.delta):
                     return False
-                # Also if this node cannot apply it, for example with a full disk.
+                # Record what the peer has even if the delta cannot be applied, for
+                # example with a full disk.
                 known = self.replica_set.of(peer).vv
                 messenger.learn_vv(peer, join(known, answer.delta.claim))
                 whole = answer.delta.claim if answer.header.whole else None

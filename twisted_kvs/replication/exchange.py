@@ -1,9 +1,10 @@
 """
-Gossip: exchanges that bring this node and one peer up to date with each other (R19).
+Anti-entropy by gossip: exchanges that bring this node and one peer up to date with each
+other (R19).
 
-An exchange begins with a hash.  Only if the hashes differ, the nodes send their vectors
-and the versions that the other one lacks.  One exchange is under way per peer.  The
-caller starts exchanges and does not wait for them.
+An exchange begins with a hash.  Only if the hashes differ, the nodes send their version
+vectors and the versions that the other one lacks.  One exchange is under way per peer.
+The caller starts exchanges and does not wait for them.
 """
 
 from __future__ import annotations
@@ -56,7 +57,10 @@ from .standing import ExchangeWanted, OwnStanding
 
 @dataclass(eq=False, repr=False)
 class Exchanges:
-    """Starts and answers exchanges, and answers pulls and pushes."""
+    """
+    Starts and answers gossip (anti-entropy) exchanges, and answers the pulls and pushes
+    of peers.
+    """
 
     _log = Logger()
 
@@ -75,18 +79,20 @@ class Exchanges:
     def __post_init__(self) -> None:
         self._shuffle = PeerShuffle()
         self._unaware = PeerShuffle()
-        """Removed members that may not know that they were removed."""
+        """Picks the next removed member to contact, among those that may not know of
+        their removal."""
         self._next_unaware = 0.0
         self._dialled: dict[Name, float] = {}
-        """When the last exchange with a peer was started."""
+        """When this node last started a gossip exchange with each peer."""
         self.under_way: dict[Name, list[Deferred[bool]]] = {}
-        """Exchanges that this node has started, with what to fire at their end."""
+        """The running gossip exchanges that this node has started: for each peer, the
+        Deferreds to fire at the end."""
         self._logged: dict[tuple[str, Name], float] = {}
         """When each repeated problem of a peer was last logged."""
         self.exchanges = 0
         self.outcomes = dict.fromkeys(Outcome, 0)
         self.pushed = 0
-        """Versions applied from pushes."""
+        """How many versions this node has applied from the eager pushes of peers."""
         self.standing.wanted.get().addCallback(self._start_wanted)
 
     def _start_wanted(self, wanted: ExchangeWanted) -> None:
@@ -95,7 +101,10 @@ class Exchanges:
         started.addCallback(lambda _: wanted.ended.callback(None))
 
     def round(self) -> None:
-        """Start this round's exchanges: with the next member, and with silent ones."""
+        """
+        Start the exchanges of one gossip round: with the next member in a shuffled
+        order, and with members that have been silent.
+        """
         members, settings = self.members, self.runtime.settings
         if members.removed and self._offered():
             return
@@ -119,7 +128,10 @@ class Exchanges:
             self.start(name)
 
     def _offered(self) -> bool:
-        """Whether a member has all data of this node, which was removed (R16)."""
+        """
+        Whether this node, after its removal, may stop gossiping: a member has all of
+        its data and knows its view (R16).
+        """
         mine, members = self.replica_set.replica.applied.vv, self.members
         return any(
             leq(mine, self.replica_set.of(peer).vv) and members.knows_view(peer)
@@ -128,7 +140,7 @@ class Exchanges:
 
     def start(self, peer: Name) -> Deferred[bool]:
         """
-        Start an exchange with a peer, or join one that is under way.
+        Start a gossip exchange with a peer, or join one that is under way.
 
         :returns: fires with whether the exchange succeeded; never fails.
         """
@@ -211,9 +223,10 @@ class Exchanges:
 
     def _is_stranger(self, peer: Name, theirs: View) -> bool:
         """
-        Whether a removed member has started anew since, with an empty store.
+        Whether a peer is a removed member that has restarted with an empty store.
 
-        It must not get this node's view, or it would take part in the cluster again.
+        Such a peer must not get this node's view, or it would take part in the cluster
+        again.
         """
         members = self.members
         if peer in members.peers or theirs.shares_name(members.view):
@@ -244,20 +257,29 @@ class Exchanges:
         return delta, delta is None
 
     def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
-        """Compare hashes, and send vectors only if they differ."""
+        """
+        Answer the first message of a gossip exchange: compare the state hashes, and
+        send version vectors only if they differ.
+        """
         header = self.messenger.header()
         equal = request.header.digest == header.digest
         return HelloAnswer(header, None if equal else self.messenger.vectors(peer))
 
     def heard_hello(self, peer: Name, request: Hello) -> None:
-        """Note that the asker has the same data, if the hashes are equal."""
+        """
+        Record that the sender of a ``Hello`` has the same data as this node, if their
+        state hashes are equal.
+        """
         mine = self.messenger.header()
         if request.header.digest == mine.digest:
             vv = self.replica_set.replica.durable.vv
             self._equal(peer, mine, request.header, vv, self.members.reported_view)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
-        """Apply the asker's delta, and answer with what it lacks."""
+        """
+        Answer a gossip exchange: apply the writes that the peer sent, and return those
+        that it lacks.
+        """
         messenger = self.messenger
         self._learn(peer, request.vectors)
         if request.delta is not None:
@@ -277,7 +299,10 @@ class Exchanges:
         )
 
     async def _take(self, peer: Name, delta: Delta, vectors: Vectors) -> None:
-        """Apply a delta; the vectors sent with it are then the peer's report (R12)."""
+        """
+        Apply a peer's delta, then record the vectors sent with it as the writes that
+        the peer has confirmed, for compaction (R12).
+        """
         boot_id = self.members.peer(peer).boot_id
         await self.receiver.take(peer, delta)
         # After a restart of the peer the report is void: it may have lost its data.
@@ -292,7 +317,10 @@ class Exchanges:
         return PullAnswer(self.messenger.header(), delta)
 
     async def answer_push(self, peer: Name, request: Push) -> PushAnswer | Refused:
-        """Apply the next writes of each actor; pull if some are missing before them."""
+        """
+        Apply the fresh writes that a peer has pushed, and acknowledge them when they
+        are durable.  Pull from the peer if earlier writes are missing (R8).
+        """
         replica = self.replica_set.replica
         if request.cuts != cuts_id(replica.cuts.known):
             self.pull(peer)
@@ -309,13 +337,20 @@ class Exchanges:
         return PushAnswer(dict(restrict(replica.durable.vv, sorted(actors))))
 
     def pull(self, peer: Name) -> None:
-        """Pull from a peer soon, unless this node is receiving a large delta."""
+        """
+        Pull missing writes from a peer soon, unless this node is receiving a large
+        delta.
+        """
         if self.standing.pulling and self.receiver.receiving is None:
             self.pulls.pull(peer, connect_s=self.runtime.settings.gossip_connect_s)
 
     def _learn(self, peer: Name, vectors: Vectors) -> bool:
         """
-        :returns: whether they say what the peer has: it knows the same cuts (R28).
+        Record the view, the retired actors and the version vectors that a peer has sent
+        in gossip.
+
+        :returns: whether the vectors say what the peer has: both nodes agree on which
+            writes were given up as lost (R28).
         """
         replica_set, replica, view = (
             self.replica_set,
@@ -330,7 +365,8 @@ class Exchanges:
         self.standing.view_changed(self.views.adopt(view, vectors.replica_count))
         if not self.lost_writes.learn(peer, vectors.cuts):
             if self.members.view.removed(peer):
-                # It has not confirmed its removal until its last VV is known (R12).
+                # The peer has not confirmed its removal until its last version vector
+                # is known (R12).
                 self.members.peer(peer).view = known_view
             return False
         replica_set.of(peer).named = join(vectors.clock, vectors.dropped)
@@ -338,7 +374,8 @@ class Exchanges:
         self.messenger.learn_vv(peer, vectors.vv)
         replica_set.learn_report(peer, vectors)
         if not replica.holds_all:
-            # Both are needed: VV may cover a write and lack what that comes after (H7).
+            # Both are needed: the peer's version vector may cover a write without the
+            # writes that it depends on (H7).
             replica.hear_clock(vectors.clock)
             replica.hear_clock(vectors.vv)
         return True
@@ -347,9 +384,11 @@ class Exchanges:
         self, peer: Name, mine: Header, theirs: Header, vv: VersionVector, view: View
     ) -> None:
         """
-        Treat equal hashes as an empty delta with the claim ``vv``, fully applied.
+        Record that a peer's state hash equals this node's: the peer has exactly the
+        writes ``vv``, and this node has caught up with it.
 
-        :param view: the one in the hash; the peer may not know a later one (R15).
+        :param view: the view that went into the hash; the peer may not know a later one
+            (R15).
         """
         replica_set = self.replica_set
         self.members.peer(peer).view = view

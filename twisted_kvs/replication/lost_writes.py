@@ -1,9 +1,11 @@
 """
-Lost writes: ones that others name, and that no member has any more (R28).
+Lost writes: writes that later writes or clients depend on, and that no member has any
+more (R28).
 
 Their node has lost its disk, or was removed while it was partitioned.  A replica gives
-them up, so that nothing waits for them for ever.  If a node returns with such writes,
-it writes them again.
+them up, so that reads and compaction do not wait for them forever.  It records a *cut*
+for each actor: the last counter before the lost writes.  If a node returns with writes
+above a cut, it rewrites them under new dots.
 """
 
 from __future__ import annotations
@@ -36,21 +38,27 @@ from .replica_set import ReplicaSet
 from .standing import OwnStanding
 
 EXAMINED_MAX = 100
-"""Versions that are looked at in one turn, when a node writes again."""
+"""How many versions a node examines in one reactor turn while it rewrites writes that
+the cluster had given up as lost."""
 BYTES_MAX = 2**20
-"""Above this, it waits for the disk."""
+"""A node that rewrites given-up writes waits for the disk when more than this many
+bytes are uncommitted."""
 
 
 class _Copied(NamedTuple):
     cuts: VersionVector
-    """Everything above these was written again."""
+    """The cuts (for each actor, the last counter before its lost writes) above which
+    this node has rewritten all versions."""
     returned: ReturnedWrites
     at: float
 
 
 @dataclass(eq=False, repr=False)
 class LostWrites:
-    """Gives up the lost writes of others, and writes this node's own again."""
+    """
+    Gives up writes that no member has any more, and rewrites under new dots the writes
+    that this node still has although others gave them up (R28).
+    """
 
     _log = Logger()
 
@@ -62,26 +70,34 @@ class LostWrites:
 
     def __post_init__(self) -> None:
         self._read: VersionVector = EMPTY
-        """Join of the payloads of reads that waited in vain."""
+        """The join of the causal payloads of reads that waited in vain for missing
+        writes."""
         self._named: tuple[float, VersionVector] | None = None
-        """All writes that were named at some moment, if one of them is missing."""
+        """A time, and the vector of all writes that members and clients had heard of by
+        then; None unless this node lacks one of those writes."""
         self._writing = False
-        """Whether this node is writing again."""
+        """Whether this node is rewriting writes that others have given up as lost."""
         self._copied: _Copied | None = None
-        """What it has written again, until it takes over the cuts."""
+        """The finished rewrite of given-up writes, kept until this node adopts the cuts
+        that mark them as lost."""
         self.given_up = 0
 
     def wanted(self, vector: VersionVector) -> None:
-        """Note the payload of a read that has waited in vain; it is closed."""
+        """
+        Record the causal payload of a read that waited in vain, so that its missing
+        writes can be given up as lost.  The vector must be causally closed.
+        """
         self._read = join(self._read, vector)
 
     def learn(self, peer: Name, cuts: VersionVector) -> bool:
         """
-        Learn where a peer has given up writes.
+        Record a peer's cuts: for each actor, the counter after which the peer has given
+        up writes as lost.
 
-        Call this before anything else of its message is used.
+        Call this before anything else of the peer's message is used.
 
-        :returns: whether the rest may be used: both nodes know the same cuts.
+        :returns: whether the rest of the message may be used: both nodes know the same
+            cuts.
         """
         known = self.replica_set.replica.cuts
         self.replica_set.of(peer).cuts = cuts
@@ -90,7 +106,10 @@ class LostWrites:
         return known.known == cuts
 
     def _take_over(self) -> None:
-        """Take over the cuts of others, at once if no version is above them."""
+        """
+        Adopt the cuts (starts of given-up writes) heard from peers: at once if this
+        node has no version above them, else after rewriting those versions.
+        """
         replica = self.replica_set.replica
         cuts, vv = replica.cuts, replica.applied.vv
         if cuts.settled or self._writing:
@@ -106,16 +125,20 @@ class LostWrites:
             ensureDeferred(self._write_again()).addBoth(self._ended)
 
     def _write_below_cuts(self) -> None:
-        """Take a new incarnation if this node's next writes would be above a cut."""
+        """
+        Take a new writer identity (incarnation) if peers have given up writes of the
+        present one; they would ignore its next writes.
+        """
         replica = self.replica_set.replica
         if any(actor in replica.cuts.heard for actor in both_actors(replica.actor)):
             replica.take_incarnation(self.runtime.rng)
 
     def _leads(self) -> bool:
         """
-        Return whether this node writes again what other replicas have, too.
+        Return whether this node is the one that rewrites given-up writes which several
+        replicas still have.
 
-        If each of them did, there would be as many copies.
+        If each of these replicas did, there would be as many copies.
         """
         replica_set, members = self.replica_set, self.members
         known = replica_set.replica.cuts.known
@@ -129,7 +152,10 @@ class LostWrites:
         return min(alike, key=name_order) == members.me
 
     async def _write_again(self) -> None:
-        """Write everything again that is above the cuts; then take them over."""
+        """
+        Rewrite, under new dots, all versions here that peers have given up as lost.
+        ``_finish`` then adopts the cuts.
+        """
         replica, committer = self.replica_set.replica, self.replica_set.committer
         if committer.full or committer.result.unfolded or replica.antichains.validating:
             return  # The next beat tries again.
@@ -153,7 +179,10 @@ class LostWrites:
         self._copied = _Copied(heard, returned, self.runtime.now())
 
     def _finish(self, copied: _Copied) -> None:
-        """Take over the cuts, once other replicas have no reason to write again."""
+        """
+        End a rewrite of given-up writes and adopt the cuts, once the other replicas
+        that hold those writes have the copies, or after ``dead_after_s``.
+        """
         replica_set, members, runtime = self.replica_set, self.members, self.runtime
         late = runtime.now() >= copied.at + runtime.settings.dead_after_s
         cuts, copies = replica_set.replica.cuts, copied.returned.dots
@@ -187,7 +216,7 @@ class LostWrites:
             self._named = None
             return
         if self._named is None or leq(self._named[1], replica.durable.vv):
-            # A snapshot: later writes may be on their way, and have to wait.
+            # Fix the set of writes now: later ones may be on their way, and must wait.
             named = self._all_named()
             self._named = None if leq(named, replica.durable.vv) else (now, named)
             return
@@ -206,16 +235,19 @@ class LostWrites:
         )
 
     def _all_named(self) -> VersionVector:
-        """Return all writes that a member or a client here has heard of; closed."""
+        """
+        Return the causally closed vector of all writes that a member, or a client of
+        this node, has heard of.
+        """
         peers = sorted(self.members.peers)
         named = [self.replica_set.of(peer).named for peer in peers]
         return join(self.replica_set.replica.durable.clock, self._read, *named)
 
     def _is_lost(self, since: float) -> bool:
         """
-        Return whether no member has writes that this node lacks.
+        Return whether the writes that this node lacks are lost: no member has them.
 
-        :param since: when they were named.
+        :param since: when this node noted that they are missing.
         """
         replica_set, members, mine = (
             self.replica_set,

@@ -44,10 +44,12 @@ from .standing import OwnStanding
 
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = Push, PushAnswer
-"""Their vectors are complete: the pasts of new versions, and a few actors (R20)."""
+"""Message types in which retired actors are never abbreviated by a marker.  They hold
+only the pasts of new versions, and vectors of a few actors (R20)."""
 AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, Tell, Join
-"""Requests that never have an assumed protocol version: they must reach older members,
-or this node would not learn of them (R29)."""
+"""Requests that are always sent in the protocol version that all members have agreed
+on, never in a newer, assumed one.  They must reach members of an older release, or this
+node would not learn of those (R29)."""
 
 
 class Messenger:
@@ -76,7 +78,10 @@ class Messenger:
         self._redis: Callable[[], RedisAddress | None] = lambda: None
 
     def announce(self, redis: Callable[[], RedisAddress | None]) -> None:
-        """Tell peers where this node takes Redis clients; asked for each header."""
+        """
+        Set the function that returns this node's address for Redis clients; each
+        message header tells peers that address.
+        """
         self._redis = redis
 
     @property
@@ -115,16 +120,20 @@ class Messenger:
 
     def read(self, message: _Message) -> _Message:
         """
-        Expand the markers of retired actors in a received message.
+        Expand a received message: replace each marker in its vectors by the retired
+        actors (writers that have ended) that it stands for.
 
-        :raises BadPeerMessage: if this node does not know one of them.
+        :raises BadPeerMessage: if this node does not know one of the markers.
         """
         if isinstance(message, _WITHOUT_MARKERS):
             return message
         return grow(message, self._replica_set.replica.durable.retired)
 
     def written_for(self, peer: Name, message: _Message) -> _Message:
-        """Shorten a message: replace retired actors by a marker that the peer knows."""
+        """
+        Shorten a message for a peer: in its vectors, replace the retired actors
+        (writers that have ended) by one marker, if the peer knows that marker.
+        """
         if isinstance(message, _WITHOUT_MARKERS):
             return message
         retired = self._replica_set.replica.durable.retired
@@ -135,7 +144,7 @@ class Messenger:
         self._transport.close()
 
     def header(self) -> Header:
-        """Return the header of this node's messages: its state now."""
+        """Return the header for a message to a peer, with this node's present state."""
         replica, result = self._replica_set.replica, self._replica_set.committer.result
         durable = replica.durable
         checkable = replica.holds_all and not result.unfolded
@@ -161,7 +170,10 @@ class Messenger:
         )
 
     def vectors(self, peer: Name) -> Vectors:
-        """Return the durable vectors, the view, K and retired actors, for a peer."""
+        """
+        Return this node's durable version vectors, view, K and retired actors, as
+        gossip sends them to a peer.
+        """
         replica = self._replica_set.replica
         durable, entries = replica.durable, self._members.reported_view.entries
         same = self._replica_set.of(peer).log == durable.retired.log
@@ -176,7 +188,7 @@ class Messenger:
         )
 
     def heard(self, peer: Name, boot_id: int) -> None:
-        """Record a verified message of a peer."""
+        """Record a verified message of a peer: it is alive, and may have restarted."""
         self._primary_order.reconsider()
         if self._members.heard(peer, boot_id):
             self._replica_set.restarted(peer)
@@ -188,8 +200,8 @@ class Messenger:
         replica, state = self._replica_set.replica, self._replica_set.of(peer)
         state.standing = header.standing
         state.holds_all = header.holds_all
-        # A request and an answer may overtake each other.  A node that forgot the place
-        # of a replica could decide beside it (R23).
+        # A request and an answer may overtake each other.  A node that forgot a
+        # replica's place in the failover order could become a second primary (R23).
         if header.place or header.wall_us > state.wall_us:
             state.place = header.place
         state.actor, state.redis = header.actor, header.redis
@@ -211,7 +223,10 @@ class Messenger:
         self._standing.heard_header()
 
     def learn_vv(self, peer: Name, vv: VersionVector) -> None:
-        """Learn a peer's VV; detects writes of our actor that are not ours (R1)."""
+        """
+        Record a peer's version vector, and check it for writes under this node's
+        identity that this node never made, as after cloning a machine (R1).
+        """
         self._replica_set.of(peer).vv = vv
         self._replica_set.notice_clash(peer, vv)
         self._standing.heard_vv(peer)

@@ -1,10 +1,10 @@
 """
-Says which replica is the primary: it decides conditional writes (R23), and puts the
-commands of Redis clients into one order (R30).
+Which replica is the primary: the one that decides conditional writes (R23), and puts
+the commands of Redis clients into one order (R30).
 
-The replicas stand in a queue.  One that begins to serve takes the last place, so a
-restarted replica does not displace the primary.  The first one in the queue acts as the
-primary only after a takeover; see ``takeover.py``.
+The replicas stand in a queue, the failover order.  A replica that has caught up takes
+the last place, so a restarted replica does not displace the primary.  The first one in
+the queue acts as the primary only after a takeover; see ``takeover.py``.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from .standing import OwnStanding
 
 
 class PrimaryOrder:
-    """The queue of replicas that can be the primary, from the view of this node."""
+    """
+    The failover order, as this node sees it: the queue of replicas whose first one
+    becomes the primary.
+    """
 
     def __init__(
         self, members: Members, replica_set: ReplicaSet, *, standing: OwnStanding
@@ -29,13 +32,19 @@ class PrimaryOrder:
         self._resigned = False
         self._has_taken_over = self._is_primary = False
         self.term = 0
-        """Grows whenever this node is found not to be the first in the queue."""
+        """A counter that grows whenever this node is found not to be first in the
+        failover order; a takeover that began under an earlier value is void."""
         self.last_decision = 0
-        """The commit that has the last write which this node made as the primary."""
+        """The number of the commit that contains the last write which this node made as
+        the primary."""
 
     @property
     def place(self) -> int:
-        """This node's place in the queue; 0: it stops, is full, or lacks writes."""
+        """
+        This node's place in the failover order; the lowest place becomes the primary.
+
+        0 means no place: the node is stopping, has a full disk, or has not caught up.
+        """
         if (
             self._resigned
             or not self._standing.serves
@@ -49,7 +58,9 @@ class PrimaryOrder:
         return self._place
 
     def queue(self) -> list[Name]:
-        """List the live replicas that this node can reach and that have a place."""
+        """
+        List the live, reachable replicas that can be the primary, in failover order.
+        """
         members = self._members
         places = {
             name: self.place if name == members.me else self._replica_set.of(name).place
@@ -60,7 +71,10 @@ class PrimaryOrder:
         return sorted(filter(places.get, places), key=places.__getitem__)
 
     def unreachable(self) -> tuple[Name, ...]:
-        """List the replicas that are missing in the queue although believed alive."""
+        """
+        List the replicas that are left out of the failover order because this node
+        cannot reach them, although it believes them alive.
+        """
         members = self._members
         return tuple(
             name
@@ -69,7 +83,10 @@ class PrimaryOrder:
         )
 
     def is_first(self) -> bool:
-        """Return whether this node is the first in the queue; if not, it steps down."""
+        """
+        Return whether this node is first in the failover order; if not, it steps down
+        as the primary.
+        """
         if self.queue()[:1] == [self._members.me]:
             return True
         self._step_down()
@@ -78,9 +95,10 @@ class PrimaryOrder:
     @property
     def is_primary(self) -> bool:
         """
-        Whether this node is the primary: the first in the queue, after its takeover.
+        Whether this node is the primary: first in the failover order, and its takeover
+        is complete.
 
-        Every Redis command asks, so a yes is kept until ``reconsider``.
+        Every Redis command asks, so a yes is cached until ``reconsider``.
         """
         if not self._is_primary:
             self._is_primary = self.is_first() and self._has_taken_over
@@ -88,19 +106,31 @@ class PrimaryOrder:
 
     @property
     def answers(self) -> bool:
-        """Whether there is a primary that has not fallen silent."""
+        """
+        Whether this node knows a primary, and has not marked it as silent after an
+        unanswered request.
+        """
         return any(not self._members.peer(name).silent for name in self.queue()[:1])
 
     def reconsider(self) -> None:
-        """Note that the queue may have changed: a peer was heard, or time passed."""
+        """
+        Drop the cached ``is_primary``: the failover order may have changed, because a
+        peer was heard or time has passed.
+        """
         self._is_primary = False
 
     def take_over(self, term: int) -> None:
-        """Become the primary, if this node has been the first ever since ``term``."""
+        """
+        Become the primary, if this node has been first in the failover order ever since
+        ``term``.
+        """
         self._has_taken_over = self.is_first() and term == self.term
 
     def resign(self) -> None:
-        """Leave the queue for good, because this node will stop."""
+        """
+        Stop being the primary and leave the failover order for good, because this node
+        will stop.
+        """
         self._resigned = True
         self._step_down()
 

@@ -1,8 +1,9 @@
 """
-Probes of peers: a single ``Hello``, which exchanges the headers of two nodes.
+Probes of peers: a single ``Hello`` message, in which two nodes exchange their state
+headers.
 
-So both learn each other's place in the queue of replicas (R23), and the asker learns
-whether it reaches the peer.
+Both nodes learn each other's place in the failover order of the primary (R23), and the
+sender learns whether it reaches the peer.
 """
 
 from __future__ import annotations

@@ -34,10 +34,10 @@ class _Queue:
     """Writes that wait to be pushed to one peer; without gaps within an actor."""
 
     versions: deque[tuple[Version, int]] = field(default_factory=deque)
-    """Each with its size in bytes."""
+    """The versions that wait to be pushed, each with its size in bytes."""
     size_bytes: int = 0
     flying: bool = False
-    """Whether a batch is under way."""
+    """Whether a push to the peer is under way."""
 
 
 @dataclass(slots=True, eq=False)
@@ -46,13 +46,16 @@ class _Waiter:
 
     dot: Dot
     outstanding: set[Name]
-    """Peers that may still acknowledge it."""
+    """The peers that may still acknowledge the pushed write."""
     until: float
     fired: Deferred[bool] = field(default_factory=Deferred)
 
 
 class Pushes:
-    """Pushes this node's writes, and waits for their acknowledgement."""
+    """
+    Pushes this node's new writes to the other replicas, and waits for their
+    acknowledgement.
+    """
 
     _log = Logger()
 
@@ -70,9 +73,11 @@ class Pushes:
         self._messenger = messenger
         self._queues: dict[Name, _Queue] = {}
         self._waiters: dict[Actor, list[_Waiter]] = {}
-        """Each list is in the order of ``until``."""
+        """The writes that wait for a replica's acknowledgement, by actor; each list is
+        ordered by deadline."""
         self._expiring: IDelayedCall | None = None
-        """One timer for all waiters: a cancelled one would still wake the process."""
+        """One timeout for all writes that wait for an acknowledgement.  A timer for
+        each would wake the process even after it was cancelled."""
 
     def push(self, versions: tuple[Version, ...]) -> None:
         """Send fresh, durable writes of this node to every other replica."""
@@ -210,10 +215,10 @@ class Pushes:
 
 def _next_batch(queue: _Queue, settings: Settings) -> list[Version]:
     """
-    Take what goes into the next push.
+    Remove the versions for the next push from a peer's queue, and return them.
 
-    Versions that were written together are never split: their pasts name the last of
-    them (R21).
+    The versions of one atomic batch are never split: their pasts name the last of them
+    (R21).
     """
     size = whole = whole_bytes = 0
     for count, (version, version_bytes) in enumerate(queue.versions):

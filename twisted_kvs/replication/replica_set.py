@@ -1,5 +1,6 @@
 """
-A replica group: this node's replica and store, and what is known about its peers' data.
+The replica set as this node sees it: its own replica and store, and which writes each
+peer has.
 """
 
 from __future__ import annotations
@@ -31,17 +32,21 @@ from twisted_kvs.storage.committer import Committer
 
 @dataclass(slots=True)
 class CaughtUp:
-    """Until when this node has everything that a peer had."""
+    """
+    Tracks how fresh this node's copy of one peer's writes is: the latest moment at
+    which the peer had nothing that this node lacks now.
+    """
 
     _until: Moment = NEVER
     _next: tuple[Moment, VersionVector] | None = None
-    """Also until this later moment, as soon as this node covers this vector."""
+    """A later moment and the peer's version vector at that moment.  The node is caught
+    up to that moment as soon as it covers the vector."""
 
     def told(self, asked_at: Moment, had: VersionVector, mine: VersionVector) -> None:
         """
-        Record what the peer had when it was asked.
+        Record the version vector ``had`` that the peer had when this node asked it.
 
-        :param mine: this node's durable VV.
+        :param mine: this node's durable version vector.
         """
         self.until(mine)
         # Under constant writes each new vector is a little ahead of this node.  So keep
@@ -50,7 +55,10 @@ class CaughtUp:
             self._next = asked_at, had
 
     def until(self, mine: VersionVector) -> Moment:
-        """Return that moment; ``NEVER`` if it is unknown."""
+        """
+        Return the latest moment at which the peer had no write that the version vector
+        ``mine`` lacks; ``NEVER`` if that is unknown.
+        """
         if self._next is not None and leq(self._next[1], mine):
             self._until = max(self._until, self._next[0])
             self._next = None
@@ -59,42 +67,51 @@ class CaughtUp:
 
 @dataclass(slots=True)
 class PeerState:
-    """What a peer has last reported about itself in this group."""
+    """What a peer has last reported about its data, role and process."""
 
     actor: Actor | None = None
-    """The actor under which it writes now."""
+    """The actor (writer identity of a process) under which the peer writes now."""
     retired: str = NOTHING
-    """The generation of retired actors that it uses (R20)."""
+    """The name of the set of retired actors (writers that have ended) that the peer
+    uses: its generation (R20)."""
     log: str = ""
-    """A hash of all generations that it knows."""
+    """A hash of all generations (states of the set of retired actors) that the peer
+    knows; if it differs from this node's, gossip sends them."""
     clock_ahead_s: float = 0.0
-    """How far its wall clock is ahead of this node's; the time that its last message
-    took makes this too small."""
+    """Clock skew: how far the peer's wall clock is ahead of this node's.  The transit
+    time of its last message makes this too small."""
     wall_us: int = 0
-    """Its wall clock in its last message, microseconds since the epoch."""
+    """The peer's wall clock in its last message, in microseconds since the epoch."""
     release: str | None = None
-    """Of its program; None until it has sent a header."""
+    """The release of twisted-kvs that the peer runs; None until it has sent a
+    header."""
     auth: bytes | None = None
-    """``Header.auth`` of its last message."""
+    """The fingerprint of the peer's auth file: ``Header.auth`` of its last message."""
     standing: Standing = Standing.LAGGING
     place: int = 0
-    """Its place in the queue of those that decide conditions (R23); 0: none."""
+    """The peer's place in the failover order of the primary; 0: it cannot be the
+    primary (R23)."""
     redis: RedisAddress | None = None
-    """Where it takes Redis clients; None: nowhere."""
+    """The address at which the peer accepts Redis clients; None if it accepts none."""
     holds_all: bool = False
     vv: VersionVector = field(default_factory=dict)
-    """Its VV; empty after it has restarted."""
+    """The peer's last known version vector; empty after it has restarted."""
     report: VersionVector | None = None
-    """Its report (R12).  None if it has not reported since any peer restarted."""
+    """The writes that the peer has confirmed, for compaction (R12).  None if it has
+    confirmed none since any peer restarted."""
 
     acknowledged: CaughtUp = field(default_factory=CaughtUp)
-    """With all writes that the peer had acknowledged (R25)."""
+    """Until when this node has all writes that the peer had acknowledged to clients;
+    bounds the staleness of reads (R25)."""
     stored: CaughtUp = field(default_factory=CaughtUp)
-    """With all writes that the peer had on its disk (R28)."""
+    """Until when this node has all writes that the peer had on its disk; used to detect
+    lost writes (R28)."""
     cuts: VersionVector = field(default_factory=dict)
-    """Where it has given up writes (R28)."""
+    """The peer's cuts: for each actor, the counter after which the peer has given up
+    writes as lost (R28)."""
     named: VersionVector = field(default_factory=dict)
-    """Closed; all writes that the peer has heard of (R28)."""
+    """The causally closed vector of all writes that the peer has heard of, received or
+    not (R28)."""
 
     def restarted(self) -> None:
         """Forget what the peer may have lost by restarting."""
@@ -126,9 +143,11 @@ class ReplicaSet:
         self._states: dict[Name, PeerState] = {}
         self._digest: tuple[object, bytes] | None = None
         self.clashed = False
-        """Whether this node has cut its own actor, and the others do not know (R28)."""
+        """Whether this node has found foreign writes under its own identity, as after
+        cloning a machine, and has not yet repaired that and told its peers (R28)."""
         self.hash_mismatches = 0
-        """How often a peer had the same VV and other data (R17)."""
+        """How often the self-check found a peer with the same version vector but
+        different data (R17)."""
         self.write_ages = WriteAges()
         self.write_ages.found(replica.durable.vv, runtime.me, runtime.now())
 
@@ -145,22 +164,28 @@ class ReplicaSet:
             del self._states[name]
 
     def restarted(self, peer: Name) -> None:
-        """Forget what a peer may have lost by restarting, and all reports (R12)."""
+        """
+        Forget what a restarted peer may have lost, and the confirmations of all peers
+        that compaction relies on (R12).
+        """
         self.of(peer).restarted()
         for state in self._states.values():
             state.report = None
 
     def forget_reports(self) -> None:
-        """Forget all reports: they are valid only while this node keeps its data."""
+        """
+        Forget which writes the peers have confirmed, and how far this node has caught
+        up with them; both are valid only while this node keeps its data.
+        """
         for state in self._states.values():
             state.report = None
             state.acknowledged, state.stored = CaughtUp(), CaughtUp()
 
     def serving_peers(self) -> list[Name]:
         """
-        List the other live replicas that serve, in view order.
+        List the other live replicas that have caught up (are serving), in view order.
 
-        Peers that clients' requests avoid are left out.
+        Peers that clients' requests avoid after a recent failure are left out.
         """
         members = self._members
         return [
@@ -180,7 +205,10 @@ class ReplicaSet:
         return [n for n in self._members.replicas() if covers(self.vv_of(n), dot)]
 
     def vv_of(self, name: Name) -> VersionVector:
-        """Return what a node, maybe this one, is known to have on disk."""
+        """
+        Return the version vector of the writes that a node, maybe this one, is known to
+        have on disk.
+        """
         return self.replica.durable.vv if name == self._members.me else self.of(name).vv
 
     def told(
@@ -191,12 +219,13 @@ class ReplicaSet:
         acknowledged: VersionVector | None,
     ) -> None:
         """
-        Record what a peer had when this node asked it.
+        Record which writes a peer had when this node asked it, to bound staleness and
+        to detect lost writes.
 
-        :param asked_at: when the question left.
-        :param stored: its VV.
-        :param acknowledged: covers all writes that it had acknowledged by then; None if
-            that is unknown.
+        :param asked_at: when the request was sent.
+        :param stored: the peer's version vector.
+        :param acknowledged: covers all writes that the peer had acknowledged by then;
+            None if that is unknown.
         """
         state, mine = self.of(peer), self.replica.durable.vv
         state.stored.told(asked_at, stored, mine)
@@ -205,7 +234,8 @@ class ReplicaSet:
 
     def has_all_until(self, peer: Name) -> Moment:
         """
-        Return when a peer had acknowledged nothing that this node lacks now (R25).
+        Return the latest moment up to which this node has every write that a peer had
+        acknowledged (R25).
 
         :returns: ``NEVER`` if that is unknown.
         """
@@ -213,9 +243,10 @@ class ReplicaSet:
 
     def digest(self) -> bytes:
         """
-        Return a hash of (VV, view, K, retired actors), for gossip.
+        Return the hash that gossip compares to see whether two nodes are in sync.
 
-        View and K are the current ones, the rest is durable.
+        It covers the current view and K, and the durable version vector, retired actors
+        and cuts (starts of lost writes).
         """
         durable, view = self.replica.durable, self._members.reported_view
         count = self.replica.membership.replica_count if view.entries else None
@@ -233,7 +264,8 @@ class ReplicaSet:
 
     def lag_s(self, peer: Name) -> float | None:
         """
-        Return the age of the oldest own write that a peer has not confirmed.
+        Return a peer's replication lag: the age of the oldest write of this node that
+        the peer has not confirmed.
 
         :returns: seconds since that write became durable here; 0.0 if the peer has
             confirmed all; None for a proxy, which does not store them.
@@ -245,11 +277,12 @@ class ReplicaSet:
 
     def share_generation(self) -> None:
         """
-        Start to use the current generation in clients' payloads (R20).
+        Start to abbreviate the current generation (set of retired actors) by one marker
+        in clients' causal payloads (R20).
 
-        That happens once every member has reported to know it.  A member never forgets
-        a generation, unless it loses its disk: then it flags its answers until it has
-        learned the generation again.
+        That happens once every member has reported that it knows the generation.  A
+        member never forgets a generation, unless it loses its disk: then it marks its
+        answers as stale until it has learned the generation again.
         """
         head = self.replica.durable.retired.head
         if head != self.replica.shared_generation and all(
@@ -260,7 +293,8 @@ class ReplicaSet:
 
     def learn_report(self, peer: Name, vectors: Vectors) -> None:
         """
-        Accept a peer's vectors as its report if this node has all they cover (R12).
+        Accept a peer's vectors as its report, the confirmation that compaction waits
+        for, if this node has all writes that they cover (R12).
 
         Otherwise writes that the peer made earlier may still be under way (hole H17).
         These include writes that the peer has dropped, as all replicas had them, while
@@ -269,17 +303,24 @@ class ReplicaSet:
         if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
             state = self.of(peer)
             state.report = vectors.vv
-            # A proxy that stores writes would build on these, however old (R34).
+            # Only a proxy that stores nothing reports its clock: one that stores writes
+            # would build on them, however old they are (R34).
             if not state.holds_all and not vectors.vv:
                 state.report = join(vectors.clock, vectors.vv)
 
     def keeps(self, vector: VersionVector) -> bool:
-        """Return whether this node has these writes on disk, and will keep them."""
+        """
+        Return whether this node has the writes of ``vector`` on disk, and is not about
+        to drop them.
+        """
         replica = self.replica
         return leq(vector, replica.durable.vv) and leq(vector, replica.applied.vv)
 
     def notice_clash(self, peer: Name, vv: VersionVector) -> None:
-        """Take a new incarnation if a peer has writes of our actor, not ours (R1)."""
+        """
+        Take a new writer identity (incarnation) if a peer has writes under the present
+        one that this node never made, as after cloning a machine (R1).
+        """
         clashes = self.replica.writers.clash(vv)
         if clashes:
             self._log.error(
@@ -290,6 +331,7 @@ class ReplicaSet:
                 actor=self.replica.actor,
             )
             self.replica.take_incarnation(self._runtime.rng)
-            # All nodes write again what they have above, so both histories stay.
+            # All nodes rewrite their versions above these cuts, so the writes of both
+            # clones survive.
             self.replica.cuts.hear(clashes)
             self.clashed = True

@@ -1,7 +1,8 @@
 """
-A node that asks the members named by ``KVS_JOIN`` to add it (R37).
+Joining a cluster: a new node asks its seeds, the members named by ``KVS_JOIN``, to add
+it (R37).
 
-Invariant: this node never changes its own view.  A member adds it, as for
+Invariant: the joining node never changes its own view.  A member adds it, as for
 ``update_view``, and the view arrives with a message of that member.
 """
 
@@ -21,13 +22,16 @@ from twisted_kvs.core.messages.peer import Join, PeerAnswer, Refused
 from .messenger import Messenger
 
 RETRY_S = 1.0
-"""Pause after all seeds were asked in vain."""
+"""The pause before the next attempt to join, after all seeds were asked in vain."""
 LOG_AGAIN_S = 60.0
-"""An unchanged problem is logged this often."""
+"""How often an unchanged reason for not joining through a seed is logged again."""
 
 
 class SeedJoin:
-    """Asks one seed after the other, until this node has a view."""
+    """
+    Joins a cluster: asks one seed (``KVS_JOIN``) after the other to add this node,
+    until it has a view.
+    """
 
     _log = Logger()
 
@@ -44,7 +48,9 @@ class SeedJoin:
 
     @property
     def obstacle(self) -> str | None:
-        """Why this node has not joined yet; None if it does not wait for that."""
+        """
+        Why this node has not joined its cluster yet; None if it is not trying to join.
+        """
         if not self._members.joining:
             return None
         return "; ".join(
@@ -53,7 +59,10 @@ class SeedJoin:
         )
 
     def start(self) -> None:
-        """Begin to join, or warn if the store is from a cluster without the seeds."""
+        """
+        Begin to join through the seeds, or warn if the store belongs to a cluster that
+        contains none of them.
+        """
         view, seeds = self._members.view, self._members.seeds.names
         if view and seeds and not any(map(view.knows, seeds)):
             self._log.warn(
@@ -65,7 +74,10 @@ class SeedJoin:
         self.beat()
 
     def beat(self) -> None:
-        """Ask the seeds if that is due; returns at once."""
+        """
+        Ask the seeds to add this node, if it is still joining and a retry is due;
+        returns at once.
+        """
         if self._members.joining and self._runtime.now() >= self._ask_at:
             self._ask_at = math.inf
             ensureDeferred(self._ask_seeds())

@@ -1,10 +1,13 @@
 """
-How far this node has caught up, and so whether its answers may be stale (R15).
+The standing (catch-up state) of this node, and so whether its answers may be stale
+(R15).
 
 * *Lagging*: the node has just started or become a replica.  It forwards requests and
   looks for a serving replica.
-* *Serving*: it has applied a complete delta from a serving replica.
-* *Provisional*: it found no serving replica.  It answers, and flags its answers.
+* *Serving*: the node has caught up, normally by a complete delta from a serving
+  replica.
+* *Provisional*: the node found no serving replica.  It answers, and marks its answers
+  as stale.
 
 Roles change as soon as a member is believed dead or alive; data follows later, and this
 module decides when.
@@ -31,15 +34,20 @@ _SERVING = Standing.SERVING  # Attributes of an enum are slow before Python 3.12
 
 
 class ExchangeWanted(NamedTuple):
-    """A request to start exchanges with these members at once."""
+    """
+    A request to start gossip exchanges with some members at once, without waiting for
+    the next round.
+    """
 
     peers: Sequence[Name]
     ended: Deferred[None]
-    """Fired by ``Exchanges`` when all of them have ended."""
+    """Fired by ``Exchanges`` when all requested gossip exchanges have ended."""
 
 
 class OwnStanding:
-    """Decides the role and the standing of this node."""
+    """
+    Decides the role of this node (replica or proxy) and its standing (catch-up state).
+    """
 
     _log = Logger()
 
@@ -52,39 +60,50 @@ class OwnStanding:
         self._replica_set = replica_set
         self.level = Standing.LAGGING
         self.pulling = True
-        """False for a demoted replica that no longer pulls."""
+        """Whether this node pulls missing writes from peers; False for a replica that
+        was demoted to a proxy and has stopped doing so."""
         self.wanted: DeferredQueue[ExchangeWanted] = DeferredQueue()
-        """Exchanges that are wanted at once; ``Exchanges`` takes and starts them."""
+        """Requests for immediate gossip exchanges; ``Exchanges`` takes and starts
+        them."""
         self.was_replica: bool | None = None
-        """The role as of the last ``settle``; None before the first."""
+        """Whether this node was a replica at the last ``settle``; None before the
+        first."""
         self._alive: frozenset[Name] = frozenset()
         self._demoted_at: float | None = None
         self._covered_since: float | None = None
-        """Since when all replicas have this proxy's own writes."""
+        """Since when all replicas have the writes that this node made as a proxy."""
         self._may_drop = False
-        """Whether to delete all data as soon as every replica is known to have it."""
+        """Whether this proxy deletes all its data as soon as every replica is known to
+        have it."""
         self._served_since_promotion = False
         self._may_serve_first = False
-        """Whether it has exchanged with a member that would know of a serving replica.
-
-        Only then may this node serve without one to catch up with."""
+        """Whether this node has gossiped with a member that would know of a serving
+        (caught-up) replica.  Only then may it serve without one to catch up with."""
         self._must_cover: dict[Name, VersionVector | None] = {}
-        """What this node must have before it serves without a serving replica.
+        """
+        The writes that this node must have before it declares itself caught up without
+        a serving replica.
 
-        For each node that was asked: its VV when it first said that it knows this
-        node's view; None until then."""
+        For each node that was asked: that node's version vector when it first confirmed
+        this node's view; None until then.
+        """
         self._alone_since = 0
         """The last commit when this node began to serve as the only member."""
         self._search_waiters: list[Deferred[None]] | None = None
-        """Requests that wait for the search for a serving replica; None: no search."""
+        """The requests that wait while this node searches for a serving (caught-up)
+        replica; None if no search is under way."""
         self._searches = 0
-        """How many searches were started; only the end of the last one counts."""
+        """How many searches for a serving (caught-up) replica were started; only the
+        end of the last one counts."""
         self._search_timeout: IDelayedCall | None = None
         self._announcing: IDelayedCall | None = None
 
     @property
     def serves(self) -> bool:
-        """Whether answers need no flag: this is a replica, and its level is SERVING."""
+        """
+        Whether this node is a replica that has caught up, so that its answers need no
+        stale mark.
+        """
         # A proxy that was suspended believes all others dead, and so itself a replica.
         # It must find that out in ``settle`` before it answers.
         return (
@@ -95,7 +114,10 @@ class OwnStanding:
 
     @property
     def reaches_missing_data(self) -> bool:
-        """Whether this node does not serve, and reaches a node that has more data."""
+        """
+        Whether this node has not caught up, and can reach a node that has data which it
+        lacks.
+        """
         if self.serves:
             return False
         members, replica_set = self._members, self._replica_set
@@ -122,9 +144,9 @@ class OwnStanding:
 
     @property
     def _catches_up(self) -> bool:
-        """Whether this is a replica that does not serve yet."""
-        # Time alone makes it a replica.  Until ``settle`` has noticed that, all that it
-        # knows of catching up is from the last time that it was one.
+        """Whether this node is a replica that has not caught up yet."""
+        # A timeout alone can make this node a replica.  Until ``settle`` has noticed
+        # that, its catch-up state is from the last time that it was one.
         return (
             self.level is not _SERVING
             and self.was_replica is not False
@@ -132,7 +154,9 @@ class OwnStanding:
         )
 
     def start(self) -> None:
-        """Start as lagging, and look for a serving replica."""
+        """
+        Start in the catch-up state lagging, and look for a replica to catch up with.
+        """
         members, replica_set = self._members, self._replica_set
         members.follow_view()
         # Only presumed alive: nothing is logged until a member proves dead.
@@ -146,7 +170,8 @@ class OwnStanding:
 
     def settle(self) -> None:
         """
-        Adapt the role to the members believed alive.
+        Promote this node to a replica or demote it to a proxy, according to the members
+        believed alive.
 
         Called after every change of the view or of liveness, and in every round.
         A promoted node starts to pull at once.  A demoted one keeps its data for a
@@ -185,7 +210,10 @@ class OwnStanding:
         self._alive = alive
 
     def _settle_standing(self) -> None:
-        """Choose the level of a replica that does not serve yet (R15)."""
+        """
+        Choose the catch-up state of a replica that does not serve yet: lagging,
+        provisional or serving (R15).
+        """
         members = self._members
         if members.joining or not self._catches_up:
             return
@@ -201,14 +229,21 @@ class OwnStanding:
             self.level = Standing.PROVISIONAL
 
     def _is_behind(self) -> bool:
-        """Whether a node that is waited for may have writes that are not here."""
+        """
+        Whether a node that this replica waits for while catching up may have writes
+        that this replica lacks.
+        """
         heard = self._members.heard_lately
-        # All members were alive at a move, and the former replica may be cut off now.
+        # After the view was reordered, wait for silent members, too: all were alive at
+        # the move, and the former replica may be partitioned now.
         awaited = self._members.peers if self._after_move else ()
         return any(name in awaited or heard(name) for name in self._ahead())
 
     def _ahead(self) -> list[Name]:
-        """List the nodes that were asked, and may have writes that are not here."""
+        """
+        List the nodes that were asked during catch-up and may have writes that this
+        node lacks.
+        """
         durable = self._replica_set.replica.durable.vv
         return [
             name
@@ -218,7 +253,8 @@ class OwnStanding:
 
     def rolled_back(self, durable: int) -> None:
         """
-        Lag again if this node serves only because of a change that was rolled back.
+        Catch up again if this node counted as caught up only because of a view change
+        that was rolled back.
 
         :param durable: the last commit that is kept.
         """
@@ -229,7 +265,10 @@ class OwnStanding:
             self.settle()
 
     def _knows_serving_replica(self) -> bool:
-        """Whether another live replica serves, even if clients' requests avoid it."""
+        """
+        Whether another live replica has caught up, even if clients' requests avoid it
+        after a recent failure.
+        """
         return any(
             self._replica_set.of(name).standing is Standing.SERVING
             for name in self._members.replicas()
@@ -237,13 +276,17 @@ class OwnStanding:
         )
 
     def view_changed(self, change: ViewChange | None) -> None:
-        """Adapt role and standing to a change of the view; None if there was none."""
+        """
+        Adapt this node's role and catch-up state to a change of the view; ``change`` is
+        None if there was none.
+        """
         if change is None:
             return
         self._replica_set.forget_strangers()
         late = self._members.is_replica and not self.serves
         if change.moved and not self._members.is_replica:
-            # At once, or a peer that starts could take its data for the newest.
+            # Stop serving at once, or a starting peer could take this node's data for
+            # the newest.
             self.level = Standing.LAGGING
         elif late and change.moved:
             self._replica_set.replica.membership.set_after_move(True)
@@ -254,9 +297,10 @@ class OwnStanding:
 
     def completed(self, peer: Name, standing: Standing) -> None:
         """
-        Note that a complete delta from a peer is durable here.
+        Record that a complete delta from a peer is durable here, which may end this
+        replica's catch-up.
 
-        :param standing: the peer's standing when it made the delta.
+        :param standing: the peer's catch-up state when it made the delta.
         """
         members = self._members
         if not self._catches_up:
@@ -271,7 +315,10 @@ class OwnStanding:
         self._settle_standing()
 
     def _may_predate_move(self, peer: Name) -> bool:
-        """Whether a peer's delta may lack writes from before a member was moved."""
+        """
+        Whether a peer's delta may lack writes from before the view was reordered, and
+        so cannot end this node's catch-up.
+        """
         if not self._after_move:
             return False
         vv = self._must_cover.get(peer)
@@ -281,11 +328,11 @@ class OwnStanding:
 
     def lag(self) -> None:
         """
-        Set the level to lagging, and look for a serving replica.
+        Begin to catch up: set the standing to lagging, and look for a serving replica.
 
-        Called after a start, a promotion, an addition to the view, a move and a
-        rollback.  All members are asked at once, and removed ones that may have unique
-        writes.
+        Called after a start, a promotion, an addition to the view, a reordering of the
+        view and a rollback.  All members are asked at once, and so are removed ones
+        that may have the only copy of a write.
         """
         members = self._members
         self.level = Standing.LAGGING
@@ -297,7 +344,7 @@ class OwnStanding:
         self._searches += 1
         search = self._searches
         if self._search_waiters is None:
-            # A later search does not start it again: requests would wait for longer.
+            # A later search does not restart the timeout: requests would wait longer.
             self._search_waiters = []
             hold_s = self._runtime.settings.start_hold_s
             self._search_timeout = self._runtime.clock.callLater(
@@ -317,7 +364,7 @@ class OwnStanding:
 
     def search_ended(self) -> Deferred[None]:
         """
-        Wait until the search for a serving replica is over.
+        Wait until this node's search for a serving (caught-up) replica is over.
 
         It ends when one is found, when all nodes have answered, or after
         ``start_hold_s``.
@@ -333,7 +380,10 @@ class OwnStanding:
         self._must_cover.pop(peer, None)
 
     def heard_header(self) -> None:
-        """End the search if a peer has just reported that it serves."""
+        """
+        End the search for a serving (caught-up) replica if a peer has just reported
+        that it is one.
+        """
         if self._search_waiters is not None and self._replica_set.serving_peers():
             self._end_search()
 
@@ -363,21 +413,23 @@ class OwnStanding:
             self._replica_set.replica.membership.set_after_move(False)
             self._replica_set.committer.kick()
         self._log.info("{me} is now serving: {why}", me=self._members.me, why=why)
-        # Not at once: the exchange that brought the data may still be under way.
+        # Announce in the next turn: the exchange that brought the data may still run.
         self._announcing = self._runtime.clock.callLater(0, self.announce)
 
     def announce(self) -> None:
         """
-        Start an exchange with every member at once.
+        Start a gossip exchange with every member at once, to spread this node's new
+        state.
 
-        Proxies prefer replicas that serve, and no node takes versions from one that
-        knows other cuts (R28).
+        Proxies prefer replicas that have caught up, and no node accepts versions from a
+        peer that disagrees about which writes are lost (R28).
         """
         self._want(self._members.peers)
 
     def step_down(self) -> None:
         """
-        Continue a demotion (R15); call in every round.
+        Advance the demotion of this node from replica to proxy; call in every round of
+        gossip (R15).
 
         A demoted replica goes on pulling for ``demotion_s``.  Then it deletes its data
         as soon as every replica has it, see ``heard_vv``.
@@ -405,10 +457,11 @@ class OwnStanding:
 
     def _was_long_covered(self) -> bool:
         """
-        Whether all replicas have had this proxy's own writes for ``demotion_s``.
+        Whether all replicas have had this proxy's own writes for ``demotion_s``, so
+        that it may delete them.
 
-        The wait saves incarnations: each deletion costs one, and a node that was
-        partitioned once often is again soon.
+        The wait saves writer identities (incarnations): each deletion costs one, and a
+        node that was partitioned once is often partitioned again soon.
         """
         now = self._runtime.now()
         if not self._replica_set.replica.applied.vv or not self._covered():
@@ -426,9 +479,10 @@ class OwnStanding:
 
     def heard_dropped(self, peer: Name, dropped: VersionVector) -> None:
         """
-        Stop waiting for writes that a peer has dropped: all replicas had them then.
+        Stop waiting, during catch-up, for writes that a peer has dropped because all
+        replicas had them.
 
-        If these have lost them since, nothing would end the wait.
+        If those replicas have lost the writes since, nothing would end the wait.
         """
         wanted = self._must_cover.get(peer)
         if wanted and dropped:
@@ -437,7 +491,8 @@ class OwnStanding:
 
     def heard_vv(self, peer: Name) -> None:
         """
-        Note the VV that a peer has just reported.
+        Use the version vector that a peer has just reported, for this node's catch-up
+        or demotion.
 
         A demoted node deletes its data here, once every replica has it.  It does so in
         the turn in which a replica confirms that: an older confirmation may be about a

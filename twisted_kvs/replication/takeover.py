@@ -1,11 +1,11 @@
 """
-Changes of the primary: the takeover by the next replica, and the handover of one that
-stops (R38).
+Failover of the primary: the takeover by the next replica, and the handover by a primary
+that stops (R38).
 
 Invariant: while all nodes reach each other, at most one is the primary, and it has all
 writes of its predecessors.  A replica takes over only when no live member objects, and
-after it has fetched what these have.  A member that is the primary, or wants to be,
-objects.
+after it has fetched the writes of those members.  A member objects if it is the
+primary, or wants to be.
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ from .replica_set import ReplicaSet
 
 @dataclass(eq=False, repr=False)
 class Takeover:
-    """Makes this node the primary when its turn comes, and hands over when it stops."""
+    """
+    Failover: makes this node the primary when it is first in the failover order, and
+    hands the role over when the node stops.
+    """
 
     _log = Logger()
 
@@ -55,27 +58,31 @@ class Takeover:
 
     def __post_init__(self) -> None:
         self._asking: dict[Name, Deferred[bool]] | None = None
-        """The members that the takeover under way has asked; None: there is none."""
+        """The members that the running takeover as primary has asked for consent; None
+        if no takeover is running."""
         self._next_at = 0.0
-        """No takeover begins earlier."""
+        """The earliest time for the next attempt to take over as the primary."""
         self.objector: Name | None = None
-        """A member that has objected to the last takeover."""
+        """A member that objected to this node's last attempt to become the primary."""
         self._vacant_since: float | None = None
         self._is_first = False
 
     @property
     def vacant_s(self) -> float:
-        """For how long this node has known of no primary."""
+        """For how many seconds this node has known of no primary."""
         since = self._vacant_since
         return 0.0 if since is None else self.runtime.now() - since
 
     def advance(self) -> None:
-        """Begin a takeover if it is due, or stop waiting for members that are gone."""
+        """
+        Begin to take over as the primary if that is due, or stop waiting for the
+        consent of members that are gone.
+        """
         first = next(iter(self.primary_order.queue()), self.members.me)
         if self.primary_order.is_primary or first != self.members.me:
             self._vacant_since = self.objector = None
             return
-        # A takeover gets its own time, however long there was no replica for it.
+        # Restart the timer for a takeover, however long no replica was available.
         is_first, was_first = self.primary_order.is_first(), self._is_first
         self._is_first = is_first
         if self._vacant_since is None or self.objector or is_first > was_first:
@@ -93,13 +100,16 @@ class Takeover:
             )
 
     def _must_ask(self, name: Name) -> bool:
-        """Whether a node may be the primary, or may have its last writes."""
+        """
+        Whether a node must be asked before a failover: it may be the primary, or may
+        have the primary's last writes.
+        """
         members = self.members
         if name == members.me or members.peer(name).unreachable:
             return False
         if name in members.peers:
             return name in members.alive()
-        # A primary that was removed goes on until it hears of that, and has its writes.
+        # A removed primary continues until it hears of its removal, and has its writes.
         may_run = self.replica_set.of(name).place or members.heard_lately(name)
         return bool(may_run) and name in members.leaving()
 
@@ -126,7 +136,10 @@ class Takeover:
             self._log.info("{me} is now the primary", me=self.members.me)
 
     async def _consents(self, peer: Name, until: float) -> bool:
-        """Ask a member, and fetch its writes; return False if it objects."""
+        """
+        Ask a member whether this node may become the primary, and fetch its writes;
+        return False if it objects.
+        """
         runtime, settings = self.runtime, self.runtime.settings
         with suppress(CancelledError):
             while self._must_ask(peer) and runtime.now() < until:
@@ -151,7 +164,7 @@ class Takeover:
         return leq(vv, self.replica_set.replica.durable.vv)
 
     async def objects(self, asker: Name) -> bool:
-        """Return whether another replica must not take over yet."""
+        """Return whether this node objects to ``asker`` becoming the primary now."""
         primary_order = self.primary_order
         before = self._before(asker)
         if before is not None and before != self.members.me:
@@ -166,17 +179,26 @@ class Takeover:
         )
 
     def _before(self, asker: Name) -> Name | None:
-        """Return the first replica in the queue, if it precedes the asker there."""
+        """
+        Return the first replica in the failover order, if ``asker`` has a later place
+        in it.
+        """
         queue = self.primary_order.queue()
         return queue[0] if asker in queue[1:] else None
 
     def leave(self) -> None:
-        """Begin the handover, unless no other replica could take over."""
+        """
+        Begin to hand over the role of primary before a shutdown, unless no other
+        replica could take over.
+        """
         if any(name != self.members.me for name in self.primary_order.queue()):
             self._within(self.runtime.settings.dead_after_s, self._hand_over)
 
     def hand_over(self) -> Deferred[None]:
-        """Leave the queue; fires when the successor has all writes, or time is up."""
+        """
+        Leave the failover order before this node stops; fires when the next primary has
+        all writes of this node, or after ``probe_s``.
+        """
         return self._within(self.runtime.settings.probe_s, self._hand_over)
 
     def _within(
@@ -207,6 +229,6 @@ class Takeover:
             await self.exchanges.start(successor)
             if not leq(written, replica_set.of(successor).vv):
                 await deferLater(runtime.clock, runtime.settings.busy_wait_s)
-        # A member that has not heard would send its next request to a closed port.
+        # A member that missed the resignation would send requests to a closed port.
         for answered in told:
             await answered
