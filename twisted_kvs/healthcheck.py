@@ -1,4 +1,8 @@
-"""``python3 -m twisted_kvs.healthcheck``: the first name of the health check."""
+"""
+``python3 -m twisted_kvs.healthcheck``: runs the health check of a container.
+
+This is the older name of ``twisted_kvs.service.healthcheck``.
+"""
 
 from __future__ import annotations
 

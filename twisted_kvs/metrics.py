@@ -1,12 +1,12 @@
 """
-The counters of a node: plain numbers, incremented where the work is done.
+The metrics of a node: plain numbers, incremented where the work is done.
 
 ``web/metrics_api.py`` turns them into Prometheus metrics at each scrape, so counting
 costs a request only a few additions.  The core counts nothing: its results say what it
 did, and its callers count.
 
 Invariants: totals only grow.  The number of counters depends on the program and the
-view, never on what clients send.
+cluster's members, never on what clients send.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .core.causality import Actor, Name, VersionVector, own_writes
 from .core.versions import Version
 
 SECONDS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0)
-"""Histogram buckets for durations, in seconds; a request is answered within one."""
+"""Upper bounds of the histogram buckets for durations, in seconds."""
 VERSIONS = (0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000)
 """Histogram buckets for the number of versions in a commit."""
 
@@ -38,7 +38,7 @@ class Histogram:
         """
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
-        """One count per bucket, not cumulative; the last is for what is above all."""
+        """One count per bucket, not cumulative; the last is the overflow bucket."""
         self.total = 0.0
         """Sum of all observed values."""
 
@@ -47,7 +47,9 @@ class Histogram:
         self.total += value
 
     def cumulative(self) -> Iterator[tuple[float, int]]:
-        """List each upper bound with the number of values up to it; the last is inf."""
+        """
+        Yield each bucket's upper bound and cumulative count; the last bound is inf.
+        """
         values = 0
         for bound, count in zip((*self.bounds, float("inf")), self.counts, strict=True):
             values += count
@@ -55,28 +57,28 @@ class Histogram:
 
 
 class Kind(StrEnum):
-    """What a request asks for."""
+    """The kinds of requests by which request metrics are labelled."""
 
     GET = "get"
     PUT = "put"
     DELETE = "delete"
     BATCH = "batch"
     BULK = "bulk"
-    """A load of any number of keys; counted at its end."""
+    """A bulk load of any number of keys; counted when it ends."""
     LIST = "list"
-    """Keys, or the versions of a key."""
+    """A listing of keys, or of the versions of one key."""
     WATCH = "watch"
-    """The feed of changes; counted at its end."""
+    """A request for the change feed; counted when its stream ends."""
     VIEW = "view"
-    """Roles, replicas, update_view."""
+    """A request that reads or changes the membership: roles, replicas, update_view."""
     HEALTH = "health"
     METRICS = "metrics"
     STATUS = "status"
-    """Other reports for operators."""
+    """A request for an operator's report other than health or metrics."""
     PEER = "peer"
     """A signed message from another node."""
     OTHER = "other"
-    """All other requests, including invalid HTTP."""
+    """A request of no other kind, including invalid HTTP."""
 
 
 _USUAL = {
@@ -89,7 +91,7 @@ _USUAL = {
 
 
 class KindMetrics:
-    """Requests of one kind."""
+    """The status counts and the latency histogram for one kind of request."""
 
     __slots__ = ("seconds", "statuses")
 
@@ -100,13 +102,15 @@ class KindMetrics:
 
 
 class RequestMetrics:
-    """Answered requests of all kinds."""
+    """The status counts and latencies of answered requests, by kind of request."""
 
     def __init__(self) -> None:
         self.kinds = {kind: KindMetrics(kind) for kind in Kind}
 
     def answered(self, kind: Kind, status: int, seconds: float | None) -> None:
         """
+        Count an answered request, and record its latency.
+
         :param seconds: time since the last byte of the request; None if the request was
             refused because of overload, or before that byte: such answers would make
             the node look faster than it is.
@@ -129,7 +133,9 @@ class Traffic:
 
 
 class CommitMetrics:
-    """Commits that became durable."""
+    """
+    Sizes and durations of the commits to disk, and the conflicts that they stored.
+    """
 
     def __init__(self) -> None:
         self.versions = Histogram(VERSIONS)
@@ -139,35 +145,38 @@ class CommitMetrics:
 
 
 class Outcome(StrEnum):
-    """How an exchange that this node started has ended."""
+    """The result of a gossip exchange that this node has started, as a metric label."""
 
     EQUAL = "equal"
-    """Both nodes had the same data and view."""
+    """The exchange found that both nodes had the same data and membership view."""
     EXCHANGED = "exchanged"
-    """Each node received what it lacked, or pulls it afterwards if it is large."""
+    """Each node received the writes that it lacked, or pulls them later if large."""
     REFUSED = "refused"
     UNREACHABLE = "unreachable"
     TIMED_OUT = "timed_out"
     DISK_FULL = "disk_full"
     BAD = "bad"
-    """The peer broke the protocol."""
+    """The exchange failed because the peer violated the protocol."""
     FAILED = "failed"
-    """A bug in this node; see its log."""
+    """The exchange failed because of a bug in this node; see its log."""
 
 
 class WriteAges:
     """
-    Remembers when this node's own writes became durable, to say how far peers lag.
+    Remembers when this node's own writes became durable, to report replication lag.
 
-    It keeps the time of the first write in each step of ``STEP_S``.  Steps grow with
-    the age of the writes, to the fraction ``PART`` of it.  So a reported age may be too
-    great by one step, and is never too small.
+    Only the time of the first write in each interval of ``STEP_S`` is kept.  The
+    intervals grow with the age of the writes, up to the fraction ``PART`` of that age.
+    So a reported age may be too great by one interval, and is never too small.
     """
 
     STEP_S = 0.05
     PART = 0.02
     MARKS_MAX = 2048
-    """Per incarnation; as steps grow with age, years of writes fill only half of it."""
+    """
+    Limit for the write times kept for each incarnation (process start) of the node.
+    Old times are thinned out, so years of writes fill only half of the limit.
+    """
 
     def __init__(self) -> None:
         self._last: dict[Actor, int] = {}
@@ -175,16 +184,18 @@ class WriteAges:
 
     def found(self, stored: VersionVector, me: Name, now: float) -> None:
         """
-        Note own writes of earlier processes; their age is unknown, so it starts now.
+        Record the writes that this node made before its restart.
 
-        :param stored: the VV that is durable when the process starts.
+        Their age is unknown, so it is counted from now.
+
+        :param stored: the version vector that is on disk when the process starts.
         """
         for actor, counter in own_writes(stored, me).items():
             self._last[actor] = counter
             self._marks[actor] = [(1, now)]
 
     def durable(self, minted: Iterable[Version], now: float) -> None:
-        """Note own writes that have become durable, in the order of their counters."""
+        """Record that writes of this node have reached the disk now; oldest first."""
         for version in minted:
             actor, counter = version.actor, version.counter
             self._last[actor] = counter
@@ -204,7 +215,10 @@ class WriteAges:
         return [*kept, marks[-1]]
 
     def oldest_lacking_s(self, vv: VersionVector, now: float) -> float:
-        """Return the age of the oldest write that ``vv`` does not cover; 0 if none."""
+        """
+        Return a peer's replication lag: the age of this node's oldest write that the
+        peer's version vector ``vv`` does not cover; 0 if it covers all.
+        """
         oldest = now
         for actor, last in self._last.items():
             known = vv.get(actor, 0)

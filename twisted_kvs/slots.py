@@ -1,8 +1,8 @@
 """
-Which group has a key: the slots of Redis Cluster, in equal ranges (G1).
+Maps keys to groups (shards): the hash slots of Redis Cluster, in equal ranges (G1).
 
-Invariant: a key keeps its slot for ever, and a group is only ever cut in halves.  So
-keys with one slot stay together.
+Invariant: a key keeps its slot for ever, and a group is only ever split into halves.
+So keys with the same slot stay together.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from .core.databases import FIRST_PLAIN, database_and_name
 
 SLOTS = 16384
 COUNTS = (1, 2, 4, 8, 16)
-"""How many groups a cluster may have."""
+"""The allowed numbers of groups (shards) in a cluster."""
 _BRACE = ord("{")
-"""Python finds a number in bytes many times faster than it finds bytes."""
+"""The byte that opens a hash tag, as an int: ``in`` finds an int many times faster."""
 
 
 def slot_of(name: bytes) -> int:
@@ -29,30 +29,36 @@ def slot_of(name: bytes) -> int:
 
 
 def slot_of_key(key: str) -> int:
-    """Return the slot of a stored key: that of its name, in any database (R35)."""
-    # Each request pays for this, and most keys are their own name.
+    """
+    Return the hash slot of a stored key; its database number does not count (R35).
+    """
+    # Each request runs this, and most stored keys need no decoding to get their name.
     return slot_of(key.encode() if key >= FIRST_PLAIN else database_and_name(key)[1])
 
 
 class SlotRange(NamedTuple):
-    """The slots of one group: one of ``groups`` equal ranges."""
+    """The hash slots of one group (shard): one of ``groups`` equal ranges."""
 
     number: int = 0
     groups: int = 1
 
     @classmethod
     def all_of(cls, groups: int) -> list[SlotRange]:
-        """Return the shares of a cluster with so many groups, in order."""
+        """Return the slot ranges of all groups (shards) of a cluster, in order."""
         return [cls(number, groups) for number in range(groups)]
 
     @property
     def label(self) -> int:
-        """1 stands for all slots; the halves of ``n`` are ``2n`` and ``2n + 1``."""
+        """
+        A number that identifies this slot range, whatever the number of groups.
+
+        1 stands for all slots; the halves of ``n`` are ``2n`` and ``2n + 1``.
+        """
         return self.groups + self.number
 
     @property
     def lineage(self) -> list[int]:
-        """Its label, and those of the groups that it may have been cut from."""
+        """The labels of this slot range and of all that it may have been split from."""
         return [self.label >> n for n in range(self.label.bit_length())]
 
     @property
@@ -62,11 +68,11 @@ class SlotRange(NamedTuple):
 
     @property
     def port_offset(self) -> int:
-        """How far the group's own port is above that in the name of a machine (G2)."""
+        """The distance from a machine's public port to this group's own port (G2)."""
         return 1 + self.number if self.groups > 1 else 0
 
     def owner(self, slot: int) -> int:
-        """Return the number of the group that has a slot."""
+        """Return the number of the group (shard) that owns a hash slot."""
         return slot * self.groups // SLOTS
 
     def has(self, key: str) -> bool:
@@ -75,4 +81,4 @@ class SlotRange(NamedTuple):
 
 
 WHOLE = SlotRange()
-"""The share of a node in a cluster without groups."""
+"""The range of all hash slots, which a node has in a cluster that is not sharded."""

@@ -1,4 +1,4 @@
-"""The text of the files that an operator edits, as editors and shells save them."""
+"""Decodes the files that an operator edits, in the encodings of editors and shells."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import suppress
 from .core.errors import BadConfiguration
 
 _MARKS = {
-    # Its mark begins with that of UTF-16.
+    # UTF-32 comes first, since its byte order mark begins with that of UTF-16.
     "utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
     "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
 }
@@ -36,7 +36,7 @@ def decode(content: bytes) -> str:
         # Two bytes of ASCII are a valid character of UTF-16, too.
         if not any(_ASCII.match(line.encode("utf-16-le")) for line in text.split("\n")):
             return text
-    # This is what a shell leaves that appends a line in another encoding.
+    # A shell leaves such a file when it appends a line in another encoding.
     name = encoding.upper().removesuffix("-LE").removesuffix("-BE")
     raise BadConfiguration(f"got a file that is only in part {name}; save it as UTF-8")
 
@@ -54,11 +54,11 @@ def _encoding(content: bytes) -> str | None:
 
 def repaired_pem(content: bytes) -> bytes | None:
     """
-    Return the blocks of a PEM file that OpenSSL would not find.
+    Return a PEM file in normal form, if OpenSSL would not find its blocks.
 
-    Such a file is in UTF-16, is indented, or has other ends of lines.
+    Such a file is in UTF-16, is indented, or has unusual line endings.
 
-    :returns: None if it needs no repair, or cannot be repaired.
+    :returns: None if the file needs no repair, or cannot be repaired.
     """
     try:
         blocks = _PEM.findall(decode(content))

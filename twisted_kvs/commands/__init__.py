@@ -1,1 +1,1 @@
-"""The commands of Redis that use keys: functions of a keyspace, without I/O."""
+"""The Redis commands that use keys, each a function of a ``Keyspace``, without I/O."""

@@ -1,4 +1,4 @@
-"""Unions, intersections and differences of sets and sorted sets."""
+"""The Redis commands for unions, intersections and differences of (sorted) sets."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
 
 
 class Combination(enum.Enum):
-    """Which members of several sets are kept."""
+    """The set operation of a command: union, intersection or difference."""
 
     UNION = enum.auto()
     INTER = enum.auto()
@@ -53,12 +53,12 @@ def _sets(keyspace: Keyspace, keys: list[str]) -> list[Items]:
 
 
 def combine_sets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
-    """Return the members of several sets."""
+    """SUNION, SINTER, SDIFF: return the union, intersection or difference of sets."""
     return members(args, _combine(args, how, _sets(keyspace, args.keys())))
 
 
 def store_sets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
-    """Write them to a key."""
+    """SUNIONSTORE, SINTERSTORE, SDIFFSTORE: store the result of a set operation."""
     target, sources = args.key(), _sets(keyspace, args.keys())
     names = _combine(args, how, sources)
     keyspace.replace(target, Content(SET, dict.fromkeys(names, b"")))
@@ -77,7 +77,7 @@ def _limit_of(raw: bytes) -> float:
 
 
 def sintercard(keyspace: Keyspace, args: Args) -> Reply:
-    """Return how many members several sets have in common."""
+    """SINTERCARD: return the size of the intersection of sets."""
     keys = args.counted_keys(
         few="ERR numkeys should be greater than 0",
         many="ERR Number of keys can't be greater than number of args",
@@ -87,7 +87,7 @@ def sintercard(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _sources(keyspace: Keyspace, args: Args) -> list[Items]:
-    """Return sorted sets; a set counts as one whose scores are empty."""
+    """Return the inputs of ZUNION, ZINTER or ZDIFF; a set's scores are empty."""
     few = f"ERR at least 1 input key is needed for '{args.name}' command"
     return [
         keyspace.items(key, SET if keyspace.kind(key) is SET else ZSET)
@@ -96,7 +96,7 @@ def _sources(keyspace: Keyspace, args: Args) -> list[Items]:
 
 
 def zintercard(keyspace: Keyspace, args: Args) -> Reply:
-    """Return how many members several sorted sets have in common."""
+    """ZINTERCARD: return the size of the intersection of sorted sets."""
     sources = _sources(keyspace, args)
     limit = _limit(args)
     return int(min(len(_combine(args, Combination.INTER, sources)), limit))
@@ -105,7 +105,7 @@ def zintercard(keyspace: Keyspace, args: Args) -> Reply:
 def _scored(
     keyspace: Keyspace, args: Args, how: Combination, *, stores: bool
 ) -> tuple[dict[bytes, float], bool]:
-    """Return the combined sorted set, and whether its scores are wanted."""
+    """Compute ZUNION, ZINTER or ZDIFF; also return whether WITHSCORES was given."""
     sources, weighs = _sources(keyspace, args), how is not Combination.DIFF
     weights, aggregate, scored = [1.0] * len(sources), _AGGREGATES[b"SUM"], False
     while args:
@@ -150,9 +150,9 @@ def _weighed(
     source: Items, weight: float, *, nan: float
 ) -> Iterator[tuple[bytes, float]]:
     """
-    Return the members of a sorted set or a set, with multiples of their scores.
+    Return the members of a sorted set or a set, with their scores times a weight.
 
-    :param nan: stands for infinity times 0.
+    :param nan: the score that replaces NaN, which is infinity times 0.
     """
     numbers = doubles([text or b"1" for text in source.values()])
     if weight != 1:
@@ -163,14 +163,14 @@ def _weighed(
 
 
 def _without_nan(scores: dict[bytes, float]) -> dict[bytes, float]:
-    """Return 0 for what is no number, such as infinity minus itself, as Redis does."""
+    """Replace NaN scores, such as infinity minus infinity, by 0, as Redis does."""
     if not math.isnan(sum(scores.values())):
         return scores
     return {name: 0.0 if math.isnan(one) else one for name, one in scores.items()}
 
 
 def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
-    """Return the members of several sorted sets, with combined scores."""
+    """ZUNION, ZINTER, ZDIFF: return the result of a set operation on sorted sets."""
     scores, scored = _scored(keyspace, args, how, stores=False)
     args.quota.visit(len(scores) * (1 + scored))
     names = in_order(list(scores), list(scores.values()))
@@ -183,7 +183,7 @@ def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
 
 
 def store_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
-    """Write them to a key."""
+    """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE: store the resulting sorted set."""
     target = args.key()
     scores, _ = _scored(keyspace, args, how, stores=True)
     args.quota.visit(len(scores))

@@ -1,4 +1,4 @@
-"""Reads the arguments of a command: keys, values, numbers and options."""
+"""Parses the arguments of a Redis command, and limits the work that it may do."""
 
 from __future__ import annotations
 
@@ -21,17 +21,25 @@ _CURSOR = re.compile(rb"(?:[-+]?[0-9]{1,20})?")
 NO_INTEGER = "ERR value is not an integer or out of range"
 QUOTA_BYTES = 2 * VALUE_BYTES_MAX
 VISITS_MAX = 80_000
-"""A visit is the work for one field or member, about half a microsecond."""
+"""
+Limit for the CPU work of one command or transaction, in visits.  A visit is the work
+for one hash field or set member, about half a microsecond.
+"""
 
 
 class Quota(Struct, gc=False):
-    """Limits what one command or transaction shows and copies, and so its work."""
+    """
+    The work budget of one Redis command or transaction.
+
+    It counts the bytes that are returned or copied, and the fields and members that are
+    visited.
+    """
 
     spent: int = 0
     visits: int = 0
 
     def visit(self, count: int) -> None:
-        """Count fields and members, before they are used; like ``spend``."""
+        """Count fields or members about to be used; raise ``TooLarge`` if too many."""
         self.visits += count
         if self.visits > VISITS_MAX:
             raise TooLarge(
@@ -40,12 +48,14 @@ class Quota(Struct, gc=False):
             )
 
     def spend(self, length: int) -> None:
-        """Count bytes, each time that they are used; raise ``TooLarge`` if too many."""
+        """
+        Count bytes about to be returned or copied; raise ``TooLarge`` if too many.
+        """
         self.spent += length
         self.check()
 
     def check(self) -> None:
-        """Raise ``TooLarge`` if too much was spent."""
+        """Raise ``TooLarge`` if the command has used more than ``QUOTA_BYTES``."""
         if self.spent > QUOTA_BYTES:
             raise TooLarge(
                 f"the limit for what one command or transaction reads is {QUOTA_BYTES} "
@@ -54,7 +64,7 @@ class Quota(Struct, gc=False):
 
 
 class Args:
-    """A cursor over the arguments of one command."""
+    """A cursor that parses the arguments of one Redis command, from left to right."""
 
     def __init__(
         self,
@@ -66,9 +76,9 @@ class Args:
         database: int,
     ) -> None:
         """
-        Begin before the first argument.
+        Place the cursor before the command's first argument.
 
-        :param name: of the command, in lower case, for errors.
+        :param name: the command's name in lower case, for error messages.
         """
         self.name, self.quota, self.database = name, quota, database
         self._words, self._at = words, 0
@@ -79,7 +89,7 @@ class Args:
         return len(self._words) - self._at
 
     def of(self, name: str, words: Sequence[bytes]) -> Args:
-        """Return the arguments of a command that runs as a part of this one."""
+        """Return the arguments of a nested command, which shares this one's quota."""
         return Args(
             name, words, self._value_bytes_max, self.quota, database=self.database
         )
@@ -103,21 +113,27 @@ class Args:
         return [stored_key(self.database, raw) for raw in self.rest()]
 
     def value(self) -> bytes:
-        """Return the next argument as a value, in the form that is stored."""
+        """Consume the next argument as a string value; return its stored encoding."""
         return to_stored(self.take(), self._value_bytes_max)
 
     def integer(self) -> int:
         return integer(self.take())
 
     def count(self) -> int:
-        """Return the next argument as a number that is not negative."""
+        """Consume the next argument as an integer that must not be negative."""
         error = "ERR value is out of range, must be positive"
         if (count := integer(self.take(), error)) < 0:
             raise RedisError(error)
         return count
 
     def counted_keys(self, *, few: str, many: str, other: str = "") -> list[str]:
-        """Return the keys that follow their number, given the errors for a bad one."""
+        """
+        Consume ``numkeys key [key ...]``, and return the stored keys.
+
+        :param few: the error text if ``numkeys`` is less than 1.
+        :param many: the error text if fewer arguments follow.
+        :param other: the error text if ``numkeys`` is no integer; by default ``few``.
+        """
         count = integer(self.take(), other or few)
         if not 0 < count <= len(self):
             raise RedisError(few if count < 1 else many)
@@ -130,13 +146,15 @@ class Args:
         checks: Mapping[bytes, Callable[[bytes], object]] | None = None,
     ) -> dict[bytes, list[bytes]]:
         """
-        Return all that is left as options, in upper case, with their arguments.
+        Parse the remaining arguments as options, such as ``NX`` or ``EX 10``.
 
-        Of an option that is repeated, the last one counts.
+        If an option is repeated, the last one counts.
 
-        :param groups: options that exclude each other, and how many arguments follow.
-        :param unknown: the error for any other word, which takes the place of ``{}``.
-        :param checks: for the arguments of some options, each time that they come.
+        :param groups: each maps options that exclude each other to their numbers of
+            arguments.
+        :param unknown: the error text for any other word, which replaces ``{}`` in it.
+        :param checks: validate the arguments of some options, at each occurrence.
+        :returns: the arguments of each option, by its name in upper case.
         """
         found: dict[bytes, list[bytes]] = {}
         while self:
@@ -154,7 +172,7 @@ class Args:
 
 
 def database_of(raw: bytes) -> int:
-    """Return the number of a database."""
+    """Parse the number of a Redis database, as in SELECT; raise if out of range."""
     number = integer(raw)
     if not -(2**31) <= number < 2**31:
         raise RedisError(
@@ -166,28 +184,28 @@ def database_of(raw: bytes) -> int:
 
 
 def integer(raw: bytes, error: str = NO_INTEGER) -> int:
-    """Return a number of 64 bits, written without a plus or leading zeros."""
+    """Parse a signed 64-bit integer as Redis does: no plus, no leading zeros."""
     if _INTEGER.fullmatch(raw) and int(raw) in INTEGERS:
         return int(raw)
     raise RedisError(error)
 
 
 def cursor_of(raw: bytes) -> int:
-    """Return the cursor of a scan; clients with signed numbers send negative ones."""
+    """Parse a SCAN cursor; clients with signed integers send negative ones."""
     if not _CURSOR.fullmatch(raw) or abs(int(raw or 0)) >= 2**64:
         raise RedisError("ERR invalid cursor")
     return int(raw or 0) % 2**64
 
 
 def scan_count(raw: bytes) -> int:
-    """Return the COUNT of a scan."""
+    """Parse the COUNT option of a SCAN command, which must be at least 1."""
     if (count := integer(raw)) < 1:
         raise RedisError(SYNTAX)
     return count
 
 
 def quoted(raw: bytes) -> str:
-    """Return as much of an argument as an error may repeat."""
+    """Return a client's argument, shortened for quoting in an error message."""
     return raw[:128].decode(errors="replace")
 
 

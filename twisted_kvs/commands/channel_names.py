@@ -1,4 +1,4 @@
-"""What the name of a channel says: who speaks in it, and which tokens may use it."""
+"""Rules for pub/sub channel names: reserved channels, and what tokens may use."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ NAME_BYTES_MAX = 1024
 _OF_EVENTS = (b"__keyspace@", b"__keyevent@")
 _OF_KEY = re.compile(rb"__keyspace@[0-9]+__:")
 _OF_SENTINELS = re.compile(rb"[+-][a-z][a-z-]*|__sentinel__:[a-z]*")
-"""Clients subscribe to these at a Sentinel.  Only ``+switch-master`` has messages."""
+"""The pub/sub channels of Redis Sentinel.  Only ``+switch-master`` has messages."""
 
 
 def event_channels(database: int, name: bytes, event: bytes) -> tuple[bytes, bytes]:
-    """Return the channel of a key, and that of an event."""
+    """Return the ``__keyspace@`` and ``__keyevent@`` channels of a notification."""
     return (
         b"__keyspace@%d__:%b" % (database, name),
         b"__keyevent@%d__:%b" % (database, event),
@@ -25,7 +25,7 @@ def event_channels(database: int, name: bytes, event: bytes) -> tuple[bytes, byt
 
 
 def hears_events(name: bytes, *, pattern: bool) -> bool:
-    """Return whether a subscription may get notifications about keys."""
+    """Return whether a channel or pattern may receive keyspace notifications."""
     begins = fixed_bytes(name) if pattern else name
     return begins.startswith(_OF_EVENTS) or (
         pattern and any(one.startswith(begins) for one in _OF_EVENTS)
@@ -33,13 +33,17 @@ def hears_events(name: bytes, *, pattern: bool) -> bool:
 
 
 def check_name(name: bytes) -> None:
-    """Raise an error if a channel or pattern is too long."""
+    """Raise ``TooLarge`` if a pub/sub channel name or pattern is too long."""
     if len(name) > NAME_BYTES_MAX:
         raise TooLarge(f"the limit for a channel or pattern is {NAME_BYTES_MAX} bytes")
 
 
 def check_listener(token: AccessToken | None, name: bytes, *, pattern: bool) -> None:
-    """Raise ``Forbidden`` unless a token allows all that a subscription may hear."""
+    """
+    Raise ``Forbidden`` unless an access token allows a pub/sub subscription.
+
+    The token must allow every channel and key that the subscription may match.
+    """
     if token is None or _OF_SENTINELS.fullmatch(name):
         return
     token.check_right("read")
@@ -52,7 +56,7 @@ def check_listener(token: AccessToken | None, name: bytes, *, pattern: bool) -> 
 
 
 def check_speaker(token: AccessToken | None, name: bytes) -> None:
-    """Raise an error unless a client may publish in a channel."""
+    """Raise an error unless a client may PUBLISH to a pub/sub channel."""
     check_name(name)
     if name.startswith(_OF_EVENTS) or _OF_SENTINELS.fullmatch(name):
         raise BadRequest(

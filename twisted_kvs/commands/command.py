@@ -1,4 +1,4 @@
-"""A row of the table of commands, and a call of one."""
+"""``Command`` describes a Redis command; ``RedisCall`` is one with its arguments."""
 
 from __future__ import annotations
 
@@ -20,25 +20,33 @@ _Result = TypeVar("_Result")
 
 
 class Runs(Flag):
-    """When a command runs although others are refused or queued."""
+    """
+    Flags that say in which states of a connection a Redis command runs at once.
+
+    Other commands are refused before login and while subscribed, and queued in MULTI.
+    """
 
     NORMALLY = 0
     BEFORE_LOGIN = auto()
     IN_MULTI = auto()
     SUBSCRIBED = auto()
     WAITING = auto()
-    """It waits for others without a bound, so EXEC cannot run it."""
+    """The command may wait for other nodes without limit, so EXEC cannot run it."""
     ALWAYS = BEFORE_LOGIN | IN_MULTI | SUBSCRIBED
 
 
 class KeyPlaces(NamedTuple):
-    """Which arguments are keys, counted from 1; ``last`` is -1 for the last one."""
+    """
+    The positions of the keys among a Redis command's arguments, counted from 1.
+
+    ``last`` is -1 for the last argument.
+    """
 
     first: int
     last: int
     step: int = 1
     counted: bool = False
-    """Whether the number of further keys comes behind these, and then those keys."""
+    """Whether ``numkeys key [key ...]`` follows the keys at fixed positions."""
 
     def find(self, words: list[bytes]) -> list[bytes]:
         """Return the keys among the arguments of a command."""
@@ -50,23 +58,29 @@ class KeyPlaces(NamedTuple):
 
 
 class Command(NamedTuple, Generic[_Subject, _Result]):
-    """A command of Redis."""
+    """An entry of the table of Redis commands: name, arity, function, keys, routing."""
 
     name: str
-    """In lower case."""
+    """The name of the Redis command, in lower case."""
     arity: int
     """The number of arguments, name included; negative: at least so many."""
     run: Callable[[_Subject, Args], _Result]
     kind: Kind = Kind.OTHER
     keys: KeyPlaces | None = None
-    """With keys the command is a function of a ``Keyspace``, else of its client."""
+    """
+    Which arguments are keys.  A command with keys is a function of a ``Keyspace``; one
+    without (None) is a function of the client's connection.
+    """
     needs: Needs | Callable[[Sequence[bytes]], Needs] = Needs.READS
-    """Of a command with keys; it may depend on the arguments."""
+    """
+    How a command with keys uses the store, which decides where it may run and whether
+    it may be retried.  A function if that depends on the arguments.
+    """
     runs: Runs = Runs.NORMALLY
 
     @property
     def writes(self) -> bool:
-        """Whether it may change the keys that it names."""
+        """Whether the command may change the keys that it names."""
         return self.needs is not Needs.READS
 
     def check(self, count: int) -> None:
@@ -76,16 +90,16 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
 
 
 class RedisCall(Struct, frozen=True):
-    """A command with the arguments that a client has sent."""
+    """One call of a Redis command: its table entry and the client's arguments."""
 
     command: Command[Any, Any]
     words: list[bytes]
-    """Without the name."""
+    """The arguments as the client sent them, without the command's name."""
     value_bytes_max: int
     database: int
 
     def args(self) -> Args:
-        """Return a new cursor."""
+        """Return a new parser for the arguments of this call, with a fresh quota."""
         return Args(
             self.command.name,
             self.words,
@@ -95,15 +109,15 @@ class RedisCall(Struct, frozen=True):
         )
 
     def needs(self) -> Needs:
-        """Return what the call needs as a step."""
+        """Return how this call uses the store, which decides where it may run."""
         needs = self.command.needs
         return needs if isinstance(needs, Needs) else needs(self.words)
 
     def allowed(self, token: AccessToken | None) -> list[str]:
         """
-        Return the keys that the call names, if the client may use them so.
+        Check the call against the client's access token, and return its stored keys.
 
-        Whether a write also needs the right to read shows when it runs.
+        Whether a write also needs the right to read is checked only when it runs.
         """
         keys = self.named()
         if token is not None and keys:
@@ -114,7 +128,7 @@ class RedisCall(Struct, frozen=True):
 
     def named(self) -> list[str]:
         """
-        Return the keys that the call names.
+        Return the stored keys for the key arguments of this call.
 
         :raises KVSError: if this store cannot have one of them.
         """
@@ -127,5 +141,5 @@ class RedisCall(Struct, frozen=True):
 def by_name(
     *commands: Command[_Subject, _Result],
 ) -> dict[bytes, Command[_Subject, _Result]]:
-    """Return commands by their names in upper case."""
+    """Return a lookup table of Redis commands, by their names in upper case."""
     return {command.name.upper().encode(): command for command in commands}

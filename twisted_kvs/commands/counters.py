@@ -1,4 +1,4 @@
-"""The commands that add to a counter, or to a field of a hash."""
+"""The Redis commands that increment a counter or a hash field (PN-counter CRDTs)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _add(draft: Draft, name: bytes, amount: int, error: str) -> int:
 
 
 def incr(keyspace: Keyspace, args: Args, *, sign: int) -> Reply:
-    """Add a whole number to a counter, or take it away; 1 if there is none."""
+    """INCR, DECR, INCRBY, DECRBY: change a counter by an integer, by default 1."""
     key, amount = args.key(), sign * (args.integer() if args else 1)
     if amount not in INTEGERS:
         raise RedisError("ERR decrement would overflow")
@@ -34,14 +34,14 @@ def incr(keyspace: Keyspace, args: Args, *, sign: int) -> Reply:
 
 
 def hincrby(keyspace: Keyspace, args: Args) -> Reply:
-    """Add a whole number to a field."""
+    """HINCRBY: add an integer to a hash field, and return the sum."""
     key, name, amount = args.key(), args.take(), args.integer()
     draft = keyspace.draft(key, ValueKind.HASH)
     return _add(draft, name, amount, "ERR hash value is not an integer")
 
 
 def incrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
-    """Add any number to a counter."""
+    """INCRBYFLOAT: add a decimal number to a counter, and return the sum."""
     draft = keyspace.draft(args.key(), ValueKind.COUNTER)
     before = fraction(_text(draft, ONLY), NO_FLOAT)
     draft.count(ONLY, rounded_sum(before, fraction(args.take())))
@@ -49,7 +49,7 @@ def incrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def hincrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
-    """Add any number to a field."""
+    """HINCRBYFLOAT: add a decimal number to a hash field, and return the sum."""
     key, name, amount = args.key(), args.take(), fraction(args.take())
     if amount is None:
         raise RedisError("ERR value is NaN or Infinity")

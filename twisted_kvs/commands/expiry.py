@@ -1,4 +1,4 @@
-"""The commands for the time to live, and the times that other commands take."""
+"""The Redis commands for TTLs, and the options EX, PX, EXAT and PXAT of others."""
 
 from __future__ import annotations
 
@@ -12,17 +12,20 @@ from .keyspace import Keyspace
 from .replies import RedisError, Reply
 
 EXPIRES_MAX_US = COUNTER_MAX // 2
-"""Later times become this one: Redis counts milliseconds, the store microseconds."""
+"""
+The latest expiry time that is stored, in microseconds since the epoch.  Later ones are
+capped: Redis counts milliseconds, so its range is larger.
+"""
 
 
 class TimeUnit(NamedTuple):
-    """How a command counts time."""
+    """The unit of a TTL argument: seconds or milliseconds, relative or absolute."""
 
     ms: int
     from_now: bool
 
     def zero_us(self, keyspace: Keyspace) -> int:
-        """Return the time from which it counts."""
+        """Return the origin of a TTL argument: now if relative, else the epoch."""
         return keyspace.wall_us if self.from_now else 0
 
 
@@ -37,7 +40,7 @@ def due(
     keyspace: Keyspace, args: Args, raw: bytes, unit: TimeUnit, *, least: int = 1
 ) -> int:
     """
-    Return when a value expires, in microseconds since the epoch.
+    Convert a TTL argument to an expiry time, in microseconds since the epoch.
 
     :param least: the smallest number that the command accepts.
     """
@@ -49,7 +52,7 @@ def due(
 
 
 def due_of(keyspace: Keyspace, args: Args, options: Mapping[bytes, list[bytes]]) -> int:
-    """Return the time that one of ``TIME_OPTIONS`` names; 0 without any."""
+    """Return the expiry time that EX, PX, EXAT or PXAT sets; 0 without any."""
     for name, unit in _UNITS.items():
         if name in options:
             return due(keyspace, args, options[name][0], unit)
@@ -57,7 +60,7 @@ def due_of(keyspace: Keyspace, args: Args, options: Mapping[bytes, list[bytes]])
 
 
 def renew(keyspace: Keyspace, key: str, expires: int | None) -> None:
-    """Change only when a value expires; None: never.  A past time deletes it."""
+    """Set the expiry time of a key; None removes its TTL, a past time deletes it."""
     if expires is not None and expires <= keyspace.wall_us:
         keyspace.delete(key)
     else:
@@ -65,7 +68,11 @@ def renew(keyspace: Keyspace, key: str, expires: int | None) -> None:
 
 
 def ttl(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
-    """Return when a value expires; -1 if never, and -2 if there is none."""
+    """
+    TTL, PTTL, EXPIRETIME, PEXPIRETIME: return when a key expires.
+
+    The reply is -1 if the key has no TTL, and -2 if it does not exist.
+    """
     expires = keyspace.expiry(args.key())
     if not expires:
         return -2 if expires is None else -1
@@ -74,7 +81,7 @@ def ttl(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
 
 
 def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
-    """Change when a value expires, maybe on a condition."""
+    """EXPIRE and its variants: set the TTL of a key, subject to NX, XX, GT or LT."""
     key, time = args.key(), args.take()
     options = args.options(*_CONDITIONS, unknown="ERR Unsupported option {}")
     if b"NX" in options and len(options) > 1:
@@ -100,7 +107,7 @@ def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
 
 
 def persist(keyspace: Keyspace, args: Args) -> Reply:
-    """Keep a value forever."""
+    """PERSIST: remove the TTL of a key."""
     key = args.key()
     if not keyspace.expiry(key):
         return 0

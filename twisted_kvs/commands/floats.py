@@ -1,4 +1,4 @@
-"""Reads fractions and scores as Redis does."""
+"""Parses and formats sorted-set scores and the numbers of INCRBYFLOAT as Redis does."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _LONG_DOUBLE_MAX = Decimal("1.1897e4932")
 _PLACES = Decimal("1e-17")
 _USUAL = re.compile(rb"[-0-9.,]*").fullmatch
 _USUAL_BYTES_MAX = 100
-"""So short a number without an exponent is within the range of a double."""
+"""Longest score for the fast parser; without an exponent, it always fits a double."""
 # Ten times as fast as ``float`` for a score with all of its digits.
 _from_json = msgspec.json.Decoder(list[float]).decode
 
 
 def doubles(texts: Collection[bytes]) -> list[float]:
-    """Return stored scores as numbers."""
+    """Convert sorted-set scores from their stored text to floats."""
     try:
         return _from_json(b"[%b]" % b",".join(texts))
     except msgspec.DecodeError:  # JSON has no infinity.
@@ -34,7 +34,7 @@ def doubles(texts: Collection[bytes]) -> list[float]:
 
 
 def texts_of(numbers: list[float]) -> list[bytes]:
-    """Return scores as they are stored; Redis, too, stores -0 as 0."""
+    """Convert sorted-set scores to their stored text; as in Redis, -0 becomes 0."""
     # Several times as fast as ``repr``, and with the same digits.
     joined = msgspec.json.encode(numbers)[1:-1] + b","
     texts = joined.replace(b"-0.0,", b"0,").replace(b".0,", b",").split(b",")
@@ -45,7 +45,7 @@ def texts_of(numbers: list[float]) -> list[bytes]:
 
 
 def scores(words: list[bytes]) -> list[float]:
-    """Return what ``score`` does for each argument, but maybe 0 for -0."""
+    """Parse many score arguments, faster than ``score``; -0 may become 0."""
     joined = b",".join(words)
     if _USUAL(joined) and max(map(len, words)) <= _USUAL_BYTES_MAX:
         with suppress(msgspec.DecodeError):
@@ -55,14 +55,14 @@ def scores(words: list[bytes]) -> list[float]:
 
 
 def double(raw: bytes, error: str) -> float:
-    """Return the double that is nearest to a number."""
+    """Parse a decimal number or ``inf`` to the nearest float; else raise ``error``."""
     if parse(raw) is None and not _INFINITY(raw):
         raise RedisError(error)
     return float(raw)
 
 
 def score(raw: bytes, error: str = NO_FLOAT) -> float:
-    """Return a double, which is infinite or 0 only if it says so."""
+    """Parse a sorted-set score; refuse one that overflows or underflows a double."""
     found = double(raw, error)
     if (math.isinf(found) or not found) and parse(raw):
         raise RedisError(error)
@@ -70,7 +70,11 @@ def score(raw: bytes, error: str = NO_FLOAT) -> float:
 
 
 def fraction(raw: bytes, error: str = NO_FLOAT) -> Number | None:
-    """Return a number of the range of a long double; None if it is infinite."""
+    """
+    Parse a number for INCRBYFLOAT exactly; return None if it is infinite.
+
+    As in Redis, the number must be within the range of a long double.
+    """
     number = parse(raw)
     if number is None and _INFINITY(raw):
         return None
@@ -80,7 +84,7 @@ def fraction(raw: bytes, error: str = NO_FLOAT) -> Number | None:
 
 
 def rounded_sum(one: Number | None, other: Number | None) -> Decimal:
-    """Return a sum with the 17 decimal places that Redis shows."""
+    """Return the sum for INCRBYFLOAT, with the 17 decimal places that Redis shows."""
     if one is not None and other is not None:
         total = EXACT.quantize(Decimal(plus(one, other)), _PLACES)
         if total.copy_abs() <= _LONG_DOUBLE_MAX:

@@ -1,8 +1,8 @@
 """
-Patterns of KEYS, SCAN, CONFIG GET and PSUBSCRIBE, as Redis reads them.
+The glob patterns of KEYS, SCAN, CONFIG GET and PSUBSCRIBE, as Redis reads them.
 
-Invariant: a match takes at most the length of the text times that of the pattern.  What
-stands between two stars is matched at its first place, and never tried at another one.
+Invariant: a match takes at most the length of the text times that of the pattern.  A
+part between two stars is matched at its first occurrence, without backtracking.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from twisted_kvs.core.errors import TooLarge
 
 PATTERN_BYTES_MAX = 1024
 _PART = re.compile(rb"\[(\^?)((?:\\.|[^]]-.|[^]])*+)\]?|\*+|\\?.", re.DOTALL)
-"""A choice in brackets, stars, or one character."""
+"""One token of a glob pattern: a character class, a run of stars, or a character."""
 _CHOSEN = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 _FIXED = re.compile(rb"(?:\\.|[^*?\[])*", re.DOTALL)
 
@@ -24,7 +24,7 @@ Matcher: TypeAlias = Callable[[bytes], object]
 
 def matcher(pattern: bytes) -> Matcher:
     """
-    Return a function that says whether a text matches.
+    Compile a glob pattern to a function that says whether a text matches.
 
     :raises TooLarge: if the pattern is too long.
     """
@@ -45,7 +45,7 @@ def matcher(pattern: bytes) -> Matcher:
 
 
 def check_length(length: int) -> None:
-    """Raise an error if patterns have too many bytes."""
+    """Raise ``TooLarge`` if the length of glob patterns exceeds the limit."""
     if length > PATTERN_BYTES_MAX:
         raise TooLarge(f"the limit for patterns is {PATTERN_BYTES_MAX} bytes")
 
@@ -61,17 +61,17 @@ def _choice(inside: bytes, *, negated: bool) -> bytes:
 
 
 def fixed_beginning(pattern: bytes) -> str:
-    """Return what every text in UTF-8 begins with that matches."""
+    """Return the literal prefix of a glob pattern as text; invalid UTF-8 is dropped."""
     return fixed_bytes(pattern).decode(errors="ignore")
 
 
 def fixed_bytes(pattern: bytes) -> bytes:
-    """Return the bytes that every match begins with."""
+    """Return the literal prefix of a glob pattern: the bytes before any wildcard."""
     found = _FIXED.match(pattern)
     assert found is not None
     return re.sub(rb"(?s)\\(.)", rb"\1", found[0])
 
 
 def literal(text: str) -> bytes:
-    """Return a pattern that matches only this text."""
+    """Escape a text, so that as a glob pattern it matches only itself."""
     return re.sub(rb"[*?\[\\]", rb"\\\g<0>", text.encode())

@@ -1,4 +1,4 @@
-"""The commands for hashes."""
+"""The Redis commands for hashes; ``items.py`` has those shared with sets."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ HASH = ValueKind.HASH
 
 
 def hset(keyspace: Keyspace, args: Args) -> Reply:
-    """Write fields, and return how many are new."""
+    """HSET: write fields of a hash, and return how many are new."""
     key, words = args.key(), args.rest()
     if len(words) % 2:
         raise wrong_count(args.name)
@@ -24,13 +24,13 @@ def hset(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def hmset(keyspace: Keyspace, args: Args) -> Reply:
-    """Write fields."""
+    """HMSET: write fields of a hash, and return OK."""
     hset(keyspace, args)
     return OK
 
 
 def hsetnx(keyspace: Keyspace, args: Args) -> Reply:
-    """Write a field unless it is there."""
+    """HSETNX: write a hash field unless it exists."""
     draft, name = keyspace.draft(args.key(), HASH), args.take()
     if name in draft.state.items:
         return 0
@@ -39,14 +39,14 @@ def hsetnx(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def hget(keyspace: Keyspace, args: Args) -> Reply:
-    """Return a field."""
+    """HGET: return the value of a hash field."""
     content = keyspace.items(args.key(), HASH).get(args.take())
     args.quota.spend(len(content or b""))
     return content
 
 
 def hmget(keyspace: Keyspace, args: Args) -> Reply:
-    """Return several fields."""
+    """HMGET: return the values of several hash fields."""
     items = keyspace.items(args.key(), HASH)
     args.quota.visit(len(args))
     contents = [items.get(name) for name in args.rest()]
@@ -55,22 +55,22 @@ def hmget(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def hstrlen(keyspace: Keyspace, args: Args) -> Reply:
-    """Return the length of a field."""
+    """HSTRLEN: return the length of a hash field's value."""
     return len(keyspace.items(args.key(), HASH).get(args.take(), b""))
 
 
 def hgetall(keyspace: Keyspace, args: Args) -> Reply:
-    """Return all fields with their values."""
+    """HGETALL: return all fields of a hash with their values."""
     items = keyspace.items(args.key(), HASH)
     listed(args, items)
     return dict(zip(items, listed(args, items.values()), strict=True))
 
 
 def hkeys(keyspace: Keyspace, args: Args) -> Reply:
-    """Return the names of all fields."""
+    """HKEYS: return the names of all fields of a hash."""
     return listed(args, keyspace.items(args.key(), HASH))
 
 
 def hvals(keyspace: Keyspace, args: Args) -> Reply:
-    """Return the values of all fields."""
+    """HVALS: return the values of all fields of a hash."""
     return listed(args, keyspace.items(args.key(), HASH).values())

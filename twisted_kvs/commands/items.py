@@ -1,4 +1,4 @@
-"""The commands that hashes, sets and sorted sets have in common."""
+"""The Redis commands that hashes, sets and sorted sets have in common."""
 
 from __future__ import annotations
 
@@ -17,13 +17,16 @@ from .replies import RedisError, Reply, Shape, Shaped, score_text
 
 _OUT_OF_RANGE = "ERR value is out of range"
 _COMPARED_PER_VISIT = 200
-"""A pattern compares at most each of its bytes with each byte of a name."""
+"""
+How many byte comparisons of a MATCH pattern cost one visit of the work quota.  At
+worst, each byte of the pattern is compared with each byte of a name.
+"""
 _COMPILED_VISITS = 20
-"""For each byte of a pattern, to prepare it."""
+"""The cost of compiling one byte of a MATCH pattern, in visits of the work quota."""
 
 
 def listed(args: Args, texts: Collection[bytes]) -> list[Reply]:
-    """Return texts for a reply, and count the work that they are."""
+    """Return byte strings as an array reply, and charge them to the command's quota."""
     args.quota.visit(len(texts))
     args.quota.spend(sum(map(len, texts)))
     return list(texts)
@@ -32,7 +35,7 @@ def listed(args: Args, texts: Collection[bytes]) -> list[Reply]:
 def with_contents(
     args: Args, items: Items, names: list[bytes], kind: ValueKind
 ) -> Shaped:
-    """Return fields with their values, or members with their scores."""
+    """Return a reply that pairs hash fields with values, or members with scores."""
     flat = listed(args, names) * 2
     contents = [items[name] for name in names]
     flat[::2] = names
@@ -45,18 +48,18 @@ def with_contents(
 
 
 def size(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
-    """Return the number of fields or members."""
+    """HLEN, SCARD, ZCARD: return the number of fields or members."""
     return len(keyspace.items(args.key(), kind))
 
 
 def contains(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
-    """Return whether a field or member is there."""
+    """HEXISTS, SISMEMBER: return whether a field or member exists."""
     items = keyspace.items(args.key(), kind)
     return int(args.take() in items)
 
 
 def remove(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
-    """Remove fields or members, and return how many there were."""
+    """HDEL, SREM, ZREM: remove fields or members, and return how many existed."""
     draft = keyspace.draft(args.key(), kind)
     args.quota.visit(len(args))
     names = [name for name in dict.fromkeys(args.rest()) if name in draft.state.items]
@@ -65,7 +68,11 @@ def remove(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
 
 
 def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
-    """Return all that matches at once, as Redis does for a small value."""
+    """
+    HSCAN, SSCAN, ZSCAN: return all matches in one page, with the cursor 0.
+
+    Redis does the same for a small value.
+    """
     key, _ = args.key(), cursor_of(args.take())
     items = keyspace.items(key, kind)
     if not items:
@@ -90,7 +97,7 @@ def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
 def sample(
     keyspace: Keyspace, args: Args, names: list[bytes], count: int
 ) -> list[bytes]:
-    """Return so many different names, or all."""
+    """Return ``count`` different random names, or all if there are fewer."""
     drawn = max(min(count, len(names) - count), 0)
     args.quota.visit(2 * drawn)
     chosen = keyspace.rng.sample(names, drawn)
@@ -99,9 +106,11 @@ def sample(
 
 def pick(keyspace: Keyspace, args: Args, *, kind: ValueKind, option: bytes) -> Reply:
     """
-    Return random fields or members; a negative count allows the same one again.
+    HRANDFIELD, SRANDMEMBER, ZRANDMEMBER: return random fields or members.
 
-    :param option: asks for their contents, too; empty: there is no such option.
+    A negative count allows repetitions.
+
+    :param option: WITHVALUES or WITHSCORES; empty if the command has no such option.
     """
     key = args.key()
     if not args:

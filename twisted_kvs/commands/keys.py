@@ -1,4 +1,4 @@
-"""The commands for keys, whatever their values are."""
+"""The Redis commands for keys of any type: EXISTS, TYPE, DEL, RENAME, COPY, MOVE."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ _SAME = "ERR source and destination objects are the same"
 
 
 def exists(keyspace: Keyspace, args: Args) -> Reply:
-    """Return how many of these keys have a value."""
+    """EXISTS, TOUCH: return how many of the named keys exist."""
     return sum(map(keyspace.has, args.keys()))
 
 
 def type_(keyspace: Keyspace, args: Args) -> Reply:
-    """Return the type of a value."""
+    """TYPE: return the Redis type of a key's value, or ``none``."""
     kind = keyspace.kind(args.key())
     return Status("none" if kind is None else kind.type)
 
 
 def delete(keyspace: Keyspace, args: Args) -> Reply:
-    """Delete keys, and return how many had a value."""
+    """DEL, UNLINK: delete keys, and return how many existed."""
     return sum(map(keyspace.delete, args.keys()))
 
 
 def marks(keyspace: Keyspace, args: Args) -> Reply:
-    """Return what WATCH keeps of each key."""
+    """WATCH: return a fingerprint of each key, by which EXEC detects a change."""
     return [Status(mark) for mark in map(keyspace.mark, args.keys())]
 
 
 def rename(keyspace: Keyspace, args: Args, *, replaces: bool) -> Reply:
-    """Move a value to another key."""
+    """RENAME, RENAMENX: move a value and its TTL to another key."""
     old, new = args.key(), args.key()
     held = keyspace.whole(old)
     if held is None:
@@ -47,7 +47,7 @@ def rename(keyspace: Keyspace, args: Args, *, replaces: bool) -> Reply:
 
 
 def copy(keyspace: Keyspace, args: Args) -> Reply:
-    """Copy a value to another key."""
+    """COPY: copy a value and its TTL to another key."""
     old, name = args.key(), args.take()
     options = args.options({b"REPLACE": 0}, {b"DB": 1})
     database = database_of(*options[b"DB"]) if b"DB" in options else args.database
@@ -63,7 +63,7 @@ def copy(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def move(keyspace: Keyspace, args: Args) -> Reply:
-    """Move a value to another database, unless its key is there."""
+    """MOVE: move a key to another database, unless it exists there."""
     name, database = args.take(), database_of(args.take())
     old, new = stored_key(args.database, name), stored_key(database, name)
     if old == new:

@@ -1,4 +1,9 @@
-"""What a command sees of the store, and what it changes."""
+"""
+The ``Keyspace`` on which Redis commands run: a store view with buffered writes.
+
+Each step (a command, a MULTI transaction or a script) has its own ``Keyspace``, so it
+writes all or nothing.
+"""
 
 from __future__ import annotations
 
@@ -41,45 +46,51 @@ from .replies import RedisError, Reply
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 EXAMINED_MAX = 5000
-"""Limit for the keys that one listing of a script goes through."""
+"""Limit for the keys that one KEYS or SCAN in a Lua script may examine."""
 REPLACED_BYTES_MAX = 8 * 2**20
-"""A divisible step that replaces or deletes more runs in parts.  To remove so many
-members of sorted sets takes about 0.1 s."""
+"""
+Limit for the stored bytes that one multi-key command replaces or deletes at once, if it
+can be split.  Above it, the command runs in parts.  Removing this many bytes of
+sorted-set members takes about 0.1 s.
+"""
 _ABSENT = "-"
-"""Begins the mark of a key without a value."""
+"""The prefix of the WATCH fingerprint of a key that has no value."""
 _UNPACKED_SHARE = 4
-"""To decode or encode so many items takes as long as to visit one."""
+"""Decoding or encoding this many CRDT items costs one visit of the work quota."""
 _COUNTED_VISITS = 12
-"""To overwrite an item that was counted takes so many more."""
+"""
+The extra cost, in visits of the work quota, of overwriting a CRDT item that has a
+history of increments or removals.
+"""
 
 
 class MustDivide(Exception):
-    """The values of a divisible step are too large for one turn of the reactor."""
+    """A multi-key command must be split: its values would block the reactor."""
 
 
 class Held(NamedTuple):
-    """A value as it is stored."""
+    """The value of a key in its stored encoding, with its expiry time."""
 
     value: bytes
     expires: int = 0
-    """Microseconds since the epoch; 0: never."""
+    """When the value expires, in microseconds since the epoch; 0: never."""
 
 
 class Edit(Struct, frozen=True):
-    """What commands have done to a key."""
+    """The buffered write of Redis commands to one key: a new value, or a delete."""
 
     held: Held | None
-    """None deletes."""
+    """The key's new value with its expiry time; None deletes the key."""
     changes: bool = True
     """False for a delete that has found no value."""
     renewed_ts: int | None = None
-    """If only the expiry has changed: the timestamp that the value keeps (R31)."""
+    """If only the TTL has changed: the timestamp that the value keeps (R31)."""
     merged: bool = False
-    """Whether it is a merging value that was made of the stored one (R33)."""
+    """Whether the new value is a CRDT state derived from the stored one (R33)."""
 
 
 class Lua(Protocol):
-    """Runs scripts; ``lua/process.py`` does the I/O that this takes."""
+    """The interface of the Lua interpreter; ``lua/process.py`` implements it."""
 
     spent_s: float
     """The CPU time that scripts and their commands have taken so far."""
@@ -92,44 +103,53 @@ class Lua(Protocol):
         since_s: float,
     ) -> object:
         """
-        Return the result of a script, or its error as a table.
+        Run a Lua script, and return its result, or its error as a table.
 
-        :param script: its code, its hash, KEYS and ARGV.
-        :param call: runs a command for a version of RESP; an exception ends the script.
-        :param since_s: ``spent_s`` when the step began.
+        :param script: its code, its SHA-1 hash, KEYS and ARGV.
+        :param call: serves ``redis.call``, given the command's words and the RESP
+            version; an exception ends the script.
+        :param since_s: the value of ``spent_s`` from which the CPU limit counts.
         :raises KVSError: if the script has exceeded a limit, or cannot run.
         """
 
 
 @dataclass(slots=True)
 class StoreView:
-    """The keys of a node at one moment."""
+    """The view of the store on which commands run, with clock and Lua interpreter."""
 
     siblings: Callable[[str], Antichain]
     wall_us: int
     rng: random.Random
     lua: Lua
     may_renew: Callable[[Version], bool] = lambda version: True
-    """Whether the node would know if a value had been deleted and forgotten (R31)."""
+    """
+    Whether this node may change the TTL of a version.  It may not if it could have
+    missed a delete whose tombstone is already compacted (R31).
+    """
     editor: CrdtEditor | None = None
-    """None: the steps are queries, which change no merging value."""
+    """Opens CRDTs for changes; None if the commands are read-only."""
     listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
-    """For scripts: lists the keys from one on, without their values."""
+    """For KEYS and SCAN in scripts: lists keys from a given one on, without values."""
     holds: Callable[[str], bool] | None = None
-    """Whether a key may be used here; None: every key."""
+    """Whether a key belongs to this node's group (shard); None: every key does."""
     unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
-    """The merging values that steps have used last, for the next ones."""
+    """A cache of decoded CRDT values by key, shared by the commands of a request."""
     is_repeat: bool = False
-    """Whether another replica may have run the same steps, unknown to this one."""
+    """Whether this is a retry of commands that another replica may have executed."""
 
     @property
     def scripts_s(self) -> float:
-        """A clock that runs while scripts do."""
+        """The CPU seconds that Lua scripts have used so far on this node."""
         return self.lua.spent_s
 
 
 class Keyspace:
-    """The keys as one step sees them: with its own edits and earlier ones."""
+    """
+    The keys as one Redis command, transaction or script reads and writes them.
+
+    Writes are buffered until ``finish``.  Reads see these writes, and those of earlier
+    commands of the same request.  Each access is checked against the client's token.
+    """
 
     def __init__(
         self,
@@ -140,6 +160,7 @@ class Keyspace:
         divisible: bool = False,
     ) -> None:
         """
+        :param earlier: the buffered writes of earlier commands of the same request.
         :param token: says which keys the client may use; None: all.
         :param divisible: whether to raise ``MustDivide`` for large values.
         """
@@ -148,22 +169,22 @@ class Keyspace:
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self._edits: dict[str, Edit] = {}
         self._drafts: dict[str, Draft] = {}
-        """They take the place of the edits of their keys."""
+        """The CRDTs that are open for changes; each overrides its key's ``Edit``."""
         self.used = Quota()
-        """Counts what the commands do with values."""
+        """The work quota that the commands on this keyspace share."""
         self._read_quota = Quota()
         self._antichains: dict[str, Antichain] = {}
-        """Of the keys that were read or written."""
+        """The stored siblings of each key that was read or written."""
         self.stored_bytes = 0
-        """Of their values."""
+        """The total size of the stored values that the commands have loaded."""
         self._scripts_s: float | None = None
-        """When the first script began, by ``StoreView.scripts_s``."""
+        """The Lua CPU clock, ``StoreView.scripts_s``, when the first script began."""
         self.messages: list[Reply] = []
-        """What scripts have published: a channel, its text, and so on."""
+        """The pub/sub messages of scripts, as a flat list: channel, text, and so on."""
 
     def finish(self, value_bytes_max: int) -> dict[str, Edit]:
         """
-        Return what the step writes.
+        Encode the changed CRDTs, and return all buffered writes by key.
 
         :raises TooLarge: if a value has grown too much.
         """
@@ -178,7 +199,11 @@ class Keyspace:
         return self._edits
 
     def check_first_run(self) -> None:
-        """Call this before a change that would count twice at two replicas (R33)."""
+        """
+        Raise ``Unanswered`` if another replica may have run this request already.
+
+        Call this before a change that is not idempotent, such as an increment (R33).
+        """
         if self._store_view.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
 
@@ -189,7 +214,7 @@ class Keyspace:
         return self.expiry(key) is not None
 
     def expiry(self, key: str) -> int | None:
-        """Return when the value of a key expires; 0: never.  None: there is none."""
+        """Return when a key expires, in microseconds; 0: never; None: no value."""
         self._read(key)
         if draft := self._drafts.get(key):
             return draft.state.expires if draft.state.items else None
@@ -197,7 +222,7 @@ class Keyspace:
         return None if held is None else held.expires
 
     def kind(self, key: str) -> ValueKind | None:
-        """Return the kind of the value of a key."""
+        """Return the type of a key's value, such as hash; None if it has none."""
         self._read(key)
         if draft := self._drafts.get(key):
             return draft.state.kind if draft.state.items else None
@@ -205,7 +230,7 @@ class Keyspace:
         return None if held is None else kind_of(held.value)
 
     def whole(self, key: str) -> Held | None:
-        """Return the value of a key, to ``put`` it at another one."""
+        """Return a key's encoded value of any type, to ``put`` it at another key."""
         self._read(key)
         draft = self._drafts.get(key)
         if draft is None:
@@ -218,7 +243,7 @@ class Keyspace:
         """Replace the value of a key."""
         self._write(key)
         if self._store_view.editor is not None:
-            # This node will mint the write, and load what it replaces.
+            # This node will create the new version, and must load the ones it replaces.
             self._load(key)
         if key in self._drafts or merges(value):
             self.replace(key, content_of(value), expires)
@@ -226,7 +251,7 @@ class Keyspace:
             self._edits[key] = Edit(Held(value, expires))
 
     def replace(self, key: str, content: Content, expires: int = 0) -> None:
-        """Replace the value of a key by a merging one; without items, delete it."""
+        """Replace the value of a key by a CRDT; empty content deletes the key."""
         if content.items:
             draft = self._open(key)
             self._count_writes(draft, content.items)
@@ -235,7 +260,7 @@ class Keyspace:
             self.delete(key)
 
     def renew(self, key: str, expires: int) -> None:
-        """Change only when the value of a key expires; 0: never."""
+        """Set the expiry time of an existing key, and keep its value; 0: never."""
         self._write(key)
         held, draft = self._intact(key), self._drafts.get(key)
         if self._edit(key) is None and not (draft and draft.changed):
@@ -265,7 +290,7 @@ class Keyspace:
         return had
 
     def mark(self, key: str) -> str:
-        """Return a text by which ``has_changed`` knows the stored state of a key."""
+        """Return a fingerprint of a key's stored versions, for WATCH."""
         self._read(key)
         siblings = self._siblings(key)
         if visible(siblings, wall_us=self.wall_us):
@@ -273,12 +298,13 @@ class Keyspace:
         return _ABSENT + " ".join([etag([version.dot]) for version in siblings])
 
     def has_changed(self, key: str, mark: str) -> bool:
-        """Return whether a key was written, or has expired, since it had a mark."""
+        """Return whether a key was written or has expired since WATCH took ``mark``."""
         now, edit = self.mark(key), self._edit(key)
         if edit is not None and edit.changes:
             return True
         if now.startswith(_ABSENT) and mark.startswith(_ABSENT):
-            # Compaction seals what was there, and then drops it; that is no change.
+            # Compaction replaces a tombstone or an expired value by a seal (a final
+            # tombstone), and then drops that.  Neither counts as a change.
             return any(
                 etag([version.dot]) not in mark
                 for version in self._siblings(key)
@@ -291,13 +317,15 @@ class Keyspace:
     def run_script(
         self, script: Sequence[object], call: Callable[[list[bytes], int], object]
     ) -> object:
-        """Do what ``Lua.run`` does; the scripts of a step share their time."""
+        """Run a Lua script; all scripts of a transaction share one CPU limit."""
         if self._scripts_s is None:
             self._scripts_s = self._store_view.scripts_s
         return self._store_view.lua.run(script, call, since_s=self._scripts_s)
 
     def keys(self, prefix: str) -> list[str]:
-        """Return the keys with a value that begin so, in their order."""
+        """
+        Return the existing keys with a prefix, sorted, for a script's KEYS or SCAN.
+        """
         if self._token is not None:
             self._token.check_right("read")
             self._token.check_key(prefix)
@@ -324,18 +352,19 @@ class Keyspace:
         return sorted(found)
 
     def publish(self, channel: bytes, text: bytes) -> None:
-        """Keep a message for the node that has the client, which publishes it."""
+        """Buffer a script's pub/sub message; the client's node publishes it later."""
         check_speaker(self._token, channel)
         self.used.spend(len(channel) + len(text))
         self.messages += channel, text
 
-    # One kind of value; these raise an error if the key has another one.
+    # One kind of value; these methods raise WRONGTYPE if the key has another.
 
     def get(self, key: str) -> Held | None:
         """
-        Return a string or a counter, as a plain value.
+        Return the value of a string or a counter, encoded as a string; None if missing.
 
-        :raises ValueDamaged: if another replica should be asked.
+        :raises ValueDamaged: if this node's copy is corrupt, so another replica should
+            be asked.
         """
         self._read(key)
         if key not in self._drafts:
@@ -346,7 +375,7 @@ class Keyspace:
         return None if value is None else Held(value, self.expiry(key) or 0)
 
     def items(self, key: str, kind: ValueKind) -> Items:
-        """Return the items of a value; do not change them."""
+        """Return the fields or members of a key's value; do not modify the result."""
         found = self.kind(key)
         if found is None:
             return {}
@@ -362,7 +391,11 @@ class Keyspace:
         return known[1].items
 
     def draft(self, key: str, kind: ValueKind) -> Draft:
-        """Return a value to be changed; check all arguments before you change it."""
+        """
+        Open a key's value as a CRDT that the command may change.
+
+        Check all arguments before the first change: a Redis error does not undo it.
+        """
         self._read(key)
         was_open = key in self._drafts
         draft = self._open(key)
@@ -376,11 +409,16 @@ class Keyspace:
         return draft
 
     def fill(self, draft: Draft, items: Items) -> None:
-        """Write fields or members."""
+        """Write fields or members into an open CRDT, and charge the work quota."""
         draft.put(items, self._count_writes(draft, items))
 
     def _count_writes(self, draft: Draft, items: Items) -> list[bytes]:
-        """Count the work of writing items; return those that have cells."""
+        """
+        Charge the quota for writing items into a CRDT.
+
+        Return the items that have a history to overwrite, such as increments or
+        removals.
+        """
         counted = draft.state.with_cells(items)
         self.used.visit(len(items) + _COUNTED_VISITS * len(counted))
         return counted
@@ -392,7 +430,8 @@ class Keyspace:
         editor, edit = self._store_view.editor, self._edit(key)
         if editor is None:
             raise NotServing("a query cannot change a value")
-        # A step that fails leaves nothing behind: the next one decodes the value again.
+        # The cached state is taken out, so a step that fails leaves no changes in it:
+        # the next step decodes the value again.
         value, state = self._store_view.unpacked.pop(key, (b"", None))
         if edit is not None and edit.merged and edit.held is not None:
             if value is not edit.held.value or not isinstance(state, State):
@@ -432,7 +471,9 @@ class Keyspace:
             )
 
     def _load(self, key: str) -> int:
-        """Count the stored bytes of a key; return them the first time, else 0."""
+        """
+        Load a key's siblings, and return their size; 0 if they were loaded before.
+        """
         size = 0
         if key not in self._antichains:
             self._antichains[key] = siblings = self._store_view.siblings(key)
@@ -458,7 +499,7 @@ class Keyspace:
         return self._edits.get(key) or self._earlier.get(key)
 
     def _kept_ts(self, key: str) -> int | None:
-        """Return the timestamp of a value that is only renewed; None if it is new."""
+        """Return the timestamp that a TTL change keeps; None if the value is new."""
         if edit := self._edit(key):
             return edit.renewed_ts
         version = self._version(key)

@@ -1,4 +1,4 @@
-"""OBJECT and MEMORY, by which tools describe a value."""
+"""The Redis commands OBJECT and MEMORY, by which tools inspect a value."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .replies import RedisError, Reply, Status
 
 _EMBEDDED_BYTES_MAX, _PACKED_BYTES_MAX, _INTSET_MAX = 44, 64, 512
 _PACKED_MAX = {ValueKind.HASH: 512, ValueKind.ZSET: 128}
-"""With its default options, Redis 7.0 changes the encoding above these sizes."""
+"""The most items for which Redis 7.0, by default, reports the encoding listpack."""
 _OBJECT_HELP = (
     "OBJECT <subcommand> [<arg> ...]. Subcommands are:",
     "ENCODING <key>",
@@ -32,7 +32,7 @@ _MEMORY_HELP = (
 
 
 def object_(keyspace: Keyspace, args: Args) -> Reply:
-    """Describe how Redis would keep a value."""
+    """OBJECT: report the encoding and other internals that Redis would have."""
     match args.take().upper(), args.rest():
         case b"ENCODING", [raw]:
             return _encoding(keyspace, stored_key(args.database, raw))
@@ -83,7 +83,7 @@ def _is_integer(text: bytes) -> bool:
 
 
 def memory(keyspace: Keyspace, args: Args) -> Reply:
-    """Return how much space a key takes."""
+    """MEMORY USAGE: return the stored bytes of a key and its value."""
     match args.take().upper(), args.rest():
         case b"USAGE", [raw, *options]:
             if options and (

@@ -1,4 +1,4 @@
-"""The commands for ranges of a sorted set: by place, by score or by name."""
+"""The Redis commands for ranges of a sorted set: by rank, by score or by name."""
 
 from __future__ import annotations
 
@@ -21,13 +21,16 @@ from .zsets import ZSET
 
 _NO_BOUND = "ERR min or max is not a float"
 Chooser: TypeAlias = Callable[[Args, Items], list[bytes]]
-"""Returns the members in a range; in their order only if its ends are places."""
+"""
+A function that returns the members in a range of a sorted set.  They are in order only
+if the range is given by rank.
+"""
 Test: TypeAlias = Callable[[Any], bool]
-"""Whether a score or a name is on the inner side of one end of a range."""
+"""A predicate for one bound of a range: whether a score or a name is inside it."""
 
 
 class By(enum.Enum):
-    """What the ends of a range are."""
+    """How the bounds of a sorted-set range are given: by rank, score or name."""
 
     PLACE = b""
     SCORE = b"BYSCORE"
@@ -35,13 +38,13 @@ class By(enum.Enum):
 
 
 def ranked(args: Args, items: Items) -> list[bytes]:
-    """Return all members, by score and then by name."""
+    """Return all members of a sorted set, ordered by score and then by name."""
     args.quota.visit(len(items))
     return in_order(list(items), doubles(items.values()))
 
 
 def in_order(names: list[bytes], scores: list[float]) -> list[bytes]:
-    """Return members by their scores, and then by name."""
+    """Sort members by their scores, and members with equal scores by name."""
     # Two sorts with plain keys take half the time of one with pairs.
     places = list(range(len(names)))
     if len(set(scores)) < len(scores):
@@ -51,7 +54,11 @@ def in_order(names: list[bytes], scores: list[float]) -> list[bytes]:
 
 
 def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Chooser:
-    """Return the range between two ends; a reversed one names the higher end first."""
+    """
+    Parse the bounds of a range, and return a function that selects its members.
+
+    A reversed range by score or name has its upper bound first.
+    """
     if by is By.PLACE:
         ends = integer(low), integer(high)
 
@@ -97,9 +104,12 @@ def _select(
     keyspace: Keyspace, args: Args, by: By | None, reverse: bool | None, *, stores: bool
 ) -> tuple[Items, list[bytes], bool]:
     """
-    Return a sorted set, its members in a range, and whether their scores are wanted.
+    Parse and run a ZRANGE query.
 
-    :param by: None: an option says it, like ``reverse``.
+    :param by: the kind of the bounds; None if an option may choose it.
+    :param reverse: whether the order is descending; None if REV may choose it.
+    :returns: the sorted set, its members in the range, and whether WITHSCORES was
+        given.
     """
     key, low, high = args.key(), args.take(), args.take()
     scored, skip, count = False, 0, -1
@@ -139,13 +149,13 @@ def _select(
 def zrange(
     keyspace: Keyspace, args: Args, *, by: By | None = None, reverse: bool | None = None
 ) -> Reply:
-    """Return the members in a range."""
+    """ZRANGE and its older variants: return the members of a sorted set in a range."""
     items, names, scored = _select(keyspace, args, by, reverse, stores=False)
     return with_contents(args, items, names, ZSET) if scored else listed(args, names)
 
 
 def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
-    """Write the members in a range to another key."""
+    """ZRANGESTORE: store a range of a sorted set under another key."""
     target = args.key()
     items, names, _ = _select(keyspace, args, None, None, stores=True)
     # In the stored order, which is faster to go through than that of the scores.
@@ -156,13 +166,13 @@ def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def zcount(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
-    """Return how many members are in a range."""
+    """ZCOUNT, ZLEXCOUNT: return how many members of a sorted set are in a range."""
     key, choose = args.key(), _chooser(by, args.take(), args.take())
     return len(choose(args, keyspace.items(key, ZSET)))
 
 
 def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
-    """Remove the members in a range."""
+    """ZREMRANGEBYRANK, -BYSCORE, -BYLEX: remove a range of a sorted set."""
     key, choose = args.key(), _chooser(by, args.take(), args.take())
     draft = keyspace.draft(key, ZSET)
     names = choose(args, draft.state.items)
@@ -181,7 +191,7 @@ def _pop(keyspace: Keyspace, args: Args, key: str, count: int, order: int) -> Sh
 
 
 def zpop(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
-    """Remove the first or last members, and return them."""
+    """ZPOPMIN, ZPOPMAX: remove and return the lowest or highest members."""
     key, counted = args.key(), bool(args)
     if len(args) > 1:
         raise RedisError(SYNTAX)
@@ -190,7 +200,7 @@ def zpop(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
 
 
 def zmpop(keyspace: Keyspace, args: Args) -> Reply:
-    """Do that with the first of several keys that has members."""
+    """ZMPOP: pop members from the first of several sorted sets that is not empty."""
     keys = args.counted_keys(few="ERR numkeys should be greater than 0", many=SYNTAX)
     end, rest = args.take().upper() if args else b"", args.rest()
     if end not in {b"MIN", b"MAX"}:

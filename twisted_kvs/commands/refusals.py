@@ -69,7 +69,7 @@ REASONS = {name: why for why, names in _GROUPS.items() for name in names.split()
 
 
 def unknown(args: list[bytes]) -> RedisError:
-    """Return the error for a command that is not in the table."""
+    """Return the error for an unknown or unsupported Redis command."""
     name, *rest = args
     if why := REASONS.get(name.upper()):
         return RedisError(f"ERR {name.upper().decode()} is not supported: {why}")

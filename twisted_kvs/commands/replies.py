@@ -1,4 +1,4 @@
-"""What commands return; ``resp/wire.py`` encodes it."""
+"""The types of the replies to Redis commands; ``resp/wire.py`` encodes them."""
 
 from __future__ import annotations
 
@@ -11,56 +11,64 @@ from msgspec.msgpack import Decoder, Encoder, Ext, decode, encode
 from twisted_kvs.core.errors import KVSError, Unanswered, error_of
 
 Status = NewType("Status", str)
-"""A reply that only says how a command went."""
+"""A status reply (a RESP simple string), such as OK."""
 
 
 class Verbatim(NamedTuple):
-    """A text for people; RESP3 marks it."""
+    """A reply with text for people, sent as a verbatim string in RESP3."""
 
     text: bytes
 
 
 class Pushed(NamedTuple):
-    """A message that no command has asked for; RESP3 marks it."""
+    """An out-of-band message, as in pub/sub, sent as a push in RESP3."""
 
     items: list[Reply]
 
 
 class NoArray(NamedTuple):
-    """A missing array, which RESP2 tells from a missing value."""
+    """The null array reply, which RESP2 distinguishes from the null string."""
 
 
 class Several(NamedTuple):
-    """Replies to one command, each on its own."""
+    """Several separate replies to one command, as SUBSCRIBE sends for its channels."""
 
     replies: list[Reply]
 
 
 class Encoded(NamedTuple):
-    """A part of a long reply that is written already."""
+    """A reply, or a part of a long one, that is already encoded as RESP."""
 
     wire: bytes
 
 
 class Shape(enum.IntEnum):
-    """How a list is sent; 0 marks an error between nodes."""
+    """
+    The RESP type in which a list of reply items is sent, such as set or map.
+
+    The numbers are MessagePack extension types between nodes, where 0 marks an error.
+    """
 
     SET = 1
     PAIRS = 2
-    """RESP3 makes a list of every two items."""
+    """A flat list of pairs, such as members and scores; RESP3 nests each pair."""
     MISSING = 3
-    """As ``NoArray``."""
-    # Only scripts return the others.
+    """The null array reply, like ``NoArray``."""
+    # Only scripts return the shapes below.
     MAP = 4
-    """Keys of any type, each before its value."""
+    """A RESP3 map with keys of any type, as a flat list: key, value, and so on."""
     BOOLEAN = 5
     BIG_NUMBER = 6
     VERBATIM = 7
-    """A format of three letters, and a text."""
+    """A RESP3 verbatim string; its items are a three-letter format and the text."""
 
 
 class Shaped:
-    """A list with a shape.  It is no tuple, since that would be packed as a list."""
+    """
+    A reply that is a list of items with a RESP type, such as set or map.
+
+    It is no tuple, since MessagePack would pack a tuple as an ordinary list.
+    """
 
     __slots__ = ("items", "shape")
 
@@ -69,7 +77,7 @@ class Shaped:
 
 
 class RedisError(KVSError):
-    """An error of this protocol; its text begins with the code that clients know."""
+    """An error reply as Redis has it; its text begins with a code such as ERR."""
 
     code = "redis"
     status = 400
@@ -91,13 +99,13 @@ Reply: TypeAlias = Union[
     "dict[bytes, Reply]",
     None,
 ]
-"""What a command returns; None: there is no value.  A float is a score."""
+"""The reply of a Redis command.  None is nil, and a float is a sorted-set score."""
 
 OK = Status("OK")
 
 
 def score_text(score: float) -> bytes:
-    """Return a score with the digits that Redis sends."""
+    """Format a sorted-set score with the digits that Redis sends."""
     return b"%.17g" % score
 
 
@@ -116,11 +124,16 @@ def _unpack_other(shape: int, packed: memoryview) -> KVSError | Shaped:
 
 _unpack = Decoder(ext_hook=_unpack_other).decode
 pack_reply: Callable[[Reply], bytes] = Encoder(enc_hook=_pack_other).encode
-"""Returns what a command that uses keys has replied, for another node."""
+"""Encode the reply of a Redis command as MessagePack, to send it between nodes."""
 
 
 def unpack_reply(packed: bytes) -> Reply:
-    """Return a packed reply; an error if ``packed`` is empty, as in ``Executed``."""
+    """
+    Decode a reply that ``pack_reply`` has encoded.
+
+    Empty input gives an error reply: the record of an executed request (``Executed``)
+    no longer has the reply.
+    """
     if not packed:
         return Unanswered("the command was executed, but its reply was lost")
     reply: Reply = _unpack(packed)

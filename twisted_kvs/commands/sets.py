@@ -1,4 +1,4 @@
-"""The commands for one set."""
+"""The Redis commands for sets; ``algebra.py`` has unions and intersections."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ SET = ValueKind.SET
 
 
 def members(args: Args, names: Collection[bytes]) -> Shaped:
-    """Return members as a set."""
+    """Return set members as a RESP set reply, and charge the command's quota."""
     return Shaped(Shape.SET, listed(args, names))
 
 
 def sadd(keyspace: Keyspace, args: Args) -> Reply:
-    """Add members, and return how many are new."""
+    """SADD: add members to a set, and return how many are new."""
     draft = keyspace.draft(args.key(), SET)
     before = len(draft.state.items)
     keyspace.fill(draft, dict.fromkeys(args.rest(), b""))
@@ -28,19 +28,19 @@ def sadd(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def smembers(keyspace: Keyspace, args: Args) -> Reply:
-    """Return all members."""
+    """SMEMBERS: return all members of a set."""
     return members(args, keyspace.items(args.key(), SET))
 
 
 def smismember(keyspace: Keyspace, args: Args) -> Reply:
-    """Return which members are there."""
+    """SMISMEMBER: return for each name whether it is a member of a set."""
     items = keyspace.items(args.key(), SET)
     args.quota.visit(len(args))
     return [int(name in items) for name in args.rest()]
 
 
 def spop(keyspace: Keyspace, args: Args) -> Reply:
-    """Remove random members, and return them."""
+    """SPOP: remove random members from a set, and return them."""
     key = args.key()
     if len(args) > 1:
         raise RedisError(SYNTAX)
@@ -55,7 +55,7 @@ def spop(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def smove(keyspace: Keyspace, args: Args) -> Reply:
-    """Move a member to another set."""
+    """SMOVE: move a member from one set to another."""
     old, new, name = args.key(), args.key(), args.take()
     items = keyspace.items(old, SET)
     if not items:

@@ -1,7 +1,9 @@
 """
-Runs steps: commands that see the keys at one moment, and write all or nothing (R30).
+Plans and runs steps: the atomic units of Redis commands (R30).
 
-The caller mints what they have written in the same turn, so no step runs twice.
+A step is one command, one MULTI transaction or one script.  It sees the keys at one
+moment, and writes all or nothing.  The caller turns the writes into versions in the
+same turn of the reactor, so no step runs twice.
 """
 
 from __future__ import annotations
@@ -21,26 +23,36 @@ from .replies import RedisError, Reply, pack_reply
 from .table import KEY_COMMANDS, UNNAMED
 
 WORK_BYTES_MAX = 4 * 2**20
-"""When steps have read and replied so much, the rest of their request does not run."""
+"""
+The work budget of one request with Redis commands, in bytes read and replied.  When it
+is used up, the remaining commands of the request are not run.
+"""
 _VISIT_BYTES = 4 * WORK_BYTES_MAX // VISITS_MAX
-"""A quarter of the work that one step may do ends a request, too."""
+"""
+The bytes that visiting one field or member counts against ``WORK_BYTES_MAX``.  A
+quarter of the visits that one command may make uses that budget up.
+"""
 DIVIDE = 0
-"""The outcome of a step that its client's node must run in parts."""
+"""The outcome that tells the client's node to split a large multi-key command."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
 class LongRead(Exception):
-    """Raised by a stock: a step reads more than its request has time for."""
+    """
+    A read-only command loads more bytes than its forwarded request has time for.
+
+    ``StoreView.siblings`` raises it.
+    """
 
 
 class StepPlan(Struct, frozen=True):
-    """A step, with what the node that has its client needs to know of it."""
+    """A step (one command or transaction), with the keys and needs that route it."""
 
     step: Step
     keys: list[str]
     needs: Needs
     uses_others: bool = False
-    """Whether it may use keys that it does not name, as a script does."""
+    """Whether the step may use keys that it does not name, as a Lua script does."""
 
 
 def plan(
@@ -51,10 +63,11 @@ def plan(
     divisible: bool = False,
 ) -> StepPlan:
     """
-    Return the step for commands that use keys.
+    Build the step (atomic unit) for one Redis command or one MULTI transaction.
 
+    :param watched: the WATCH fingerprint of each watched key.
     :param divisible: whether the caller can run its one command key by key.
-    :raises KVSError: if this store cannot have one of the keys, or the client may not.
+    :raises KVSError: if a key is invalid, or the client's token does not allow it.
     """
     keys, needs = list(watched), {Needs.READS} if watched else set()
     commands, others = [], False
@@ -79,15 +92,17 @@ def run_steps(
     steps: Iterable[Step], store_view: StoreView, goes_on: Callable[[], bool]
 ) -> tuple[list[bytes], dict[str, Edit]]:
     """
-    Run steps in their order, at least the first one.
+    Run steps (Redis commands or transactions) in order, until a budget is used up.
+
+    At least the first step runs.
 
     :param goes_on: returns whether there is time for another step.
-    :returns: the packed outcome of each step that has run, and what they write.
-        An outcome is a list with the reply to each command, and then what scripts have
+    :returns: the packed outcome of each step that has run, and what they write.  An
+        outcome is a list with the reply to each command, and then what scripts have
         published; None if a watched key has changed; or an error, and then the step
         writes nothing.  ``DIVIDE`` is always the only outcome.
     :raises ValueDamaged: if the first step should run at another replica.
-    :raises LongRead: if the stock does so for the first step.
+    :raises LongRead: if the store view raises it for the first step.
     """
     outcomes: list[bytes] = []
     edits: dict[str, Edit] = {}

@@ -1,4 +1,4 @@
-"""The commands that read and write strings."""
+"""The Redis commands that read and write strings."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ def _shown(args: Args, held: Held | None) -> bytes | None:
 
 
 def get(keyspace: Keyspace, args: Args) -> Reply:
-    """Return a value."""
+    """GET: return the string value of a key."""
     return _shown(args, keyspace.get(args.key()))
 
 
 def mget(keyspace: Keyspace, args: Args) -> Reply:
-    """Return several values."""
+    """MGET: return the string values of several keys; nil for other types."""
     keys = args.keys()
     return [_shown(args, _string(keyspace, key)) for key in keys]
 
@@ -43,12 +43,12 @@ def _string(keyspace: Keyspace, key: str) -> Held | None:
 
 
 def strlen(keyspace: Keyspace, args: Args) -> Reply:
-    """Return the length of a value."""
+    """STRLEN: return the length of a string value."""
     return len(_shown(args, keyspace.get(args.key())) or b"")
 
 
 def getrange(keyspace: Keyspace, args: Args) -> Reply:
-    """Return a part of a value; negative places count from its end."""
+    """GETRANGE, SUBSTR: return a substring; negative offsets count from the end."""
     key, first, last = args.key(), args.integer(), args.integer()
     content = _shown(args, keyspace.get(key)) or b""
     if last < first < 0:
@@ -58,7 +58,7 @@ def getrange(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def set_(keyspace: Keyspace, args: Args) -> Reply:
-    """Write a value, maybe on a condition."""
+    """SET: write a string, with the options NX, XX, GET, KEEPTTL and a TTL."""
     key, value, options = args.key(), args.value(), args.options(*_OF_SET)
     expires = due_of(keyspace, args, options)
     gets, keeps = b"GET" in options, b"KEEPTTL" in options
@@ -75,20 +75,20 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def needs_of_set(words: Sequence[bytes]) -> Needs:
-    """Return what a SET with these arguments needs."""
+    """Return whether a SET is a blind write, or a conditional one for the primary."""
     blind = _DEPENDENT.isdisjoint(map(bytes.upper, words[2:]))
     return Needs.WRITES if blind else Needs.DECISION
 
 
 def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
-    """Write a value that expires."""
+    """SETEX, PSETEX: write a string with a TTL."""
     key, expires = args.key(), due(keyspace, args, args.take(), unit)
     keyspace.put(key, args.value(), expires)
     return OK
 
 
 def getset(keyspace: Keyspace, args: Args) -> Reply:
-    """Write a value, and return the one before."""
+    """GETSET: write a string, and return the previous value."""
     key, value = args.key(), args.value()
     before = keyspace.get(key)
     keyspace.put(key, value)
@@ -96,7 +96,11 @@ def getset(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def append(keyspace: Keyspace, args: Args) -> Reply:
-    """Append nothing, which creates a missing key: Spring Session does that."""
+    """
+    APPEND, of the empty string only: create the key if it is missing.
+
+    Spring Session uses APPEND in this way.
+    """
     key, empty = args.key(), args.value()
     if from_stored(empty):
         # No RedisError: the rest of a transaction or script must not be written.
@@ -108,7 +112,7 @@ def append(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def getdel(keyspace: Keyspace, args: Args) -> Reply:
-    """Delete a key, and return its value."""
+    """GETDEL: delete a key, and return its string value."""
     key = args.key()
     held = keyspace.get(key)
     if held is not None:
@@ -117,7 +121,7 @@ def getdel(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def getex(keyspace: Keyspace, args: Args) -> Reply:
-    """Return a value, and change when it expires."""
+    """GETEX: return a string value, and set or remove its TTL."""
     key, options = args.key(), args.options(_OF_GETEX)
     held = keyspace.get(key)
     if held is not None and options:
@@ -134,14 +138,14 @@ def _pairs(args: Args) -> dict[str, bytes]:
 
 
 def mset(keyspace: Keyspace, args: Args) -> Reply:
-    """Write several values."""
+    """MSET: write the string values of several keys."""
     for key, value in _pairs(args).items():
         keyspace.put(key, value)
     return OK
 
 
 def msetnx(keyspace: Keyspace, args: Args) -> Reply:
-    """Write values if none of their keys has one."""
+    """MSETNX, SETNX: write string values only if none of the keys exists."""
     pairs = _pairs(args)
     if any(keyspace.has(key) for key in pairs):
         return 0

@@ -1,4 +1,4 @@
-"""The commands that use keys; ``resp/commands/table.py`` adds the others."""
+"""The table of Redis commands with keys; ``resp/commands/table.py`` has the rest."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from .replies import Reply
 from .scripts.evaluation import evaluate, evaluate_unknown
 
 UNNAMED = KeyPlaces(1, 0)
-"""Scripts use any keys, so what they declare does not count."""
+"""The key positions of EVAL: none, since a script may use keys it has not declared."""
 ONE, TWO = KeyPlaces(1, 1), KeyPlaces(1, 2)
 ALL, PAIRS = KeyPlaces(1, -1), KeyPlaces(1, -1, 2)
 WRITES, DECISION = Needs.WRITES, Needs.DECISION
@@ -70,7 +70,11 @@ def _counts(
     keys: KeyPlaces = ONE,
     **given: object,
 ) -> _Row:
-    """Return a command that adds or takes more each time, so it is never repeated."""
+    """
+    Return the table entry of a CRDT command that is not idempotent, such as INCR.
+
+    The command fails if another replica may have executed it already.
+    """
 
     def once(keyspace: Keyspace, args: Args) -> Reply:
         keyspace.check_first_run()

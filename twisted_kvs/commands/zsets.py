@@ -1,4 +1,4 @@
-"""The commands for single members of a sorted set."""
+"""The Redis commands for single members of a sorted set, such as ZADD and ZSCORE."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 
 
 def zadd(keyspace: Keyspace, args: Args) -> Reply:
-    """Add members or change their scores, maybe on a condition."""
+    """ZADD: add members to a sorted set or change their scores, with all options."""
     key, words = args.key(), args.rest()
     at = next((at for at, w in enumerate(words) if w.upper() not in _FLAGS), len(words))
     flags, words = {word.upper() for word in words[:at]}, words[at:]
@@ -42,7 +42,7 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
 def _allowed(
     draft: Draft, given: Iterable[tuple[bytes, float]], flags: set[bytes]
 ) -> tuple[dict[bytes, float], int]:
-    """Return the scores that meet the conditions, and how many of them are changes."""
+    """Apply NX, XX, GT and LT of ZADD; return the scores to write, and the CH count."""
     written: dict[bytes, float] = {}
     changed, items = 0, draft.state.items
     for name, new in given:
@@ -56,7 +56,7 @@ def _allowed(
 
 
 def spelled(members: dict[bytes, float]) -> Items:
-    """Return members with their scores as they are stored."""
+    """Convert the scores of sorted-set members from floats to their stored text."""
     return dict(zip(members, texts_of(list(members.values())), strict=True))
 
 
@@ -100,25 +100,25 @@ def _increment(draft: Draft, name: bytes, amount: float, flags: set[bytes]) -> R
 
 
 def zincrby(keyspace: Keyspace, args: Args) -> Reply:
-    """Add to a score."""
+    """ZINCRBY: add to the score of a sorted-set member, and return the new score."""
     key, amount, name = args.key(), score(args.take()), args.take()
     return _increment(keyspace.draft(key, ZSET), name, amount, set())
 
 
 def zmscore(keyspace: Keyspace, args: Args) -> list[Reply]:
-    """Return several scores."""
+    """ZMSCORE: return the scores of several members of a sorted set."""
     items = keyspace.items(args.key(), ZSET)
     args.quota.visit(len(args))
     return [float(items[name]) if name in items else None for name in args.rest()]
 
 
 def zscore(keyspace: Keyspace, args: Args) -> Reply:
-    """Return a score."""
+    """ZSCORE: return the score of a member of a sorted set."""
     return zmscore(keyspace, args)[0]
 
 
 def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
-    """Return the place of a member."""
+    """ZRANK, ZREVRANK: return the rank of a member in a sorted set."""
     items, name = keyspace.items(args.key(), ZSET), args.take()
     if name not in items:
         return None

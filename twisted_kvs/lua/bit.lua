@@ -4,7 +4,7 @@ local numbers, floor = (...).numbers, math.floor
 local WORD = 2 ^ 32
 
 local function unsigned(value, place, name)
-  -- Adding this rounds to the nearest whole number.
+  -- Adding 1.5 * 2^52 rounds a double to the nearest integer.
   local n = (numbers.argument(value, place, name) + 1.5 * 2 ^ 52) % WORD
   return n == n and n or 0
 end
@@ -14,7 +14,7 @@ local function signed(n)
   return n < WORD / 2 and n or n - WORD
 end
 
--- Returns the bits that both have.
+-- Returns the bitwise AND of two unsigned integers.
 local function common(a, b)
   local both, worth = 0, 1
   while a > 0 and b > 0 do

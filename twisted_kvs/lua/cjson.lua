@@ -81,7 +81,8 @@ local function utf8(code)
   return char(0x100 - 2 * room + code) .. rest
 end
 
--- Returns what the escape at a place means, and the place behind it; nil if it is wrong.
+-- Decodes the \u escape at position `at`.  Returns its UTF-8 bytes and the position
+-- after it; nil if the escape is invalid.
 local function unicode(text, at)
   local code = tonumber(match(text, "^\\u(%x%x%x%x)", at) or "", 16)
   if not code then return nil end
@@ -110,8 +111,8 @@ local function string_token(text, first)
   end
 end
 
--- Returns the kind of the next token or what is wrong with it, its place, the place
--- behind it, and its value if it has one.
+-- Reads the next JSON token.  Returns its kind or an error text, its position, the
+-- position after it, and its value if it has one.
 local function token(text, at)
   local first = byte(text, at)
   if first and first <= 32 then
@@ -133,7 +134,7 @@ local function expected(what, kind, at)
   error(("Expected %s but found %s at character %d"):format(what, kind, at), 0)
 end
 
--- Returns the value that begins with a token, and the place behind it.
+-- Decodes the JSON value that begins with a token; also returns the position after it.
 local function decode(text, depth, kind, at, behind, value)
   if value ~= nil then return value, behind end
   local is_object = kind == "T_OBJ_BEGIN"

@@ -4,7 +4,7 @@ local numbers = (...).numbers
 local pack_integer, unpack_integer = numbers.pack_integer, numbers.unpack_integer
 local byte, char, sub, next, type = string.byte, string.char, string.sub, next, type
 
--- Returns the first bytes of a string, an array or a map.
+-- Returns the MessagePack header of a string, an array or a map of this length.
 local function head(length, short, short_end, medium)
   if length < short_end then return char(short + length) end
   if length < 2 ^ 16 then return char(medium) .. pack_integer(length, 2) end
@@ -34,7 +34,8 @@ local function measure(value)
   return count, count == last
 end
 
--- Tables below `depth` become nil.  With `binary`, strings have the type for bytes.
+-- Appends a value to `out` as MessagePack.  Tables nested deeper than `depth` become
+-- nil.  With `binary`, strings get the type bin instead of str.
 local function write(out, value, depth, binary)
   local kind = type(value)
   if kind == "string" then
@@ -68,7 +69,7 @@ local function write(out, value, depth, binary)
   return out
 end
 
--- By the first byte: what follows, and the size of its number or length.
+-- Maps a MessagePack type byte to its type, and the size of its number or length field.
 local FORMS = {[0xca] = {"float", 4}, [0xcb] = {"float", 8}}
 for first, form in pairs({
   [0xc4] = {"string", 1, 2, 4}, [0xd9] = {"string", 1, 2, 4},
@@ -80,7 +81,7 @@ end
 
 local function missing() error("Missing bytes in input.", 0) end
 
--- Returns the value at a place, and the place behind it.
+-- Decodes the MessagePack value at position `at`; also returns the position after it.
 local function read(text, at)
   local first = byte(text, at) or missing()
   local kind, n
@@ -115,7 +116,8 @@ local function read(text, at)
   return n, at
 end
 
--- Returns the offset behind the values, or -1 at the end, and the values.
+-- Decodes up to `limit` values.  Returns the next offset (-1 at the end), and the
+-- values.
 local function read_some(text, limit, offset)
   if type(text) ~= "string" then error("MessagePack decoding needs a string as input.", 0) end
   if offset < 0 or limit < 0 or offset > #text then
@@ -146,7 +148,8 @@ function library.unpack_limit(text, limit, offset)
   return read_some(text, numbers.argument(limit, 2, "unpack_limit"), tonumber(offset) or 0)
 end
 
--- The same as `encode({"call", words, protocol})` in half the time; scripts call a lot.
+-- Encodes a `redis.call` for the node, like `encode({"call", words, protocol})` but in
+-- half the time; scripts make many calls.
 local function encode_call(words, protocol)
   for at = 1, #words do
     local length = #words[at]

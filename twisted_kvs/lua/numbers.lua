@@ -1,4 +1,4 @@
--- Numbers as bytes, the highest first; Lua 5.1 has only doubles.
+-- Packs and unpacks big-endian integers and floats; Lua 5.1 has only doubles.
 
 local byte, char, floor, frexp, ldexp = string.byte, string.char, math.floor, math.frexp, math.ldexp
 local numbers = {}
@@ -20,7 +20,7 @@ function numbers.unpack_integer(text, at, size, signed)
   return n
 end
 
--- Returns the bits of the fraction, and the highest exponent, of IEEE 754.
+-- Returns the number of fraction bits and the highest exponent of an IEEE 754 float.
 local function layout(size)
   if size == 4 then return 23, 255 end
   return 52, 2047
@@ -64,7 +64,7 @@ function numbers.unpack_float(text, at, size)
   return high > 32767 and -n or n
 end
 
--- Returns a number as C casts it to 64 bits.
+-- Truncates a number as a C cast to a signed 64-bit integer does.
 function numbers.whole(n)
   if not (n >= -2 ^ 63 and n < 2 ^ 63) then return -2 ^ 63 end
   return n < 0 and math.ceil(n) or floor(n)

@@ -1,9 +1,9 @@
 """
-The node's end of the process in which scripts run.
+Starts and controls the child process in which the Lua scripts of Redis clients run.
 
 Nothing can interrupt Lua inside a pattern match, its parser or a comparison of long
-strings, and a bug in it would end the node.  A process can always be ended, and holds
-no secret.  The node waits while a script runs, so the script is atomic.
+strings, and a bug in Lua would crash the node.  A child process can always be killed,
+and holds no secret.  The node blocks while a script runs, so the script is atomic.
 """
 
 from __future__ import annotations
@@ -36,14 +36,19 @@ from twisted_kvs.core.settings import Settings
 from .worker import HEADER, MEMORY_BYTES, OUT_OF_MEMORY
 
 WAIT_S = 2
-"""Limit for waiting, if the process gets no CPU time."""
+"""Wall-clock limit for a script, in case the Lua process gets no CPU time."""
 MESSAGE_BYTES_MAX = 8 * 2**20
-"""Limit for a result, or one command; the node needs about 20 ms to pass it on."""
+"""
+Limit for a script's result or one of its commands; passing it on takes about 20 ms.
+"""
 LOGGED_BYTES_MAX = 1024
 _FIRST_BYTES = 400
-"""Enough for most commands, and so few that Python allocates them quickly."""
+"""
+The size of the first read of a message from the Lua process: enough for most commands,
+and so small that Python allocates it quickly.
+"""
 _UNWINDING_S = 0.01
-"""For a script that is told to end."""
+"""The CPU time that an aborted script gets to unwind its stack."""
 _decode = msgpack.Decoder(list[object]).decode
 
 
@@ -52,14 +57,14 @@ def _limit(why: str) -> TooLarge:
 
 
 class _Child:
-    """One process, and the connection to it."""
+    """One Lua child process, and the sockets that connect the node to it."""
 
     def __init__(self) -> None:
         lupa = importlib.util.find_spec("lupa")
         if lupa is None or lupa.origin is None:
             raise InternalError("scripts need the package lupa, which is not installed")
         places = Path(__file__).with_name("worker.py"), Path(lupa.origin).parents[1]
-        # With one pair, each read would wake the other process for nothing.
+        # With a single socket pair, each read would needlessly wake the other process.
         self._sending, their_input = socket.socketpair()
         self._receiving, their_output = socket.socketpair()
         # A timeout of Python would double the system calls for each command.
@@ -72,12 +77,12 @@ class _Child:
                 stdin=their_input.fileno(),
                 stdout=their_output.fileno(),
                 stderr=subprocess.DEVNULL,
-                env={},  # That of the node has its secrets.
+                env={},  # The node's environment has its secrets.
                 start_new_session=True,  # Ctrl-C is for the node, which then drains.
             )
         ends = self._sending, self._receiving
         self.end = weakref.finalize(self, self._end, self._process, *ends)
-        """Ends the process, and returns its status."""
+        """Kills the Lua process, and returns its exit status."""
 
     @staticmethod
     def _end(process: subprocess.Popen[bytes], *ends: socket.socket) -> int:
@@ -92,7 +97,7 @@ class _Child:
 
     def ask(self, message: bytes, left_s: float) -> tuple[bytes, float]:
         """
-        Return the next message of the process, and the CPU time that it has taken.
+        Send a message to the Lua process; return its answer and the CPU time it took.
 
         :raises OSError: if the process has ended, or is silent for ``WAIT_S``.
         """
@@ -116,7 +121,7 @@ class _Child:
 
 
 class LuaProcess:
-    """Runs scripts, one at a time; the first one starts the process."""
+    """Runs Lua scripts in a child process, one at a time; starts it on first use."""
 
     _log = Logger()
 
@@ -127,7 +132,7 @@ class LuaProcess:
         self._child: _Child | None = None
 
     def close(self) -> None:
-        """End the process, if there is one."""
+        """Kill the Lua child process, if one is running."""
         if self._child is not None:
             self._child.end()
         self._child = None
@@ -138,7 +143,7 @@ class LuaProcess:
             raise BadRequest("scripts are turned off by the setting KVS_REDIS_SCRIPTS")
 
     def compile(self, source: bytes) -> bytes:
-        """Return why a script cannot be compiled; nothing if it can."""
+        """Check the syntax of a Lua script; return the error, or ``b""`` if none."""
         why = self._talk(["compile", source], lambda *_: None, self.spent_s)
         assert isinstance(why, bytes), why
         return why
@@ -150,8 +155,12 @@ class LuaProcess:
         *,
         since_s: float,
     ) -> object:
-        """Do what ``Lua.run`` in ``commands/keyspace.py`` promises."""
-        # A full collection can take longer than a script may, and is not its fault.
+        """
+        Run a Lua script and return its result; ``call`` serves its ``redis.call``.
+
+        ``Lua.run`` in ``commands/keyspace.py`` describes the parameters.
+        """
+        # A full garbage collection of Python can exceed the script's CPU limit.
         collects = gc.isenabled()
         gc.disable()
         try:
@@ -166,7 +175,7 @@ class LuaProcess:
         call: Callable[[list[bytes], int], object],
         since_s: float,
     ) -> object:
-        """Send a request, and answer what the script asks until it has a result."""
+        """Send a request to the Lua process, and serve its calls until the result."""
         self.check_enabled()
         if self._child is None or self._child.has_ended:
             self._start()
@@ -184,7 +193,7 @@ class LuaProcess:
                 self._check_time(since_s, until)
                 message = msgpack.encode([self._serve(answer, call)])
             except Exception:
-                # Not by ending the process, since a new one takes long to start.
+                # Abort the script by a message: a new process takes long to start.
                 if answer[0] != b"limit":
                     self._ask(msgpack.encode([]), _UNWINDING_S)
                 raise
@@ -225,7 +234,7 @@ class LuaProcess:
         except (OSError, TooLarge) as error:
             self.spent_s += max(left_s, 0)
             status = self._child.end()
-            self._start()  # It gets ready while the node goes on.
+            self._start()  # The new process starts up while the node goes on.
             raise self._cause(error, status) from None
         self.spent_s += took_s
         return _decode(answer)

@@ -1,11 +1,11 @@
--- The library `redis`, and what a script's result means as a reply.
+-- The library `redis`, and the conversion of a script's result to a Redis reply.
 
 local numbers, cmsgpack = (...).numbers, (...).cmsgpack
 local next, rawget, type = next, rawget, type
 local DEPTH_MAX = 100
 
--- Of the script that runs: sends an encoded request to the node and returns its answer;
--- and the version of RESP that the script has chosen.
+-- State of the running script.  `ask` sends an encoded request to the node and returns
+-- its answer; `protocol` is the RESP version that the script has chosen.
 local ask, protocol
 
 local function failure(text) return {err = "ERR " .. text} end
@@ -92,8 +92,8 @@ local function field(value, name, kind)
   return type(found) == kind and found
 end
 
--- Returns a value in the form that `commands/conversions.py` reads.  No code of the
--- script runs meanwhile.
+-- Converts a script's result to the form that `commands/scripts/conversions.py` reads.
+-- No code of the script, such as a metamethod, runs meanwhile.
 local function shape(value, depth)
   local kind = type(value)
   if kind == "string" then return value end

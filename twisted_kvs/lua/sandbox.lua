@@ -1,4 +1,5 @@
--- What a script can reach, and the loop that runs scripts for `process.py`.
+-- The sandbox: the globals that a script may use, and the loop that runs scripts for
+-- `process.py`.
 --
 -- Invariant: a script gets only tables that are made for its run, and functions that
 -- keep nothing.  So it can leave nothing behind for the next one.
@@ -7,15 +8,16 @@ local modules = ...
 local encode, decode = modules.cmsgpack.encode, modules.cmsgpack.decode
 local SCRIPT, READ_ONLY = "@user_script", "Attempt to modify a readonly table"
 local KEPT_KB = 4096
--- In place of an answer: the script must end.
+-- The message by which the node aborts a script, in place of the answer to a call.
 local END = encode({})
 
 local receive, send, out_of_memory, main
--- Of the script that runs: its globals and libraries, the coroutine that runs, whether
--- the node has told it to end, and whether it has set the seed of `math.random`.
+-- State of the running script: its globals and libraries, the current coroutine,
+-- whether the node has aborted it, and whether it has set the seed of `math.random`.
 local globals, views, natives, thread, ended, seeded
 
--- Passes on the results of a protected call; a limit cannot be caught.
+-- Passes on the results of a protected call, but does not let a script catch an
+-- out-of-memory error or an abort by the node.
 local function passed(ok, ...)
   if not ok and ... == "not enough memory" then os.exit(out_of_memory) end
   if ended then error("the script was ended", 0) end
@@ -44,9 +46,10 @@ local function where()
   return line and ("user_script:%d: "):format(line) or ""
 end
 
--- Returns a function of C that calls `f`.  After `return f()`, Lua would have forgotten
--- the line of the script, which errors must name.  The only such function that Lua can
--- make is a coroutine, which must not fail; so a hook raises the error in the caller.
+-- Wraps `f` in a C function.  After the tail call `return f()`, Lua would have
+-- forgotten the script's line number, which errors must name.  The only C function that
+-- Lua code can make is a wrapped coroutine, which must not fail; so a debug hook raises
+-- the error in the caller.
 local function native(f)
   local function serve(ok, ...)
     if ok then return serve(pcall(f, coroutine.yield(...))) end
@@ -200,7 +203,7 @@ end)
 
 -- Running scripts.
 
--- Weak, so it needs no limit.
+-- The cache of compiled scripts, by source.  Its values are weak, so it needs no limit.
 local compiled = setmetatable({}, {__mode = "v"})
 
 local function prepare(source)
@@ -234,7 +237,7 @@ local function run(source, name, keys, args)
     ok, result = passed(pcall(modules.redis.reply, result))
     return {ok and "result" or "limit", result}
   end
-  -- A string if the stack had no room for `with_place`.
+  -- The error is a string if the stack had no room to call `with_place`.
   if type(result) == "string" or result.text:find("stack overflow", 1, true) then
     return {"limit", "the script calls functions too deeply (stack overflow)"}
   end
@@ -249,7 +252,7 @@ end
 
 return function(receiving, sending, seed, status)
   receive, send, out_of_memory, seeded = receiving, sending, status, true
-  -- In a coroutine, since `native` cannot name the main thread.
+  -- The loop runs in a coroutine, since `native` cannot set a hook on the main thread.
   main = coroutine.create(function()
     while true do
       if seeded then seed = seed + 1; math.randomseed(seed) end

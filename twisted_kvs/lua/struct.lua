@@ -3,8 +3,9 @@
 local numbers = (...).numbers
 local SIZES = {b = 1, h = 2, i = 4, l = 8, t = 8, f = 4, d = 8, x = 1, c = 1, s = 0}
 
--- Calls `visit` for each field, with its letter, its size and the padding before it.
--- `visit` returns the offset behind the field.
+-- Calls `visit` for each field of a format, with its letter, its size, its offset after
+-- padding, and a function for the byte order.  `visit` returns the offset after the
+-- field.
 local function each_field(format, offset, name, visit)
   if type(format) ~= "string" then
     error(("bad argument #1 to '%s' (string expected, got %s)"):format(name, type(format)), 0)

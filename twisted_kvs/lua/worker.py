@@ -1,8 +1,9 @@
 """
-The process in which scripts run: ``python -I -S worker.py DIRECTORY_OF_LUPA``.
+The child process that runs Lua scripts: ``python -I -S worker.py DIRECTORY_OF_LUPA``.
 
-It passes messages between the node and ``sandbox.lua``.  The kernel ends it when a
-script has used up its CPU time.  It imports little, since the first script waits.
+It passes messages between the node and ``sandbox.lua``.  The kernel kills it when a
+script has used up its CPU time.  It imports little, since the first script waits for
+its start.
 """
 
 from __future__ import annotations
@@ -16,15 +17,22 @@ import time
 from collections.abc import Callable
 
 HEADER = struct.Struct("<If")
-"""The length of a message, and CPU seconds: what is left, or what was taken."""
+"""
+The header of a message between node and Lua process: its length, and CPU seconds.  The
+node sends the seconds that are left, the process those that it has used.
+"""
 MEMORY_BYTES = 32 * 2**20
 OUT_OF_MEMORY = 3
-"""An exit status."""
+"""The exit status of the Lua process when a script exceeds ``MEMORY_BYTES``."""
 _MODULES = ("numbers", "bit", "cjson", "cmsgpack", "struct", "redis", "sandbox")
 
 
 class _Line:
-    """The connection to the node; the timer runs from a message to its answer."""
+    """
+    The Lua process's connection to the node, which also enforces the CPU limit.
+
+    The CPU timer runs from the receipt of a message until its answer is sent.
+    """
 
     def __init__(self) -> None:
         self._began = 0.0
@@ -51,7 +59,7 @@ def _refuse(*_: object) -> str:
 
 
 def load_sandbox() -> Callable[..., object]:
-    """Return the function that ``sandbox.lua`` returns, in a new interpreter."""
+    """Load the Lua modules into a new interpreter; return the sandbox's main loop."""
     import lupa.lua51 as lupa  # type: ignore[import-untyped] # it brings no types
 
     lua = lupa.LuaRuntime(
@@ -61,7 +69,7 @@ def load_sandbox() -> Callable[..., object]:
         attribute_filter=_refuse,
         max_memory=MEMORY_BYTES,
     )
-    # Each module gets those before it.
+    # Each Lua module gets the modules that were loaded before it.
     modules = lua.table()
     for name in _MODULES:
         with open(f"{os.path.dirname(__file__)}/{name}.lua", "rb") as file:
@@ -71,7 +79,7 @@ def load_sandbox() -> Callable[..., object]:
 
 
 def main(packages: str) -> None:
-    """Run scripts until the node closes the connection."""
+    """Run Lua scripts for the node until it closes the connection."""
     sys.path.append(packages)
     from lupa.lua51 import LuaMemoryError
 
@@ -79,7 +87,7 @@ def main(packages: str) -> None:
     # The node may have been started with the signal ignored or blocked.
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
-    # Should a bug in Lua let a script out: no files, connections or processes.
+    # In case a script escapes the sandbox: allow no files, connections or processes.
     for limit in ("NOFILE", "NPROC", "FSIZE", "CORE"):
         resource.setrlimit(getattr(resource, f"RLIMIT_{limit}"), (0, 0))
     line = _Line()

@@ -1,1 +1,1 @@
-"""Lua scripts as commands of a step; ``lua/`` has the interpreter."""
+"""EVAL and the commands that Lua scripts call; ``lua/`` has the interpreter."""

@@ -1,5 +1,5 @@
 """
-Turns replies into values of Lua and back, by the rules of Redis.
+Converts Redis replies to Lua values and back, by the rules of Redis.
 
 A value of Lua is a number, bytes, a boolean, None, or a table: a list or a dict.
 ``lua/redis.lua`` has brought a script's result into one of the forms read here.
@@ -20,11 +20,11 @@ from twisted_kvs.core.errors import TooLarge
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
 _VISITS = 4
-"""What it costs to convert, pack and send an item of a script's reply."""
+"""The cost of one item of a script's reply, in visits of the work quota."""
 
 
 def to_lua(reply: Reply, protocol: int) -> object:
-    """Return what ``redis.call`` does, with this version of RESP."""
+    """Convert a reply to the Lua value that ``redis.call`` returns in RESP2 or 3."""
     match reply:
         case bytes() | int():
             return reply
@@ -53,7 +53,7 @@ def to_lua(reply: Reply, protocol: int) -> object:
 
 def from_lua(value: object, quota: Quota) -> Reply:
     """
-    Return the reply for the result of a script.
+    Convert the Lua value that a script has returned to a Redis reply.
 
     :raises TooLarge: if it exceeds the quota.
     """

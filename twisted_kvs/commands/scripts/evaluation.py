@@ -1,8 +1,8 @@
 """
-EVAL: a script runs its commands on the keyspace of its step, so it is atomic (R30).
+EVAL: runs a Lua script atomically, with all its commands on one ``Keyspace`` (R30).
 
-An error that Redis has, too, is the script's to handle, and what it has written stays.
-Any other error ends the whole step, which then writes nothing.
+The script can handle an error that Redis would raise too, and its earlier writes stay.
+Any other error aborts the script and its transaction, and nothing is written.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ _NOT_IN_SCRIPTS = frozenset(
     b"HELLO CLIENT CONFIG CLUSTER QUIT RESET WAIT SUBSCRIBE PSUBSCRIBE UNSUBSCRIBE "
     b"PUNSUBSCRIBE BLPOP BRPOP BRPOPLPUSH BLMOVE BZPOPMIN BZPOPMAX".split()
 )
-"""Redis refuses these, too."""
+"""The commands that a Lua script may not call, here as in Redis."""
 _Commands = Mapping[bytes, Command[Keyspace, Reply]]
 
 
 def evaluate(
     keyspace: Keyspace, args: Args, *, commands: _Commands, may_write: bool
 ) -> Reply:
-    """Run a script; it may use keys that it has not declared."""
+    """EVAL, EVAL_RO: run a Lua script, which may use keys that it has not declared."""
     source = args.take()
     keys, rest = _split(args)
     script = parse_script(source)
@@ -54,7 +54,11 @@ def evaluate(
 
 
 def evaluate_unknown(keyspace: Keyspace, args: Args) -> Reply:
-    """Refuse an EVALSHA; the node that has the client turns a known one into EVAL."""
+    """
+    EVALSHA of an unknown script: raise NOSCRIPT.
+
+    If the client's node knows the script, it has already turned the call into EVAL.
+    """
     args.take()
     _split(args)
     raise RedisError("NOSCRIPT No matching script. Please use EVAL.")

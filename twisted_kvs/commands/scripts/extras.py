@@ -1,4 +1,8 @@
-"""The commands without keys that scripts can call; clients get those in ``resp/``."""
+"""
+The commands without keys that Lua scripts can call, such as TIME and KEYS.
+
+``resp/commands/`` implements the same commands for clients.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,10 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.messages.requests import Needs
 
 MATCHING_MAX = 20_000_000
-"""Limit for the bytes of the keys times those of their pattern: about 10 ms."""
+"""
+Limit for the matching work of KEYS or SCAN in a script, about 10 ms: the bytes of all
+keys times those of the pattern after its first star.
+"""
 
 
 def _ping(keyspace: Keyspace, args: Args) -> Reply:
@@ -31,7 +38,7 @@ def _time(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _select(keyspace: Keyspace, args: Args) -> Reply:
-    """Change the database of the script, not that of its client."""
+    """SELECT in a script: change the script's database, not that of its client."""
     args.database = database_of(args.take())
     return OK
 
@@ -51,7 +58,7 @@ def _keys(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _scan(keyspace: Keyspace, args: Args) -> Reply:
-    """Return all keys at once, since the replica keeps no cursor."""
+    """SCAN in a script: return all matches at once; the replica keeps no cursor."""
     if args.take() != b"0":
         raise RedisError("ERR invalid cursor: in a script, SCAN begins with 0")
     options = args.options({b"MATCH": 1}, {b"COUNT": 1}, {b"TYPE": 1})
@@ -67,7 +74,11 @@ def _scan(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _publish(keyspace: Keyspace, args: Args) -> Reply:
-    """Return 0: the message leaves after the step, so no subscriber has it yet."""
+    """
+    PUBLISH in a script: buffer the message until the script has ended.
+
+    The reply is 0, since no subscriber has the message yet.
+    """
     channel, text = args.rest()
     args.of(args.name, [text]).value()  # It has the limit of a value.
     keyspace.publish(channel, text)

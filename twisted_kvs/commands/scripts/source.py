@@ -1,4 +1,4 @@
-"""The text of a script: its hash, and the flags in its first line."""
+"""The source of a Lua script: its SHA-1 hash, and the flags in its shebang line."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ _FLAGS = b"no-writes allow-oom allow-stale no-cluster allow-cross-slot-keys".spl
 
 
 class Script(NamedTuple):
-    """A script without its first line, if that is a shebang."""
+    """A parsed Lua script: its code without the shebang, and whether it may write."""
 
     code: bytes
     may_write: bool = True
 
 
 def script_hash(source: bytes) -> bytes:
-    """Return the name under which clients know a script."""
+    """Return the SHA-1 hash of a script in hex, by which EVALSHA names it."""
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
 def parse_script(source: bytes) -> Script:
     """
-    Return what a client has sent as a script.
+    Parse the source of a Lua script, with an optional ``#!lua`` shebang line.
 
     :raises RedisError: if it is too long, or its shebang is wrong.
     """
