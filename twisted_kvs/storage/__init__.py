@@ -1,1 +1,1 @@
-"""Stores for versions, durable and in memory, with one interface."""
+"""Local storage of a node's versions: SQLite or memory, behind one interface."""

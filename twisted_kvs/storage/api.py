@@ -1,11 +1,15 @@
 """
-The interface of a store, which the durable and the in-memory store both implement.
+The interface of a node's local store, which SQLite and the in-memory store implement.
 
-A store holds versions and one state record.  A large delta arrives in parts: they are
-collected in a *stage*, which is invisible until one commit makes it *valid* (R7).  Then
-the store *folds* the stage in slices: it removes versions that are dominated and turns
-the rest into ordinary ones.  For a full join (R10) the stage also has a *fence*, which
-names all that the sender has; it *dooms* local versions that the sender no longer has.
+A store holds versions (immutable writes of a key) and one state record with the
+replica's version vectors.  A large delta, the writes that this node pulls from a peer,
+arrives in parts.  They are collected in a *stage*, a staging area that is invisible
+until one commit makes it *valid* (R7).  Then the store *folds* the stage in slices: it
+removes overwritten (dominated) versions and turns the rest into ordinary ones.
+
+In a full join, a delta that also lists all live versions of its sender, the stage has
+that list as its *fence*.  The fence *dooms* the local versions that the sender has seen
+and no longer has, so the store removes them (R10).
 
 Invariants, checked by one test suite for both implementations:
 
@@ -35,61 +39,72 @@ from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaS
 from twisted_kvs.core.versions import Version
 
 Cursor = NewType("Cursor", int)
-"""A position in a listing; opaque."""
+"""An opaque position in a scan of stored versions, from which the next part starts."""
 START = Cursor(-1)
 
 
 class Expiry(NamedTuple):
-    """A position in the order in which values expire."""
+    """A position in the TTL index: a version's expiry time, then its dot (write id)."""
 
     expires: int
     dot: Cursor
 
 
 STORE_FORMAT = 6
-"""Version of the format on disk; incremented when older programs could not read it.  A
-store has it once the cluster uses the protocol version of the same release (R29)."""
+"""Version of the store's on-disk format; incremented when older releases could not read
+it.  A store gets this format once the cluster uses the protocol version of the same
+release (R29)."""
 
 _PAST_ENTRY_BYTES = 8
 
 STORED_COUNTER_MAX = 2**43 - 1
-"""The greatest counter of a dot that can be stored."""
+"""The greatest counter that a store can hold in a dot, the id (actor, counter) of a
+write."""
 assert STORED_COUNTER_MAX > DOT_COUNTER_MAX, "the test for free space uses one more"
 
 
 EXAMINED_PER_LISTED = 10
-"""To fill one part of a listing, a store examines at most so many versions per version
-that fits into the part."""
+"""Bounds the work for one part of a snapshot scan: a store examines at most this many
+versions per version that fits into the part."""
 
 
 def part_bytes(version: Version) -> int:
     """
-    Return the size that a version counts for in one part of a listing.
+    Return the bytes that a version counts for against the size limit of a delta's part.
 
-    An entry of its past counts as 8 bytes, its size on disk.  In a message it takes
-    about 40, so a part of 256 KiB becomes a message of 1.3 MiB at worst.
+    An entry of its past (the version vector of its causal history) counts as 8 bytes,
+    its size on disk.  In a message it takes about 40, so a part of 256 KiB becomes a
+    message of 1.3 MiB at worst.
     """
     values = len(version.key.encode()) + len(version.value or b"")
     return values + _PAST_ENTRY_BYTES * len(version.past)
 
 
 class SnapshotLost(KVSError):
-    """The store closed a snapshot because its log grew too long: pull again."""
+    """
+    The store closed a snapshot because its write-ahead log grew too long.
+
+    The peer that was reading from the snapshot must pull again.
+    """
 
     code = "snapshot_lost"
     status = 503
 
 
 class Snapshot(Protocol):
-    """The store at one instant; later commits do not change it."""
+    """A read-only view of the store at one commit; later commits do not change it."""
 
     @property
     def state(self) -> ReplicaState:
-        """The state record; ``retired`` and ``membership`` may be missing."""
+        """
+        The replica's state record at the snapshot's commit.
+
+        Its fields ``retired`` and ``membership`` may be missing.
+        """
 
     @property
     def result(self) -> CommitResult:
-        """Hash and unfolded count."""
+        """The store's checksum, and its count of staged versions not merged yet."""
 
     def missing(
         self,
@@ -100,26 +115,31 @@ class Snapshot(Protocol):
         bytes_max: int,
     ) -> tuple[list[Version], Cursor | None]:
         """
-        Return one part of the visible versions that ``base`` does not cover.
+        Return one part of the versions that a peer with version vector ``base`` lacks.
 
-        One actor comes after the other, each in the order of its counters.  The VV of
-        the snapshot covers all of them.  Some may be dominated, if not folded yet.
+        They are ordered by actor (writer), then by counter.  The snapshot's version
+        vector covers all of them.  Some may be overwritten already, if a received delta
+        is not fully merged yet.
 
         :param after: ``START``, or the cursor that the last call returned.
         :param versions_max: the most versions in the part, > 0.
         :param bytes_max: the most bytes in the part, counted by ``part_bytes``; a
             larger version gets a part of its own.
         :returns: the versions, and the cursor for the next part, which is None after
-            the last part.  A part may be empty, if many versions were doomed.
+            the last part.  A part may be empty, if a full join has hidden many
+            versions.
         :raises SnapshotLost: if the store closed the snapshot to shrink its log.
         :raises ValueDamaged: if a value does not match its hash.
         """
 
     def live(self, after: Cursor, *, dots_max: int) -> tuple[LiveDots, Cursor | None]:
         """
-        Return one part of the dots of all visible versions (R10).
+        Return one part of the dots (write ids) of all visible versions.
 
-        As in ``missing``, some versions may be dominated by others.
+        In a full join, the receiver uses this list to remove the versions that this
+        node no longer has (R10).
+
+        As in ``missing``, some versions may be overwritten by others.
 
         :param after: ``START``, or the cursor that the last call returned.
         :param dots_max: the most dots in the part, > 0.
@@ -133,11 +153,11 @@ class Snapshot(Protocol):
 
 
 class Storage(VersionReader, Protocol):
-    """A store of versions.  Call its methods on the reactor's thread only."""
+    """A node's local store of versions; use it only on the reactor's thread."""
 
     def open(self) -> ReplicaState | None:
         """
-        Open the store and drop stages that never became valid.
+        Open the store, and discard deltas that were only partly received.
 
         :returns: the state record of the last commit; None for a new store.
         :raises StoreRefused: if it is in use or damaged, has a newer format, or belongs
@@ -148,7 +168,11 @@ class Storage(VersionReader, Protocol):
 
     @property
     def result(self) -> CommitResult:
-        """Hash and unfolded count after the last published commit."""
+        """
+        The store's checksum, and its count of staged versions not merged yet.
+
+        Both belong to the last commit whose Deferred has fired.
+        """
 
     @property
     def size_bytes(self) -> int:
@@ -156,8 +180,10 @@ class Storage(VersionReader, Protocol):
 
     @property
     def damaged(self) -> int:
-        """How many stored versions were found since the start that do not match their
-        hashes: their value is ``DAMAGED``.  In memory there are none.
+        """
+        How many stored versions have failed their checksum since the process started.
+
+        Their value reads as ``DAMAGED``.  The in-memory store has none.
         """
         return 0
 
@@ -170,11 +196,11 @@ class Storage(VersionReader, Protocol):
         bytes_max: int,
     ) -> tuple[list[str], Cursor | None]:
         """
-        Return one part of the keys that compaction has work on.
+        Return one part of the keys that compaction still has to clean up.
 
-        These are the keys of visible versions that still have a past or are tombstones,
-        after the last published commit.  The cost depends on the number of such
-        versions, not on the size of the store.
+        These are the keys of visible versions that still have a past (causal history)
+        or are tombstones, as of the last commit whose Deferred has fired.  The cost
+        depends on the number of such versions, not on the size of the store.
 
         :param upto: only versions that this vector covers are examined.
         :param after: ``START``, or the cursor that the last call returned; it stays
@@ -190,20 +216,21 @@ class Storage(VersionReader, Protocol):
         self, upto: VersionVector, after: Cursor, *, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
         """
-        Return the next range of pasts; only while no stage is valid.
+        Return the next range of one actor's versions whose causal history can go.
 
-        It examines the versions that ``unsettled`` would, but those of one actor only,
-        and does not load them.
+        Compaction drops these pasts by range, without loading the versions.  The scan
+        examines the versions that ``unsettled`` would, but those of one actor only.
+        Call it only while no received delta (valid stage) is still being merged.
 
-        :returns: the range, or None if it has no such pasts, and the next cursor; None
-            if there is nothing more to examine.
+        :returns: the range, or None if no examined version qualifies, and the next
+            cursor; None if there is nothing more to examine.
         """
 
     def expiring(
         self, before: Expiry, *, versions_max: int
     ) -> list[tuple[Expiry, str]]:
         """
-        Return the versions that expire before a position, the latest first.
+        Return the versions whose TTL ends before ``before``, the latest first.
 
         :param versions_max: the most versions to return, > 0.
         :returns: positions and keys; also of versions that are not visible.
@@ -219,15 +246,16 @@ class Storage(VersionReader, Protocol):
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
         """
-        Make one change durable.
+        Write one commit atomically and durably.
 
         Wait for its Deferred before the next commit.  Until it fires, the keys that the
         commit changes may read as before or after it; all other keys read the same.
 
-        Several stages may be filled at the same time, but each dot is stored only once.
-        If a part of a stage brings a version that is visible already, the store skips
-        it.  If the version is in another stage that is being filled, the store moves
-        it; that other stage can then only be dropped.
+        Several stages (staging areas for incoming deltas) may be filled at the same
+        time, but each version is stored only once.  If a part of a stage brings a
+        version that is visible already, the store skips it.  If the version is in
+        another stage that is being filled, the store moves it; that other stage can
+        then only be dropped.
 
         :returns: fires on the reactor's thread when the commit is durable and visible.
             Fails with ``DiskFull`` if nothing was stored; the store remains usable.

@@ -1,5 +1,5 @@
 """
-Group commit (R6): changes made during a commit go into the next one.
+Group commit: changes made while the disk is busy go into the next commit (R6).
 
 One commit is in progress at a time, so the size of a commit follows the load.  Callers
 wait for ``durable`` before a change leaves the node.  Commits become durable in the
@@ -27,23 +27,29 @@ from twisted_kvs.metrics import CommitMetrics
 from .api import Storage
 
 CROWD = 4
+"""A commit with at least this many writes shows that clients write concurrently, so the
+next commit waits for more writes."""
 LINGER_S = 0.01
-"""After a commit of ``CROWD`` writes or more, the next one starts when as many writes
-are waiting as were in progress then, or after half the time that the commit took, or
-after this time.  Clients that were just answered write again at once, and to commit
-many writes costs little more than one.  A client that is alone does not wait.
+"""
+The longest time that a group commit waits for more writes before it starts.
+
+After a commit of ``CROWD`` writes or more, the next one starts when as many writes are
+waiting as were in progress then, or after half the time that the commit took, or after
+this time.  Clients that were just answered write again at once, and to commit many
+writes costs little more than one.  A client that is alone does not wait.
 
 In a cluster, clients are answered when another replica has confirmed their writes.  The
-time that this took lately is added to the half."""
+time that this took lately is added to the half.
+"""
 GATHER_S = 0.02
-"""While each turn of the reactor brings more of these writes, the commit waits for one
-more turn, for so long at most.  The node is not idle then, and the thread that commits
-would only compete with the reactor for the interpreter's lock."""
+"""The longest further delay of a group commit while each turn of the reactor brings
+more writes.  The node is not idle then, and the thread that commits would only compete
+with the reactor for the GIL."""
 
 
 @dataclass(eq=False, repr=False)
 class Committer:
-    """Passes the replica's commits to the store, one at a time."""
+    """Group commit: writes the replica's changes to the store, one commit at a time."""
 
     _log = Logger()
 
@@ -51,7 +57,7 @@ class Committer:
     storage: Storage
     _: KW_ONLY
     stored: ReplicaState
-    """The state record that is durable now."""
+    """The replica's state record as of the last durable commit."""
     settings: Settings
     clock: IReactorTime
     rng: random.Random
@@ -61,8 +67,8 @@ class Committer:
     """Called with the number of the last durable commit after all later changes were
     rolled back, because of ``DiskFull``."""
     fatal: Callable[[Failure], None]
-    """Called when a commit fails for any other reason, or the store is unusable.  The
-    process must end: it cannot know what is on its disk."""
+    """Called when a commit fails for a reason other than ``DiskFull``, or the store is
+    unusable.  The process must end: it cannot know what is on its disk."""
 
     def __post_init__(self) -> None:
         self._waiters: dict[int, list[Deferred[None]]] = {}
@@ -73,9 +79,10 @@ class Committer:
         self._starting: IDelayedCall | None = None
         self._gathering: IDelayedCall | None = None
         self._answered_after_s = 0.0
-        """How long after their commit the last writes were answered."""
+        """Seconds from the last writes' commit to their answer to the clients."""
         self._crowd = 0
-        """How many writes may come soon, because they did so at the last commit."""
+        """How many writes the next commit waits for: as many as were in progress at the
+        last commit, or 0 if that was small."""
         self._urgent = False
         """Whether the next commit must not wait for more writes."""
         self.prevented: DiskFull | None = None
@@ -86,14 +93,14 @@ class Committer:
         self._began = 0.0
         self.storage.when_broken(self._broken)
         self.waiting = self.waiting_bytes = 0
-        """Writes that this node has minted and that are not durable yet, and the bytes
+        """The number of this node's own writes that are not durable yet, and the bytes
         of their values."""
 
     def durable(self, number: int, *, with_others: bool = False) -> Deferred[None]:
         """
         Wait until a commit is durable; start it if none is in progress.
 
-        :param number: of the commit.
+        :param number: the commit's sequence number.
         :param with_others: whether the commit may wait for more writes of clients.
         :returns: fires when the commit is durable; fails with ``DiskFull`` if it was
             rolled back.
@@ -111,10 +118,14 @@ class Committer:
 
     def gather(self, mint: Callable[[], None]) -> bool:
         """
-        Call ``mint`` at the end of this turn, if a write would wait for others anyway.
+        Defer ``mint`` to the end of this reactor turn, so that writes form a batch.
 
-        :param mint: makes the writes of that turn; always the same function.
-        :returns: whether it will be called.
+        This happens only if a write would wait anyway: for the commit in progress, or
+        for the writes of other clients.
+
+        :param mint: creates the versions for the writes of that turn; always the same
+            function.
+        :returns: whether ``mint`` will be called.
         """
         if self._gathering is None and (self._flying or self._crowd) and not self._dead:
             self._gathering = self.clock.callLater(0, self._gathered, mint)
@@ -125,12 +136,20 @@ class Committer:
         mint()
 
     def answered(self, *, after_s: float) -> None:
-        """Note how long after their commit some writes were answered."""
+        """
+        Record how long after their commit writes were answered.
+
+        The next commit waits that much longer for the same clients to write again.
+        """
         self._answered_after_s = after_s
 
     @property
     def full(self) -> bool:
-        """Whether commits fail for now; then the replica must not mint versions."""
+        """
+        Whether commits fail for now, because the disk is full or the database locked.
+
+        The replica must not create new versions then.
+        """
         return self.prevented is not None
 
     @property
@@ -145,7 +164,12 @@ class Committer:
             )
 
     def _start(self, waited: int, until: float) -> None:
-        """Start a commit, unless more than ``waited`` writes of a crowd have come."""
+        """
+        Start a commit, or wait one more turn while expected writes keep arriving.
+
+        :param waited: how many writes were waiting at the previous check.
+        :param until: the time after which the commit waits no longer.
+        """
         more = waited < self.waiting or self._gathering is not None
         if more and self.waiting < self._crowd and self.clock.seconds() < until:
             self._starting = self.clock.callLater(0, self._start, self.waiting, until)
@@ -155,7 +179,9 @@ class Committer:
 
     def reserve(self, value_bytes: int, *, writes: int = 1) -> None:
         """
-        Reserve room for writes that are about to be minted; the commit releases it.
+        Reserve room for clients' writes in the budget of bytes that wait for the disk.
+
+        Call it before their versions are created; the commit releases the room.
 
         :raises Overloaded: if too many bytes wait for the disk; nothing is reserved.
         """
@@ -164,18 +190,22 @@ class Committer:
         self._expect(value_bytes, writes)
 
     def correct(self, reserved: int, versions: Sequence[Version]) -> None:
-        """Replace a reservation by the size of the versions; a history adds to it."""
+        """
+        Replace bytes reserved with ``reserve`` by the real size of the new versions.
+
+        The history that a CRDT stores can make a version larger than the value sent.
+        """
         self.waiting_bytes += sum([len(v.value or b"") for v in versions]) - reserved
 
     def expect(self, versions: Sequence[Version]) -> None:
-        """Reserve room for writes that are not a client's, however many wait."""
+        """Count the node's internal writes as waiting for the disk, without a limit."""
         self._expect(sum(len(v.value or b"") for v in versions), len(versions))
 
     def _expect(self, value_bytes: int, writes: int) -> None:
         self.waiting_bytes += value_bytes
         before, self.waiting = self.waiting, self.waiting + writes
         if before < self._crowd <= self.waiting and self._starting is not None:
-            # At the end of this turn of the reactor, so that it contains this write.
+            # Start at the end of this reactor turn, so that the commit has this write.
             self._starting.cancel()
             self._kick_after(0)
 
@@ -196,7 +226,11 @@ class Committer:
         ).addErrback(self._broken)
 
     def fold_soon(self) -> None:
-        """Fold the next slice of a valid stage, if there is one (R7)."""
+        """
+        Schedule the merge of the next slice of a received delta, if one is left.
+
+        The store *folds* a staged delta into its ordinary versions in slices (R7).
+        """
         # In a new turn of the reactor: the in-memory store commits at once, and would
         # otherwise fold all slices in this turn.
         if self.result.unfolded and self._folding is None and not self._dead:

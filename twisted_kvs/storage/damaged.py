@@ -1,4 +1,4 @@
-"""The stored values of a database that do not match their hashes."""
+"""Records the stored values that fail their checksum when they are read."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class DamagedValues:
         self._dots: set[Dot] = set()
 
     def __len__(self) -> int:
-        """Return how many were read since the start, at most ``NOTED_MAX``."""
+        """Return how many damaged values were found, at most ``NOTED_MAX``."""
         return len(self._dots)
 
     def note(self, dot: Dot) -> None:

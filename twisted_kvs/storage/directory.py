@@ -14,7 +14,8 @@ It holds three files, and those that SQLite makes beside its database:
 Invariant: before anything is stored in the database, ``kvs.identity`` records that it
 exists.  So if one of the two files is missing, the store is known to be incomplete, and
 is not mistaken for a new one.  Both files contain the store's id.  A store that was
-*divided* into others keeps its identity, so that no program uses it or makes a new one.
+*divided* (split into one store per group) keeps its identity file, so that no program
+uses it or makes a new one.
 """
 
 from __future__ import annotations
@@ -37,7 +38,8 @@ from .schema import FORMAT_KEPT, create_database
 
 LOCK_FILE = "kvs.lock"
 FORMAT_OF_PARTS = 5
-"""Of an identity with the field ``parts``: releases that do not know it refuse that."""
+"""The format in the identity file of a store that was split into groups.  Releases that
+do not know its field ``parts`` refuse this format."""
 IDENTITY_FILE = "kvs.identity"
 DATABASE_FILE = "kvs.sqlite"
 DIRECTORY_MODE = 0o700
@@ -48,14 +50,15 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     format: int
     store: str
-    """Random id, also in the database."""
+    """The store's random id; the database has it, too, so a swapped file is noticed."""
     node: Name
     secret: str
     """Fingerprint of the secret that the node signed with at its last start."""
     made: bool
     """Whether the database exists; if not, nothing was stored yet."""
     parts: int = 1
-    """Above one: so many other stores have the data, and the database is void."""
+    """Into how many stores this one was split.  Above 1, those have the data, and this
+    database must not be used."""
 
 
 class _Format(msgspec.Struct):
@@ -63,7 +66,7 @@ class _Format(msgspec.Struct):
 
 
 class StoreDirectory:
-    """The data directory of one node."""
+    """A node's data directory: locks it, creates it, and checks whose it is."""
 
     def __init__(
         self,
@@ -76,9 +79,9 @@ class StoreDirectory:
         """
         Remember the path; the directory is not accessed yet.
 
-        :param name: of the node that wants to use the directory.
-        :param fingerprints: of the node's secrets, the one that it signs with first.
-        :param may_be_divided: whether a store that was divided is accepted.
+        :param name: the name of the node that wants to use the directory.
+        :param fingerprints: identify the node's secrets, the signing one first.
+        :param may_be_divided: whether a store that was split into groups is accepted.
         """
         assert fingerprints
         # Absolute, because twistd changes its working directory later.
@@ -94,7 +97,8 @@ class StoreDirectory:
         self._found: tuple[int, int] | None = None
         """Device and inode of the database; known after the first commit."""
         self._outdated: Identity | None = None
-        """The identity, if it does not name the present secret yet."""
+        """The identity that a full disk kept from being rewritten with the current
+        secret's fingerprint; None if no rewrite is due."""
 
     def inspect(self) -> Identity | None:
         """
@@ -155,7 +159,7 @@ class StoreDirectory:
 
     def adopt(self, identity: Identity) -> None:
         """
-        Record the secret that this node signs with now.
+        Record the fingerprint of the node's current secret in the identity file.
 
         On a full disk it is recorded after the next commit.
 
@@ -173,7 +177,9 @@ class StoreDirectory:
 
     def divide(self, identity: Identity, parts: int) -> None:
         """
-        Record in one durable step that other stores have the data from now on.
+        Mark the store as split into ``parts`` stores, atomically and durably.
+
+        From then on those have the data, and a node refuses to open this one.
 
         :raises OSError: if that fails; it may still have been recorded.
         """
@@ -191,7 +197,7 @@ class StoreDirectory:
         """
         Lock the directory without creating anything; call ``release`` afterwards.
 
-        :returns: as ``inspect``.
+        :returns: the store's identity; None if there is no store yet.
         :raises StoreRefused: as ``acquire``.
         """
         identity = self.inspect()
@@ -287,7 +293,7 @@ class StoreDirectory:
         return identity
 
     def _other_secret(self, stored: str) -> str:
-        """Say what to do about a store whose secret has this fingerprint."""
+        """Return the error text, with advice, for a store that has another secret."""
         default = Secrets([DEFAULT_SECRET]).fingerprints
         if stored in default:
             return (
@@ -345,7 +351,7 @@ class StoreDirectory:
 
 
 def sync_directory(path: Path) -> None:
-    """Make durable which files a directory has: a power cut could undo a change."""
+    """Fsync a directory, so that a power cut cannot undo a creation or renaming."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

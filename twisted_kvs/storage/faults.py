@@ -2,7 +2,8 @@
 Find out why SQLite has failed: damage, a full disk, a lock, or a disk that fails.
 
 SQLite has a code for a full disk.  But a quota, a limit of the size of files and a disk
-that fails share another one.  The system tells them apart, so ask it by writing a file.
+that fails share another one.  The operating system tells them apart, so this module
+writes a test file and looks at its errno.
 """
 
 from __future__ import annotations
@@ -30,16 +31,18 @@ _MAYBE_FULL = frozenset(
     }
 )
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
-"""Errors of the system that mean a full disk, a quota or a limit."""
+"""The errno values that mean a full disk, an exceeded quota or a file size limit."""
 _PROBE_BYTES = 64 * 1024
-"""More than the rest of a page, which may still fit."""
+"""Size of the test write that detects a full disk.  It exceeds the rest of a page,
+which may still fit."""
 
 
 def explain(error: sqlite3.Error, path: Path) -> KVSError | None:
     """
-    Return the reason for an error of SQLite as one line; None if it is a bug.
+    Translate an SQLite error into ``DiskFull``, ``StoreLocked`` or ``StoreRefused``.
 
-    :param path: of the database.
+    :param path: the database file.
+    :returns: an error whose one line says what is wrong; None if the cause is a bug.
     """
     code = getattr(error, "sqlite_errorcode", 0)
     primary = code & _PRIMARY
@@ -63,7 +66,7 @@ def explain(error: sqlite3.Error, path: Path) -> KVSError | None:
 
 @contextmanager
 def report_full_disk(connection: sqlite3.Connection) -> Iterator[None]:
-    """Raise ``DiskFull`` if the disk is full, or the database locked."""
+    """Turn SQLite's errors for a full disk or a locked database into ``DiskFull``."""
     try:
         yield
     except sqlite3.OperationalError as error:
@@ -83,9 +86,11 @@ def is_damage(error: sqlite3.Error) -> bool:
 
 def database_files(path: Path) -> list[Path]:
     """
-    Return the existing files of a database, and of an unfinished one in its place.
+    Return the existing files of a database: the main file, log, index and journal.
 
-    Not a copy that an operator has made, such as ``kvs.sqlite.gz``.
+    The files of an unfinished database (``.new``) are included.
+
+    A copy that an operator has made, such as ``kvs.sqlite.gz``, is not.
     """
     files = [
         path.with_name(path.name + stage + part)
@@ -96,7 +101,12 @@ def database_files(path: Path) -> list[Path]:
 
 
 def _write_beside(path: Path) -> OSError | None:
-    """Write where SQLite could not: a limit may only forbid to enlarge its files."""
+    """
+    Write a test file next to the database; return the error, or None if it works.
+
+    It writes behind the size of the largest database file, because a file size limit
+    may only forbid to enlarge that.
+    """
     try:
         size = max(file.stat().st_size for file in database_files(path))
         with tempfile.TemporaryFile(dir=path.parent) as file:

@@ -1,5 +1,5 @@
 """
-Keep the files of the database small: its log, and free pages.
+Keep SQLite's files small: checkpoint the write-ahead log, and vacuum free pages.
 
 Invariant: each step is a short slice, because commits wait for it.
 """
@@ -15,24 +15,27 @@ from .heap import trim_heap
 from .schema import BUSY_MS
 
 CHECKPOINT_BYTES = 16_000_000
-"""The log is checkpointed at about this size, which takes 10 to 30 ms if the pages are
-scattered over a file of 40 MB.  Small commits change the same pages again and again, so
-most of them are copied only once."""
+"""The write-ahead log is checkpointed at about this size, which takes 10 to 30 ms if
+the pages are scattered over a file of 40 MB.  Small commits change the same pages again
+and again, so most of them are copied only once."""
 FREE_PAGES = 128
+"""A busy store keeps up to this many free pages for new rows; see ``FREE_SHARE``."""
 FREE_SHARE = 10
-"""While there are commits, free pages are returned to the system only if they are more
-than ``FREE_PAGES`` and more than a tenth of the file, because new rows would use them
-again.  When the store is idle all are returned."""
+"""A busy store vacuums free pages only if they are more than one in this many pages of
+the file, and more than ``FREE_PAGES``, because new rows would use them again.  An idle
+store returns all of them to the file system."""
 GIVEN_BACK_S = 0.004
-"""How long a slice that returns free pages may take; commits wait for it."""
+"""Target duration of one incremental vacuum step; commits wait for it."""
 GIVEN_BACK_PAGES = 16
-"""Pages in the first such slice; later ones adapt to the time that they take."""
+"""Pages freed by the first incremental vacuum step; later steps adapt to the time that
+they take."""
 PACKED_BYTES_MAX = 8 * 2**20
-"""A file up to this size is rewritten when the store is idle and many rows were
-removed: the remaining pages may be only a third full.  This takes 60 ms, on a busy
-machine 120."""
+"""A database up to this size is rewritten with ``VACUUM`` when the store is idle and
+many rows were removed: the remaining pages may be only a third full.  This takes 60 ms,
+on a busy machine 120."""
 PACKED_SHARE = 4
-"""The file is rewritten if more than a quarter of its rows were removed."""
+"""A small, idle database is rewritten with ``VACUUM`` if more than one in this many of
+its rows were removed."""
 
 
 class Due(enum.IntEnum):
@@ -40,29 +43,29 @@ class Due(enum.IntEnum):
 
     NOTHING = 0
     SWEEP = 1
-    """Remove rows of dropped stages."""
+    """Delete the rows of abandoned or finished delta transfers (dropped stages)."""
     CHECKPOINT = 2
-    """Copy the log into the database file."""
+    """Copy the write-ahead log into the database file."""
     GIVE_BACK = 3
-    """Return free pages to the system."""
+    """Return free pages to the file system (incremental vacuum)."""
     PACK = 4
-    """Rewrite the database file if it is small."""
+    """Rewrite the database file with ``VACUUM``, if it is small."""
     CUT = 5
-    """Copy the log into the database file and truncate the log."""
+    """Copy the write-ahead log into the database file, and truncate the log."""
     REST = 6
-    """Plan the three steps above: the store is idle."""
+    """The store is idle: schedule ``GIVE_BACK``, ``PACK`` and ``CUT`` as needed."""
     MOVE = 7
-    """Store the rows of small commits where they belong."""
+    """Move the rows of small commits from the write buffer to the main table."""
 
 
 class FileSpace:
-    """The files of one database, and when they need which maintenance."""
+    """Decides when one SQLite database needs a checkpoint or a vacuum, and does it."""
 
     def __init__(self, connection: sqlite3.Connection, *, removed: int) -> None:
         """
-        Start after a checkpoint.
+        Start counting with an empty write-ahead log, as after a checkpoint.
 
-        :param connection: the one that writes.
+        :param connection: the database's writing connection.
         :param removed: rows that may have been removed since the file was rewritten.
         """
         self._connection = connection
@@ -70,7 +73,7 @@ class FileSpace:
         self._pages = 0
         """Pages written to the log since the last checkpoint, estimated."""
         self._free_max: int | None = None
-        """Pages are returned until only so many are free; None: none are returned."""
+        """The vacuum in progress ends at this many free pages; None: there is none."""
         self._given_back_pages = GIVEN_BACK_PAGES
         self._removed = removed
         """Rows that were removed or became smaller since the file was rewritten."""
@@ -78,8 +81,10 @@ class FileSpace:
 
     def count(self, pages: int, *, removed: int = 0) -> None:
         """
-        :param pages: that it writes, estimated.
-        :param removed: rows that it removes or makes smaller.
+        Account for a transaction, to know when a checkpoint or vacuum is due.
+
+        :param pages: an estimate of the pages that it writes.
+        :param removed: the rows that it removes or makes smaller.
         """
         self._pages += pages
         self._removed += removed
@@ -96,7 +101,7 @@ class FileSpace:
 
     def checkpoint(self) -> int:
         """
-        Copy the log into the database file, except for the part that snapshots need.
+        Copy the write-ahead log into the database, except what snapshots still need.
 
         :returns: the size of the log in bytes, copied pages included.
         :raises DiskFull: if the disk is full.
@@ -110,7 +115,7 @@ class FileSpace:
 
     def rest(self, rows: int) -> None:
         """
-        Plan to return all free space to the system, because the store is idle.
+        Schedule a vacuum and a truncation of the log, because the store is idle.
 
         :param rows: the number of all rows.
         """
@@ -120,7 +125,7 @@ class FileSpace:
 
     def give_back(self) -> None:
         """
-        Return a slice of the free pages to the system.
+        Return some free pages to the file system: one incremental vacuum step.
 
         The file shrinks with the next checkpoint.
 
@@ -147,7 +152,7 @@ class FileSpace:
 
     def pack(self) -> None:
         """
-        Rewrite the database file if it is small.
+        Rewrite the database file with ``VACUUM``, if it is small.
 
         :raises DiskFull: if the disk is full.
         """
@@ -159,7 +164,9 @@ class FileSpace:
 
     def cut(self) -> None:
         """
-        Checkpoint the log and truncate it, unless a snapshot needs it; trim the heap.
+        Checkpoint and truncate the write-ahead log, unless a snapshot needs it.
+
+        It also returns the free heap memory of the process to the operating system.
 
         :raises DiskFull: if the disk is full.
         """
@@ -180,7 +187,7 @@ class FileSpace:
 
 def checkpoint_log(connection: sqlite3.Connection) -> int:
     """
-    Copy the log into the database file, except for the part that snapshots need.
+    Copy the write-ahead log into the database file, except what snapshots still need.
 
     Commits on other connections can go on meanwhile.
 

@@ -1,11 +1,11 @@
 """
-Rows of small commits, which wait until many of them can be stored together.
+A write buffer inside the database, which saves page writes for small commits.
 
-Each row of ``version`` and each entry of its indexes is on a page of its own among
-many.  So a commit of 25 versions that replace others would write 80 pages.  Instead it
-adds its rows to the table ``fresh``, and the dots of the rows that it removes to
-``replaced``; both are a few pages.  Later one transaction moves many rows to
-``version``, where they share pages.
+Each row of the main table ``version`` and each entry of its indexes is on a page of its
+own among many.  So a commit of 25 versions that replace others would write 80 pages.
+Instead it adds its rows to the table ``fresh``, and the dots (primary keys) of the rows
+that it removes to ``replaced``; both are a few pages.  Later one transaction moves many
+rows to ``version``, where they share pages.
 
 Invariant: the stored versions are the rows of ``version`` and ``fresh`` whose dots are
 not in ``replaced``.  No dot is in both.
@@ -20,16 +20,21 @@ from itertools import zip_longest
 from .rows import Row
 
 FRESH_MAX = 3000
-"""With so many rows in both tables, all are moved."""
+"""The write buffer (``fresh`` and ``replaced``) is flushed to the main table when it
+has this many rows."""
 LARGE_STORE_ROWS = 50_000
+"""From this many rows on, a store flushes its write buffer at ``LARGE_FRESH_MAX``."""
 LARGE_FRESH_MAX = 1000
-"""The same in a large store: there few rows share a page, so a move takes longer, and
-commits wait for it."""
+"""The write buffer of a large store is flushed at this many rows.  There few rows share
+a page, so a flush takes longer, and commits wait for it."""
 BYTES_OF_ROW = 1024
-"""So many bytes of a value count as one more row, which limits the bytes of a move."""
+"""In the write buffer, this many bytes of a value count as one more row, which limits
+the bytes of a flush."""
 SMALL_ROWS = 300
+"""A commit uses the write buffer only if it inserts, and removes, at most this many
+rows."""
 SMALL_BYTES = 64 * 1024
-"""Limits for the changes of a small commit, and for its values together."""
+"""A commit uses the write buffer only if its values have at most this many bytes."""
 
 TABLES = (
     """CREATE TABLE IF NOT EXISTS fresh (
@@ -46,7 +51,8 @@ TABLES = (
     "CREATE INDEX IF NOT EXISTS fresh_key ON fresh (key)",
     "CREATE TABLE IF NOT EXISTS replaced (dot INTEGER PRIMARY KEY)",
 )
-"""A store of format 3 may have them already, empty."""
+"""The SQL that creates the tables of the write buffer.  A store of format 3 may have
+them already, empty."""
 _MOVE = (
     "DELETE FROM version WHERE dot IN replaced",
     "INSERT INTO version SELECT * FROM fresh WHERE dot NOT IN replaced ORDER BY dot",
@@ -66,18 +72,21 @@ CREATE TEMP TRIGGER accept INSTEAD OF INSERT ON arrival BEGIN
         SELECT 'record', NEW.record WHERE NEW.record != 0;
 END;
 """
-# No dot is 0.  For each None, Python would look for an adapter first.
+# An empty row has zeros, since no dot is 0.  For each None, Python would look for an
+# adapter first.
 _NO_ROW = (0,) * 9
 ARRIVAL_COLUMNS = len(_NO_ROW) + 2
 _ARRIVAL = f"({', '.join('?' * ARRIVAL_COLUMNS)})"
 _STEP = 8
-"""Larger commits are filled up with empty rows to a multiple of this, so that there are
-few lengths, and Python keeps a prepared statement for each."""
+"""The INSERT of a larger commit is padded with empty rows to a multiple of this, so
+that there are few lengths, and Python keeps a prepared statement for each."""
 
 
 def select_stored(columns: str, where: str) -> str:
     """
-    Return a query for stored versions; ``ORDER BY`` and ``LIMIT`` may follow.
+    Return an SQL query for stored versions, from the main table and the write buffer.
+
+    ``ORDER BY`` and ``LIMIT`` may follow.
 
     :param where: a condition with numbered parameters, because it is there twice.
     """
@@ -88,7 +97,9 @@ def select_stored(columns: str, where: str) -> str:
 
 
 def count_waiting(connection: sqlite3.Connection) -> int:
-    """Return the number of rows in both tables; see ``BYTES_OF_ROW``."""
+    """
+    Return the number of rows in the write buffer; a large value counts as several.
+    """
     (rows,) = connection.execute(
         "SELECT count(*) + total(length(value) / ?) + (SELECT count(*) FROM replaced)"
         " FROM fresh",
@@ -98,7 +109,7 @@ def count_waiting(connection: sqlite3.Connection) -> int:
 
 
 def prepare_arrivals(connection: sqlite3.Connection) -> None:
-    """Prepare a connection for ``store_small``."""
+    """Create the temporary view and trigger through which ``store_small`` writes."""
     connection.executescript(_ACCEPT)
 
 
@@ -109,9 +120,9 @@ def store_small(
     record: bytes,
 ) -> int:
     """
-    Store the changes of a small commit at once.
+    Write a small commit to the write buffer with one SQL statement.
 
-    :param rows: to add.
+    :param rows: the versions to add.
     :param removed: the dots of stored versions to remove.
     :returns: by how much ``count_waiting`` has grown.
     """
@@ -130,11 +141,13 @@ def store_small(
 
 
 def is_move_due(waiting: int, stored: int) -> bool:
-    """Whether so many waiting rows are moved, in a store with ``stored`` rows."""
+    """
+    Whether to flush a write buffer of ``waiting`` rows, at ``stored`` rows in all.
+    """
     return waiting >= (FRESH_MAX if stored < LARGE_STORE_ROWS else LARGE_FRESH_MAX)
 
 
 def move_fresh(connection: sqlite3.Connection) -> None:
-    """Empty both tables: store their rows in ``version``."""
+    """Flush the write buffer: apply its rows and removals to the table ``version``."""
     for statement in _MOVE:
         connection.execute(statement)

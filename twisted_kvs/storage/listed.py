@@ -1,7 +1,10 @@
 """
-The lists of live dots that full joins bring (R10), as stored in the database.
+Stores the list of a peer's live versions that arrives with a full join (R10).
 
-A list is kept until every version that it dooms is removed.
+A full join is a delta that also lists the dots (write ids) of all versions that its
+sender has.  The list is the *fence* of the delta's staging area (*stage*): the receiver
+removes its versions that the sender has seen and does not list.  The list is kept until
+all of them are removed.
 
 Invariant: while a valid stage has a fence, its list is stored completely, so that a
 restarted process rebuilds the same fence.
@@ -22,7 +25,8 @@ from twisted_kvs.core.gc.fence import Fence, LiveDots
 from .rows import ActorNumbers
 
 DROPPED_AT_ONCE = 16
-"""Parts of a list that one commit removes; each has some kilobytes."""
+"""How many parts of a full join's list of live versions one transaction deletes; each
+has some kilobytes."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[list[int]]).decode
@@ -32,7 +36,9 @@ def store_listed(
     connection: sqlite3.Connection, actors: ActorNumbers, *, stage: int, live: LiveDots
 ) -> int:
     """
-    Store one part of a stage's list; a dot usually takes one byte.
+    Store one part of the list of live versions that a peer sends in a full join.
+
+    A dot (write id) usually takes one byte.
 
     :returns: the size of the part in bytes.
     """
@@ -56,7 +62,11 @@ def read_fence(
     stage: int,
     claim: VersionVector,
 ) -> Fence:
-    """Build the fence of a stage from its stored list."""
+    """
+    Load the stored list of a full join as a ``Fence``.
+
+    The fence says which local versions the sender has overwritten or deleted.
+    """
     live: defaultdict[int, array[int]] = defaultdict(lambda: array("q"))
     for (packed,) in connection.execute(
         "SELECT dots FROM listed WHERE stage = ? ORDER BY part", (stage,)
@@ -73,14 +83,14 @@ def read_fence(
 
 
 def listed_stages(connection: sqlite3.Connection) -> list[int]:
-    """Return the stages that have a list."""
+    """Return the stages (staged deltas) that have a stored list of live versions."""
     rows = connection.execute("SELECT DISTINCT stage FROM listed").fetchall()
     return [stage for (stage,) in rows]
 
 
 def drop_listed(connection: sqlite3.Connection, stage: int) -> bool:
     """
-    Remove up to ``DROPPED_AT_ONCE`` parts of a stage's list.
+    Delete up to ``DROPPED_AT_ONCE`` parts of a full join's list of live versions.
 
     :returns: whether the whole list is gone.
     """

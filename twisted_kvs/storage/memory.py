@@ -41,13 +41,13 @@ from .memory_rows import ActorRows, Durable, Row, Rows
 from .tally import Tally
 
 EXAMINED_PER_REMOVED = 20
-"""While it removes doomed versions, a slice examines at most so many versions per
-version that it may remove: usually nearly all of them stay."""
+"""Bounds one step of the cleanup after a full join: it examines at most this many
+versions per version that it may remove, since usually nearly all of them stay."""
 
 
 class MemoryStorage(Storage):
     """
-    A store in memory.
+    A store that keeps all versions in memory, with simulated commits and crashes.
 
     Its content lives as long as the object: it can be closed and opened again.
     """
@@ -56,7 +56,7 @@ class MemoryStorage(Storage):
         """
         :param manual: whether commits become durable only when ``flush`` is called;
             otherwise they do at once.
-        :param content: what it has at first; its stages must be valid.
+        :param content: the initial data; none of its deltas may be partly received.
         """
         self._manual = manual
         self._state: ReplicaState | None = None
@@ -145,7 +145,7 @@ class MemoryStorage(Storage):
             snapshot.close()
 
     def lose_snapshots(self) -> None:
-        """Close all snapshots, as the durable store does if its log is too long."""
+        """Close all snapshots, as the SQLite store does if its WAL grows too long."""
         for snapshot in list(self._snapshots):
             snapshot.close()
 
@@ -296,8 +296,8 @@ class MemoryStorage(Storage):
             row = self._rows.get(dot)
             if row is not None:
                 assert row.stage or dot not in new, "the version is there already"
-                # Folding a staged version also removes those that it dominates.  This
-                # one will not be folded any more, so do that in this commit.
+                # Folding a staged version also removes the versions that it overwrites.
+                # This row will not be folded any more, so do that in this commit.
                 if row.stage:
                     hidden[row.version.key] = None
                 self._remove(dot)
@@ -379,8 +379,9 @@ class MemoryStorage(Storage):
     def _forget_pasts(self, dots: Iterable[Dot]) -> None:
         found = [row for dot in dots if (row := self._rows.get(dot)) is not None]
         if self._tally.valid:
-            # Versions of a valid stage may still be there although these dominate them.
-            # Without their pasts nothing would show that, and reads would return them.
+            # A valid stage may still hold versions that the found rows overwrite.
+            # Without the rows' pasts nothing would show that, and reads would return
+            # them.
             for key in {row.version.key: None for row in found}:
                 self._drop_dominated(key)
         for row in found:
@@ -475,7 +476,7 @@ class MemoryStorage(Storage):
 
     @property
     def rows(self) -> Rows:
-        """All versions; a new object after ``Commit.forget_all``."""
+        """The stored versions, for snapshots; ``Commit.forget_all`` replaces them."""
         return self._rows
 
     def give_back(self, snapshot: MemorySnapshot) -> None:
@@ -485,7 +486,7 @@ class MemoryStorage(Storage):
 
 class MemorySnapshot(Snapshot):
     """
-    One instant of a ``MemoryStorage``.
+    A read-only view of a ``MemoryStorage`` at one commit.
 
     It reads the rows of the store itself, and keeps those that are removed later.
     """
@@ -493,7 +494,7 @@ class MemorySnapshot(Snapshot):
     def __init__(
         self, storage: MemoryStorage, state: ReplicaState, tally: Tally
     ) -> None:
-        """:param tally: a copy, which does not change any more."""
+        """:param tally: a frozen copy of the store's checksum and counts."""
         self._storage = storage
         self._state = state
         self._tally = tally
@@ -548,7 +549,7 @@ class MemorySnapshot(Snapshot):
     def keep(self, row: Row) -> None:
         """Keep a row that the store removes, if this snapshot shows it."""
         if self._sees(row):
-            # The first one: a version may lose its past and be removed later.
+            # Keep the first row: a version may lose its past, and be removed later.
             self._gone[row.version.actor].setdefault(row.version.counter, row)
 
     def close(self) -> None:

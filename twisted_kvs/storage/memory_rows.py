@@ -1,5 +1,5 @@
 """
-The rows of the in-memory store: by actor, in the order of their counters.
+The index of the in-memory store: versions by actor (writer), ordered by counter.
 
 Invariant: the memory in use is proportional to the number of rows.  Room of removed
 rows is reused or released.
@@ -28,17 +28,17 @@ _DEAD_MIN = 16
 
 @dataclass(slots=True, eq=False)
 class Row:
-    """A stored version and its stage."""
+    """A version in the in-memory store, with its hash and its staging area, if any."""
 
     version: Version
     hash: int
     stage: int
     since: int
-    """Serial of the commit that made it visible; 0 while its stage is not valid."""
+    """Number of the commit that made the version visible; 0 while it is staged."""
 
 
 class Durable(NamedTuple):
-    """All that an in-memory store has durably."""
+    """The committed content of an in-memory store, from which a copy can be made."""
 
     state: ReplicaState | None
     tally: Tally
@@ -48,13 +48,14 @@ class Durable(NamedTuple):
 
 @dataclass(slots=True)
 class ActorRows:
-    """The rows of one actor by counter."""
+    """The stored versions of one actor (a writing process), by their counter."""
 
     number: int
     """Position of the actor in the order in which the store first saw them."""
     rows: dict[int, Row] = field(default_factory=dict)
     counters: list[int] = field(default_factory=list)
-    """Ascending; also has counters of removed rows, until there are many of them."""
+    """The counters of the rows, ascending; those of removed rows stay until there are
+    many of them."""
 
     def add(self, counter: int, row: Row) -> None:
         counters = self.counters
@@ -86,7 +87,7 @@ class ActorRows:
 
 class Rows:
     """
-    Rows by dot, in an order that cursors can refer to.
+    The versions of the in-memory store by dot (write id), in a stable scan order.
 
     Actors come in the order in which the store first saw them.  An actor that was
     forgotten and returns comes last.
@@ -126,12 +127,14 @@ class Rows:
             self._emptied = False
 
     def cursor(self, dot: Dot) -> Cursor:
-        """Return the cursor of a row, which must exist."""
+        """
+        Return the scan position of the version with this dot, which must be stored.
+        """
         return Cursor(self._actors[dot[0]].number << _COUNTER_BITS | dot[1])
 
     def ordered(self, vector: VersionVector) -> list[tuple[Cursor, Actor, ActorRows]]:
         """
-        Return the actors of a vector that have rows, in the order of cursors.
+        Return the actors of a version vector that have stored rows, in scan order.
 
         :returns: for each the cursor before its first row, its name and its rows.
         """
@@ -144,7 +147,9 @@ class Rows:
         return sorted(found, key=lambda x: x[0])
 
     def after(self, upto: VersionVector, after: Cursor) -> Iterator[tuple[Cursor, Row]]:
-        """Yield the rows after a cursor that ``upto`` covers, each with its cursor."""
+        """
+        Yield position and row of each version behind ``after`` that ``upto`` covers.
+        """
         for first, actor, of_actor in self.ordered(upto):
             for counter, row in of_actor.between(after - first, upto[actor]):
                 yield Cursor(first | counter), row
@@ -152,7 +157,11 @@ class Rows:
     def pasts(
         self, upto: VersionVector, after: Cursor, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
-        """Do what ``Storage.pasts`` does."""
+        """
+        Return the next range of versions whose causal history compaction can drop.
+
+        This implements ``Storage.pasts``.
+        """
         for first, actor, of_actor in self.ordered(upto):
             above = max(after - first, 0)
             rows = (r for _, r in of_actor.between(above, upto[actor]) if not r.stage)
@@ -165,7 +174,7 @@ class Rows:
         return None
 
     def within(self, pasts: Pasts) -> list[Dot]:
-        """Return the dots of the rows that have these pasts."""
+        """Return the dots of the versions whose causal history a range would drop."""
         of_actor = self._actors.get(pasts.actor, ActorRows(0))
         rows = [row for _, row in of_actor.between(pasts.above, pasts.last)]
         return [

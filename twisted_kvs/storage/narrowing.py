@@ -1,9 +1,11 @@
 """
-Copy a store with only some of its keys.
+Copy a store with only some of its keys, to split it into groups (shards).
 
-The copy has the whole state record: all vectors, the view, retired actors and cuts.  It
-has the versions and graves of its keys, the valid stages and their fences.  To its
-replica the writes of other keys look like writes that were overwritten.
+The copy has the whole state record: all version vectors, the view, retired actors, and
+the records of lost writes (cuts).  Of its own keys it has the versions and the records
+of compacted deletes (graves).  It keeps the received deltas that are not merged yet
+(valid stages and their fences).  To its replica the writes of other keys look like
+writes that were overwritten.
 
 Invariants: checksum and counts of the copy match its rows (R17).  Damage is never
 hidden: a row keeps its hash, and a database whose keys or checksum are wrong is not
@@ -43,9 +45,11 @@ from .schema import (
 from .tally import ActiveFence, Tally
 
 SLICE_ROWS = 2000
-"""The rows of one statement; the caller hears of the progress after each."""
+"""Rows copied per SQL statement when a store is split; progress is reported after
+each."""
 CACHE_KIB = 64 * 1024
-"""For all copies together: keys reach their index in random order."""
+"""SQLite's page cache for all target databases of a split together.  It is large
+because keys reach their index in random order."""
 
 _COLUMNS = "dot, CAST(key AS BLOB), key_hash, stage, hash"
 _SLICE = select_stored(_COLUMNS, "dot > ?1") + " ORDER BY dot LIMIT ?2"
@@ -58,7 +62,7 @@ _LISTS = f"SELECT * FROM whole.listed WHERE stage {_AMONG}"  # noqa: S608  # con
 
 
 class _Count:
-    """Counts some of the visible rows of a store."""
+    """Accumulates the checksum and row counts of a subset of a store's versions."""
 
     def __init__(self) -> None:
         self._rows: Counter[int] = Counter()
@@ -69,7 +73,7 @@ class _Count:
         self._hash ^= version_hash & HASH_MASK
 
     def tally(self, whole: Tally) -> Tally:
-        """Return the tally of a store that has these rows of the whole one."""
+        """Return checksum and counts for a store with only these rows of ``whole``."""
         fenced = whole.active_fences
         return Tally(
             serial=whole.serial,
@@ -81,7 +85,8 @@ class _Count:
                 for stage in whole.valid
                 if self._rows[stage] or stage in fenced
             },
-            # The search for doomed rows starts again: its position is that of a store.
+            # The cleanup after a full join starts again: its position is valid only in
+            # the original store.
             active_fences={stage: ActiveFence(x.fence) for stage, x in fenced.items()},
         )
 
@@ -90,7 +95,9 @@ def narrow_memory(
     whole: MemoryStorage, keeps: Callable[[str], bool], *, manual: bool = False
 ) -> MemoryStorage:
     """
-    Return a copy of what a store has durably; call its ``open`` next.
+    Return a copy of an in-memory store's committed data with only some keys.
+
+    Call the copy's ``open`` next.
 
     :param keeps: whether the copy gets a stored key.
     :param manual: as for ``MemoryStorage``.
@@ -113,13 +120,16 @@ def narrow_database(
     on_progress: Callable[[int], None],
 ) -> None:
     """
-    Fill new databases from one, which is read once; no store may have them open.
+    Split one SQLite database into several new ones by key, reading it once.
+
+    No store may have any of them open.
 
     The copies are on disk when this returns.  After a failure or a crash they are
     useless, and nothing shows that: give them their final names afterwards.
 
-    :param whole: has passed ``look_over``.  It is upgraded as when a store opens it.
-    :param copies: made by ``create_database``.
+    :param whole: the source, which has passed ``look_over``.  It is upgraded as when a
+        store opens it.
+    :param copies: the empty targets, made by ``create_database``.
     :param place_of: returns the index of the copy that gets a stored key.
     :param on_progress: gets the number of versions copied since its last call.
     :raises DiskFull: if the disk is full.
@@ -147,7 +157,7 @@ def narrow_database(
 
 
 class _Copy:
-    """A new database, in the one transaction that fills it."""
+    """One target database of a split, filled in a single transaction."""
 
     def __init__(
         self, connection: sqlite3.Connection, whole: Path, cache_kib: int
@@ -172,7 +182,7 @@ class _Copy:
         self._execute("INSERT INTO main.gone VALUES (?, ?)", (dot, key))
 
     def add_row(self, dot: int, stage: int, version_hash: int) -> None:
-        """Choose a row for the next ``copy_rows``."""
+        """Select a row of the source database for the next ``copy_rows``."""
         self._dots.append(dot)
         self._count.add(stage, version_hash)
 
@@ -188,7 +198,8 @@ class _Copy:
 
     def commit(self) -> None:
         self._execute("COMMIT")
-        # A store would do this with a journal, which a power cut can leave behind.
+        # Otherwise the store would switch to WAL when it opens the copy, with a
+        # rollback journal that a power cut can leave behind.
         self._execute("PRAGMA main.journal_mode = WAL")
 
 
@@ -198,8 +209,11 @@ def _fill(
     copies: Sequence[_Copy],
     place_of: Callable[[str], int],
 ) -> Iterator[int]:
-    """Give each row to its copy; yield how many each slice had."""
-    # A record has only the claim of a fence; the table "listed" has the rest.
+    """
+    Copy each visible row to the target for its key; yield the count of each batch.
+    """
+    # A record has only the version vector (claim) of a full join's fence.  Its list of
+    # live dots is in the table "listed", and is not needed here.
     tally = record.tally({stage: Fence(claim) for stage, _, claim in record.fences})
     for dot, key in source.execute("SELECT dot, key FROM gone"):
         copies[place_of(key)].add_grave(dot, key)

@@ -23,14 +23,16 @@ class DatabaseReader(Protocol):
     """An object with methods that read the database."""
 
     def cannot_read(self, error: sqlite3.DatabaseError) -> None:
-        """React to a damaged database."""
+        """React to a read that has found the database damaged: the node must stop."""
 
 
 R = TypeVar("R", bound=DatabaseReader)
 
 
 def reads(method: Callable[Concatenate[R, P], T]) -> Callable[Concatenate[R, P], T]:
-    """Decorate a method that reads: on damage it calls ``cannot_read`` and raises."""
+    """
+    Decorate a method that reads SQLite: on damage, call ``cannot_read``; re-raise.
+    """
 
     def read(self: R, /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:

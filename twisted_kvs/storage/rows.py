@@ -1,9 +1,10 @@
 """
 Convert versions to rows of the database and back.
 
-Invariant: the primary key of a row is its dot, ``number of the actor << 43 | counter``.
-So the versions of an actor are stored next to each other, in the order of their
-counters: deltas are read sequentially, and appending does not split pages.
+Invariant: the primary key of a row is its dot (the id of the write), ``number of the
+actor << 43 | counter``.  So the versions of an actor are stored next to each other, in
+the order of their counters: deltas are read sequentially, and appending does not split
+pages.
 
 A store numbers actors from 1 in the order in which it first sees them.  A number is
 never reused, not even after the last version of its actor is gone.
@@ -32,7 +33,8 @@ HASH_MASK = 2**64 - 1
 Row: TypeAlias = tuple[int, str, bytes, int, bytes | None, int, int, int, int]
 """The columns of the table ``version``, in its order."""
 Columns: TypeAlias = tuple[int, bytes, int, bytes | None, int, int | None]
-"""Those of a version beside its key: dot, value, ts, past, expires and hash."""
+"""The columns that make a version, without its key: dot, value, ts, past, expires and
+hash."""
 
 _encode_past = msgspec.msgpack.Encoder().encode
 _decode_past = msgspec.msgpack.Decoder(list[int]).decode
@@ -40,7 +42,9 @@ _decode_past = msgspec.msgpack.Decoder(list[int]).decode
 
 class ActorNumbers:
     """
-    The numbers of a store's actors, cached for one thread.
+    Maps actors (writing processes) to small numbers, and converts versions to rows.
+
+    Each thread has its own instance, a cache of the table ``actor``.
 
     The writing thread assigns numbers and stores them with its commit.  The reactor's
     thread reads the table again when it meets a number that it does not know.  Rows are
@@ -63,10 +67,11 @@ class ActorNumbers:
         self._numbers: dict[Actor, int] = {}
         self._names: dict[int, Actor] = {}
         self._last = self._stored = self._settled = 0
-        """The greatest number that is assigned; that is in the table; and that was in
-        the table when ``find_stored`` last looked."""
+        """Three actor numbers: the greatest that is assigned, the greatest in the
+        table, and the greatest in the table when ``find_stored`` last looked."""
         self._last_past: tuple[VersionVector, bytes | None] = {}, None
-        """And the same packed: the versions of a batch have the same."""
+        """The last past (causal history) that was encoded, and its encoding.  A cache:
+        the versions of a batch have the same past."""
         self.refresh()
 
     def refresh(self) -> None:
@@ -87,17 +92,19 @@ class ActorNumbers:
         return self._names[number]
 
     def named(self, dot: int) -> Dot:
-        """Return the dot of a row, given its primary key."""
+        """Return the dot (actor, counter) that a row's integer primary key encodes."""
         return self.name(dot >> COUNTER_BITS), dot & STORED_COUNTER_MAX
 
     def find(self, actor: Actor) -> int | None:
-        """Return the number of an actor; None if the store never saw it."""
+        """Return the number that stands for an actor in rows; None if it has none."""
         if actor not in self._numbers:
             self.refresh()
         return self._numbers.get(actor)
 
     def assign(self, actor: Actor) -> int:
-        """Return the number of an actor, a new one if needed; for the writer only."""
+        """
+        Return an actor's number, a new one if needed; for the writing thread only.
+        """
         number = self._numbers.get(actor)
         if number is None:
             number = self._last + 1
@@ -110,11 +117,11 @@ class ActorNumbers:
 
     @property
     def has_new(self) -> bool:
-        """Whether there are actors for ``store_new``."""
+        """Whether actors have been numbered that are not in the database yet."""
         return self._stored < self._last
 
     def store_new(self) -> None:
-        """Store new actors, and those of failed transactions, in this transaction."""
+        """Insert newly numbered actors in this transaction, also after a rollback."""
         new = range(self._stored + 1, self._last + 1)
         if new:
             self._connection.executemany(
@@ -122,7 +129,7 @@ class ActorNumbers:
             )
 
     def find_stored(self) -> None:
-        """Look up which actors are stored; call it after each commit or rollback."""
+        """Re-read which actors are in the database; call after a commit or rollback."""
         if self._settled == self._last:
             return
         query = "SELECT ifnull(max(id), 0) FROM actor"
@@ -130,14 +137,18 @@ class ActorNumbers:
         self._settled = self._stored
 
     def dot(self, dot: Dot) -> int | None:
-        """Return the primary key of a dot; None if there can be no such row."""
+        """Return the primary key for a dot (write id); None if no row can have it."""
         number = self._numbers.get(dot[0])
         if number is None or dot[1] > STORED_COUNTER_MAX:
             return None
         return number << COUNTER_BITS | dot[1]
 
     def pack(self, version: Version, stage: int) -> Row:
-        """:raises ValueError: if the counter of its dot is too great to be stored."""
+        """
+        Convert a version to a row of the table ``version``.
+
+        :raises ValueError: if the counter of its dot is too great to be stored.
+        """
         if version.counter > STORED_COUNTER_MAX:
             raise ValueError(
                 f"counter {version.counter} of {version.actor} is too great to be "
@@ -167,8 +178,12 @@ class ActorNumbers:
 
     def unpack(self, key: str, columns: Columns) -> Version:
         """
-        :param columns: without the key.  If the hash is None, it is not compared.
-        :returns: with ``DAMAGED`` as its value, if the row does not match its hash.
+        Convert a row of the database to a version, and verify its checksum.
+
+        :param columns: the row without the key.  If the hash is None, it is not
+            compared.
+        :returns: the version; its value is ``DAMAGED`` if the row does not match its
+            hash.
         """
         dot, value, ts, packed, expires, hash_ = columns
         version = Version(
@@ -197,7 +212,8 @@ class ActorNumbers:
                 self.refresh()
                 return {names[flat[i]]: flat[i + 1] for i in range(0, len(flat), 2)}
         except (msgspec.MsgspecError, LookupError) as error:
-            # Other versions may depend on it, unlike on a damaged value.
+            # A damaged past is fatal, unlike a damaged value: it decides which other
+            # versions are overwritten.
             damage = sqlite3.DatabaseError("the past of a version cannot be read")
             damage.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
             raise damage from error
@@ -206,7 +222,9 @@ class ActorNumbers:
         self, wanted: VersionVector, known: VersionVector
     ) -> list[tuple[int, int]]:
         """
-        Return the rows that ``wanted`` covers and ``known`` does not, as ranges.
+        Return the primary key ranges of writes in ``wanted`` but not in ``known``.
+
+        Both are version vectors.
 
         :returns: pairs of primary keys, ascending and without overlap.  A range begins
             after its first key and includes its last.

@@ -46,22 +46,24 @@ from .tally import ActiveFence, Tally
 CHECK_BYTES_MAX = 256 * 2**20
 READ_BYTES = 2**20
 PAGE_BYTES = 4096
-"""Of new databases; those of release 0.1.0 keep their pages of 8 KiB."""
+"""SQLite's page size for new databases; those of release 0.1.0 keep their 8 KiB."""
 CACHE_KIB = 16 * 1024
 SNAPSHOT_CACHE_KIB = 1024
 LOG_KEPT_BYTES = 16 * 2**20
-"""SQLite truncates the log file to this size when it starts the log again."""
+"""SQLite truncates the write-ahead log file to this size when it restarts the log."""
 BUSY_MS = 400
 """How long a commit waits for a lock; only other programs that use the file can hold
 one.  It leaves a client's request enough time to be forwarded."""
 START_BUSY_MS = 60_000
-"""How long a start waits for it."""
+"""How long a starting node waits for another program's lock on the database."""
 
 INCREMENTAL = 2
 """Value of ``auto_vacuum`` with which free pages can be returned a few at a time."""
 
 IS_UNSETTLED = "(past IS NOT NULL OR length(value) = 0)"
-"""Queries must repeat this condition exactly, or SQLite ignores the partial index."""
+"""The SQL condition for rows that compaction still has to clean up: those with causal
+history, and tombstones.  Queries must repeat it exactly, or SQLite ignores the partial
+index."""
 _TABLES = f"""
 CREATE TABLE meta (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE actor (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
@@ -87,40 +89,46 @@ CREATE TABLE listed (
 """
 _ADDED_IN_FORMAT_3 = (
     "CREATE INDEX version_expires ON version (expires) WHERE expires != 0",
-    # See ReplicaState.horizon.
+    # The dots and keys of compacted deletes, for the change feed: see
+    # ReplicaState.horizon.
     "CREATE TABLE gone (dot INTEGER PRIMARY KEY, key TEXT NOT NULL)",
 )
 FORMAT_MIN = 2
-"""The oldest format that can be upgraded."""
+"""The oldest on-disk format that this release can open and upgrade."""
 FORMAT_KEPT = 4
 """The format in which stores are created, and to which older ones are converted."""
 FORMAT_BY_PROTOCOL = {5: 5, 6: STORE_FORMAT}
-"""A store gets a format when its cluster agrees on that protocol version (R29).  Until
-then the node can be rolled back.  Afterwards the older release must refuse the store,
-also if the tables are the same: it would send messages in the stored version."""
+"""The on-disk format for each protocol version.  A store gets the format when its
+cluster agrees on that version (R29).  Until then the node can be rolled back.
+Afterwards the older release must refuse the store, also if the tables are the same: it
+would send messages in the stored version."""
 
 _ALONE = "mode=rw&vfs=unix-excl"
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):
-    """The row of ``meta`` that every commit rewrites."""
+    """The replica's state and the store's counts: a row that every commit rewrites."""
 
     state: ReplicaState
-    """Without ``retired``, which grows with every start, and ``membership``.  Both have
-    rows of their own, which are written only when they change."""
+    """The replica's state without ``retired``, which grows with every start, and
+    ``membership``.  Both have rows of their own, which are written only when they
+    change."""
     serial: int
     live_hash: int
     visible: int
     valid: list[tuple[int, int]]
-    """Valid stages, the oldest first, and the versions of each that are not folded."""
+    """The received deltas (valid stages) that are not fully merged, the oldest first:
+    the number of each, and how many of its versions are left."""
     fences: list[tuple[int, int, WireVector]] = []
-    """Stage, ``ActiveFence.searched`` and claim of every active fence."""
+    """The full joins whose cleanup is unfinished: for each its stage, how far the
+    cleanup has come (``ActiveFence.searched``), and the sender's version vector."""
 
     def tally(self, fences: Mapping[int, Fence]) -> Tally:
         """
-        Return the tally after the commit that wrote this record.
+        Return the store's checksum and counts as of the commit that wrote this record.
 
-        :param fences: by stage; all that the record lists.
+        :param fences: by stage, the list of live versions of each full join that the
+            record names.
         """
         return Tally(
             serial=self.serial,
@@ -135,7 +143,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def make_record(state: ReplicaState, tally: Tally) -> Record:
-    """Return the record for a commit."""
+    """Return the metadata row that a commit stores: replica state, checksum, counts."""
     return Record(
         state=msgspec.structs.replace(state, retired=b"", membership=NO_MEMBERSHIP),
         serial=tally.serial,
@@ -215,7 +223,7 @@ def _convert_to_format_3(connection: sqlite3.Connection) -> None:
 
 def follow_protocol(connection: sqlite3.Connection, version: int) -> None:
     """
-    Give a database the format of a protocol version, in the current transaction.
+    Raise the on-disk format to that of a protocol version, in the current transaction.
 
     :param version: the protocol version that the cluster uses.
     """
@@ -237,7 +245,7 @@ class _RecordOfFormat2(msgspec.Struct):
 
 class _Agreed(msgspec.Struct):
     protocol: int = 1
-    """Stores of formats 2 and 3 name none."""
+    """The cluster's protocol version; stores of formats 2 and 3 do not record one."""
 
 
 def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
@@ -292,8 +300,9 @@ def _open(path: Path, how: str, first: str, *, busy_ms: int) -> sqlite3.Connecti
     """
     Open a database, also on a full disk.
 
-    SQLite keeps an index of its log in a file (-shm).  If there is no space for it, the
-    index is in this process's memory, and other programs cannot use the database.
+    SQLite keeps an index of its write-ahead log in a file (-shm).  If there is no space
+    for it, the index is in this process's memory, and other programs cannot use the
+    database.
 
     :param first: a statement that needs the index.
     """
@@ -349,7 +358,7 @@ def look_over(path: Path, store_id: str) -> tuple[int, Record | None]:
 
 def decode_record(stored: bytes) -> Record:
     """
-    Decode the record of a commit.
+    Decode the metadata row of a commit: replica state, checksum and counts.
 
     :raises msgspec.MsgspecError: if the bytes are not a valid record.
     """
@@ -364,7 +373,7 @@ def read_meta(connection: sqlite3.Connection, name: str) -> bytes:
 
 
 def complete_state(connection: sqlite3.Connection, record: Record) -> ReplicaState:
-    """Return the state of a record with the parts that have rows of their own."""
+    """Return the replica's whole state: the record's, plus view and retired actors."""
     return msgspec.structs.replace(
         record.state,
         retired=read_meta(connection, "retired"),

@@ -1,7 +1,8 @@
 """
-Snapshots of the database.
+Read-only snapshots of the SQLite store, from which peers get missing writes.
 
-A delta in parts is read from one snapshot, so that all parts show the same commit (R7).
+A delta that is sent in parts is read from one snapshot, so that all parts show the same
+commit (R7).
 """
 
 from __future__ import annotations
@@ -41,15 +42,15 @@ class Source(DatabaseReader, Protocol):
     """The methods of a store that its snapshots use."""
 
     def unpack(self, key: str, columns: Columns) -> Version:
-        """See ``ActorNumbers.unpack``."""
+        """Convert a row to a version; see ``ActorNumbers.unpack``."""
 
     def named(self, dot: int) -> Dot:
-        """See ``ActorNumbers.named``."""
+        """Return the dot (actor, counter) that a row's primary key encodes."""
 
     def spans(
         self, wanted: VersionVector, known: VersionVector
     ) -> list[tuple[int, int]]:
-        """See ``ActorNumbers.spans``."""
+        """Return the primary key ranges that ``wanted`` covers, but not ``known``."""
 
     def give_back(
         self, snapshot: SqliteSnapshot, connection: sqlite3.Connection
@@ -58,7 +59,7 @@ class Source(DatabaseReader, Protocol):
 
 
 class SqliteSnapshot(Snapshot):
-    """A connection with an open read transaction."""
+    """A view of the SQLite store at one commit, held by an open read transaction."""
 
     def __init__(
         self,
@@ -71,8 +72,8 @@ class SqliteSnapshot(Snapshot):
         """
         Take over a connection with an open read transaction.
 
-        :param record: of the commit that the transaction shows.
-        :param tally: after the same commit.
+        :param record: the metadata of the commit that the transaction shows.
+        :param tally: the store's checksum and counts after that commit.
         """
         self._storage = storage
         self._connection: sqlite3.Connection | None = connection
@@ -87,7 +88,7 @@ class SqliteSnapshot(Snapshot):
 
     @property
     def state(self) -> ReplicaState:
-        # Its field "retired" is empty here: see Record.state.
+        # The state's field "retired" is empty here: see Record.state.
         return self._record.state
 
     @property
@@ -117,7 +118,8 @@ class SqliteSnapshot(Snapshot):
                 continue
             version = unpack(row[0], row[1:7])
             if version.value == DAMAGED or key_hash(row[0]) != row[7]:
-                # To leave it out would break the claim of the delta (R7).
+                # Skipping the version is no option: a delta claims to have all writes
+                # up to its version vector (R7).
                 raise ValueDamaged("a write that the peer lacks is damaged on the disk")
             room -= part_bytes(version)
             if found and (room < 0 or len(found) == versions_max):
@@ -174,7 +176,7 @@ class SqliteSnapshot(Snapshot):
         self, base: VersionVector, after: Cursor, limit: int
     ) -> Iterator[tuple[str, int, bytes, int, bytes | None, int, int, int]]:
         if self._tally.active_fences:
-            # No limit: an unknown number of rows is doomed and will be skipped.
+            # No limit: a full join hides an unknown number of rows, which are skipped.
             limit = -1
         for above, upto in self._spans(base, after):
             rows = self._opened.execute(self._select, (above, upto, limit))

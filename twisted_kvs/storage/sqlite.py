@@ -8,9 +8,10 @@ A snapshot is a connection with an open read transaction.  SQLite cannot reuse t
 while a snapshot reads from it, so the store closes all snapshots when the log exceeds
 its limit.
 
-Invariant: ``_tally`` says which stages are visible.  It changes on the reactor's
-thread, when a commit is published (its Deferred fires).  So a stage with any number of
-versions becomes visible at once, without changes to their rows.
+Invariant: ``_tally`` says which stages (staging areas for incoming deltas) are visible.
+It changes on the reactor's thread, when a commit is published (its Deferred fires).  So
+a stage with any number of versions becomes visible at once, without changes to their
+rows.
 """
 
 from __future__ import annotations
@@ -66,13 +67,14 @@ from .writing import CommitWriter
 
 WAL_BYTES_MAX = 2**30
 BESIDE_BYTES = 32 * 2**20
-"""A log larger than this is checkpointed on another thread, so that commits need not
-wait: 80 MB take 0.1 s, more on slow disks."""
+"""A write-ahead log larger than this is checkpointed on another thread, so that commits
+need not wait: 80 MB take 0.1 s, more on slow disks."""
 assert LOG_KEPT_BYTES < BESIDE_BYTES
 IDLE_SNAPSHOTS_MAX = 4
-"""Connections of closed snapshots that are kept for the next ones."""
+"""How many connections of closed snapshots are kept for reuse."""
 REST_S = 5.0
-"""After so long without a commit the store returns all free space to the system."""
+"""After this long without a commit the store is idle, and returns all free disk space
+to the file system."""
 
 _CHANGED = (
     select_stored("dot, key, stage", "dot > ?1 AND dot <= ?2")  # noqa: S608  # constant
@@ -95,7 +97,7 @@ _OF_KEYS = (select_stored(f"{_COLUMNS}, key", "key IN (%s)") + " ORDER BY key").
     " value,", f" CASE WHEN length(value) <= {SMALL_VALUE_BYTES} THEN value END,"
 )
 KEYS_AT_ONCE = 500
-"""Old versions of SQLite allow 999 parameters in a query."""
+"""Keys per query of a multi-key read: old versions of SQLite allow 999 parameters."""
 _FROM_KEY = select_stored(f"{_COLUMNS}, key", "key >= ?1") + " ORDER BY key"
 # SQLite finds the length of a value without reading it.
 _WITHOUT_VALUES = _FROM_KEY.replace(
@@ -112,8 +114,8 @@ def check_directory(
     This is for use before a daemon forks: afterwards everything is closed again, and no
     thread was started.
 
-    :param name: of the node that wants to use the directory.
-    :param fingerprints: of the node's secrets, the one that it signs with first.
+    :param name: the name of the node that wants to use the directory.
+    :param fingerprints: identify the node's secrets, the signing one first.
     :returns: the format of the store; None if there is none yet.
     :raises StoreRefused: if the store cannot be opened; one line that names the file.
     """
@@ -129,7 +131,7 @@ def check_directory(
 
 
 class SqliteStorage(Storage):
-    """A store in a directory."""
+    """The durable store of a node: an SQLite database in its data directory."""
 
     _log = Logger()
 
@@ -148,10 +150,11 @@ class SqliteStorage(Storage):
 
         :param directory: created if needed, with its parents, for its owner only.
         :param name: the node that the store belongs to.
-        :param fingerprints: of the node's secrets, the one that it signs with first.
-            An existing store must belong to one of them; ``open`` records the first.
+        :param fingerprints: identify the node's secrets, the signing one first.  An
+            existing store must belong to one of them; ``open`` records the first.
         :param thread: runs everything that writes.
-        :param clock: finds out when the store is idle; None: the caller does.
+        :param clock: times the vacuum of an idle store; None: the caller calls
+            ``rest``.
         :param wal_bytes_max: if the log grows larger, all snapshots are closed.
         """
         self._directory = StoreDirectory(
@@ -201,7 +204,8 @@ class SqliteStorage(Storage):
         self._broken = None
         self._first_stage = self._writer.first_stage
         self._known: tuple[bytes, Record] | None = None
-        # The writer's fences, and that of a stage which the current commit makes valid.
+        # By stage, the live lists of unfinished full joins: the writer's, and that of a
+        # stage which the commit in progress makes valid.
         self._fences = self._writer.fences
         self._tally = Tally() if record is None else record.tally(self._fences)
         self._maintain(self._writer.due)
@@ -246,7 +250,7 @@ class SqliteStorage(Storage):
 
     @property
     def wal_bytes(self) -> int:
-        """Size of the log file; SQLite may no longer need all of its content."""
+        """Size of the write-ahead log file, including parts that are checkpointed."""
         database = self._directory.database
         return _size(database.with_name(database.name + "-wal"))
 

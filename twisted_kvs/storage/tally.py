@@ -1,7 +1,9 @@
 """
-The checksum of a store, the number of its versions and the progress of its stages.
+The checksum of a store, its number of versions, and the progress of incoming deltas.
 
-Both stores count with it; see ``api.py`` for stages, folding and fences.
+Both stores keep these counts in a ``Tally``.  An incoming delta is collected in a
+*stage*, becomes visible when that is *valid*, and is then *folded* into the ordinary
+versions; ``api.py`` explains this, and the *fences* of full joins.
 
 Invariant: after every commit ``live_hash`` is the XOR of ``version_hash`` over all
 visible versions (R17), and the counts match the stored versions.  A version is visible
@@ -20,28 +22,36 @@ from twisted_kvs.core.replica.state import CommitResult
 
 @dataclass(frozen=True, slots=True)
 class Filling:
-    """A stage that still receives parts."""
+    """The counts of a staging area whose delta is still arriving from a peer."""
 
     rows: int = 0
     hash: int = 0
-    """XOR over its versions; goes into ``live_hash`` when the stage becomes valid."""
+    """XOR of the staged versions' hashes; it goes into the store's checksum when the
+    delta is complete."""
     incomplete: bool = False
-    """Whether another stage took versions of it; then it must not become valid."""
+    """Whether another transfer has taken over some of the staged versions; then this
+    delta must never become visible."""
 
 
 @dataclass(frozen=True, slots=True)
 class ActiveFence:
-    """The fence of a valid stage, while there may be versions that it dooms."""
+    """
+    The unfinished cleanup after a full join, a resync with all of a peer's versions.
+
+    The store removes, in slices, the local versions that the sender has overwritten or
+    deleted.  ``fence`` says which these are; reads skip them meanwhile.
+    """
 
     fence: Fence
     searched: int = -1
-    """Doomed versions up to this position in the store's order of dots are removed."""
+    """Progress of the scan that removes the versions which the sender of a full join no
+    longer has: a position in the store's order of dots."""
 
 
 @dataclass(slots=True)
 class Tally:
     """
-    The counts of one store.
+    A store's checksum and version counts, also for each incoming delta.
 
     The store changes a copy during a commit, so that a failed commit has no effect.
     """
@@ -51,9 +61,12 @@ class Tally:
     live_hash: int = 0
     visible: int = 0
     valid: dict[int, int] = field(default_factory=dict)
-    """By valid stage: versions still to be folded.  The oldest stage comes first."""
+    """For each completely received delta (valid stage), the oldest first: how many of
+    its versions are not merged into the ordinary ones yet."""
     active_fences: dict[int, ActiveFence] = field(default_factory=dict)
-    """By stage; it stays in ``valid``, too, even if no version is left to fold."""
+    """The unfinished removals of versions that a peer no longer has (after a full
+    join), by stage.  Such a stage stays in ``valid``, even if all its versions are
+    merged."""
     filling: dict[int, Filling] = field(default_factory=dict)
 
     @property
@@ -63,7 +76,7 @@ class Tally:
 
     @property
     def rows(self) -> int:
-        """The number of all versions, also in stages that are not valid."""
+        """The number of all stored versions, also those of partly received deltas."""
         return self.visible + sum(filling.rows for filling in self.filling.values())
 
     def copy(self) -> Tally:
@@ -77,19 +90,29 @@ class Tally:
         )
 
     def shows(self, stage: int) -> bool:
-        """Whether the versions of a stage are visible, unless a fence dooms them."""
+        """
+        Whether reads see the versions of a stage (staging area).
+
+        They see stage 0 and complete deltas, except for versions that a full join
+        hides.
+        """
         return not stage or stage in self.valid
 
     def dooms(self, dot: Dot) -> bool:
         return any(s.fence.dooms(dot) for s in self.active_fences.values())
 
     def claims(self, dot: Dot) -> bool:
-        """Whether a version is below the claim of an active fence, doomed or not."""
+        """
+        Whether a peer had seen the write ``dot`` when it sent its list of live
+        versions.
+
+        Only full joins whose cleanup is unfinished count.
+        """
         return any(covers(s.fence.claim, dot) for s in self.active_fences.values())
 
     def count_added(self, stage: int, *, rows: int, joined_hash: int) -> None:
         """
-        Count versions that were added to stage 0 or to a stage that is being filled.
+        Count added versions: ordinary ones (stage 0), or those of an arriving delta.
 
         :param rows: how many.
         :param joined_hash: the XOR of their hashes, 64 bits.
@@ -102,7 +125,9 @@ class Tally:
             self._fill(stage, rows, joined_hash)
 
     def count_removed(self, stage: int, version_hash: int) -> None:
-        """Count a version that was removed; ignore it if its stage was dropped."""
+        """
+        Take a removed version out of checksum and counts, unless its delta was dropped.
+        """
         if self.shows(stage):
             self.visible -= 1
             self.live_hash ^= version_hash
@@ -112,19 +137,21 @@ class Tally:
             self._fill(stage, -1, version_hash)
 
     def mark_incomplete(self, stage: int) -> None:
-        """Note that another stage took versions of this one."""
+        """Record that a partly received delta has lost versions to another transfer."""
         if stage in self.filling:
             self.filling[stage] = replace(self.filling[stage], incomplete=True)
 
     def count_folded(self, stage: int, rows: int) -> None:
-        """Count versions of a valid stage that became ordinary ones or were removed."""
+        """
+        Count versions of a received delta that became ordinary ones or were removed.
+        """
         self.valid[stage] -= rows
         assert self.valid[stage] >= 0
         self._end(stage)
 
     def count_searched(self, stage: int, upto: int | None) -> None:
         """
-        Note how far the versions that a stage's fence dooms are removed.
+        Record how far the cleanup after a full join has removed obsolete versions.
 
         :param upto: a position in the store's order of dots; None: all are removed.
         """
@@ -138,9 +165,12 @@ class Tally:
 
     def validate(self, stage: int, fence: Fence | None = None) -> None:
         """
-        Make a stage valid.  Remove versions that the replica has already before.
+        Count a completely received delta as visible: its stage becomes *valid*.
 
-        :param fence: of a full join; active until all that it dooms is removed.
+        The caller first removes the staged versions that the replica already has.
+
+        :param fence: the sender's list of live versions, if the delta is a full join;
+            active until the obsolete local versions are removed.
         :raises RuntimeError: if another stage took versions of this one.
         """
         now = self.filling.pop(stage, Filling())
@@ -154,7 +184,7 @@ class Tally:
             self.active_fences[stage] = ActiveFence(fence)
 
     def drop(self, stage: int) -> None:
-        """Forget a stage that is being filled."""
+        """Forget the counts of a partly received delta that is abandoned."""
         assert stage not in self.valid, "a valid stage is folded, not dropped"
         self.filling.pop(stage, None)
 

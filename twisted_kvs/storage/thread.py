@@ -22,12 +22,12 @@ from twisted.python.failure import Failure
 T = TypeVar("T")
 
 SWITCH_S = 0.0005
-"""How long a busy event loop may keep the interpreter's lock while a commit needs it.
-Python's default is 5 ms, longer than most commits take."""
+"""The GIL's switch interval: how long a busy event loop may keep the GIL while a commit
+needs it.  Python's default is 5 ms, longer than most commits take."""
 
 
 class CallRunner(Protocol):
-    """Runs functions one after the other, in the order given."""
+    """Runs a store's blocking calls one after the other, in the order given."""
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
         """Run ``call``; fires on the caller's thread with its result or exception."""
@@ -48,7 +48,7 @@ class StoreThread:
         self._thread: threading.Thread | None = None
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
-        """Run ``call`` after all earlier ones."""
+        """Queue ``call`` for the store's thread; fires with its result or exception."""
         if self._thread is None:
             sys.setswitchinterval(SWITCH_S)
             self._thread = _start("kvs-store", self._work)

@@ -1,4 +1,8 @@
-"""Find the rows that compaction has work on, and remove their pasts (R9, R11)."""
+"""
+SQL for compaction: find tombstones and rows with causal history, and drop the history.
+
+A version's causal history is its *past*, a version vector (R9, R11).
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,8 @@ _LOSES_BY_RANGE = (
     f"{_IS_WANTED} AND length(value) BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
     f" AND substr(value, 1, 1) != x'{CRDT.hex()}'"
 )
-"""As ``compaction.loses_by_range``."""
+"""The SQL condition for rows whose causal history can be dropped without a look at
+their key: small values that are no CRDTs.  It mirrors ``compaction.loses_by_range``."""
 
 
 def _select(columns: str, where: str) -> str:
@@ -45,7 +50,7 @@ _FORGET_DOTS = (
 
 
 class UnsettledRows:
-    """The rows of one connection that have a past, or are tombstones."""
+    """Compaction's queries for rows that have causal history or are tombstones."""
 
     def __init__(self, connection: sqlite3.Connection, actors: ActorNumbers) -> None:
         self._execute, self._actors = connection.execute, actors
@@ -58,7 +63,11 @@ class UnsettledRows:
     def rows(
         self, upto: VersionVector, after: Cursor, stages: Sequence[int], limit: int
     ) -> Iterator[tuple[int, str, int]]:
-        """Yield dot, key and length of the value; ``limit`` holds for each actor."""
+        """
+        Yield primary key, key and value length of the rows that need compaction.
+
+        :param limit: the most rows for each actor and stage.
+        """
         for span in self._spans(upto, after):
             yield from heapq.merge(
                 *[
@@ -70,7 +79,11 @@ class UnsettledRows:
     def pasts(
         self, upto: VersionVector, after: Cursor, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
-        """Do what ``Storage.pasts`` does."""
+        """
+        Return the next range of versions whose causal history compaction can drop.
+
+        This implements ``Storage.pasts``.
+        """
         for above, last in self._spans(upto, after):
             (end,) = self._execute(_END, (0, above, last, versions_max)).fetchone()
             if end is None:
@@ -84,7 +97,7 @@ class UnsettledRows:
         return None
 
     def forget_range(self, pasts: Pasts) -> int:
-        """Remove a range of pasts; return how many there were."""
+        """Drop the causal history of a range of versions; return how many had one."""
         span = [self._actors.dot((pasts.actor, n)) for n in (pasts.above, pasts.last)]
         return sum(
             self._execute(_FORGET_RANGE % table, (0, *span)).rowcount
@@ -92,7 +105,11 @@ class UnsettledRows:
         )
 
     def forget(self, dots: bytes) -> int:
-        """Remove the pasts of the rows in a JSON list; return how many there were."""
+        """
+        Drop the causal history of rows, and return how many had one.
+
+        :param dots: their primary keys, as a JSON list.
+        """
         return sum(
             self._execute(_FORGET_DOTS % table, (dots,)).rowcount
             for table in ("version", "fresh")

@@ -5,11 +5,11 @@ Invariants: a commit is one SQLite transaction.  After it the record in ``meta``
 to that commit, and its checksum and counts match the rows.  A transaction that fails
 changes neither the database nor the state in memory.
 
-The rows of small commits are stored as ``fresh.py`` describes.
+Small commits go to the write buffer that ``fresh.py`` describes.
 
 Cleaning up runs in slices between commits, so that no client has to wait for long.
-This includes the rows of dropped stages: these are invisible, and are removed a
-thousand at a time.
+This includes the rows of abandoned delta transfers (dropped stages): these are
+invisible, and are removed a thousand at a time.
 """
 
 from __future__ import annotations
@@ -55,11 +55,12 @@ _Present: TypeAlias = tuple[int, int, int, str]
 
 SWEEP_ROWS = 1000
 EXAMINED_PER_REMOVED = 20
-"""While it removes doomed versions, a slice examines at most so many versions per
-version that it may remove: usually nearly all of them stay."""
+"""Bounds one step of the cleanup after a full join: it examines at most this many
+versions per version that it may remove, since usually nearly all of them stay."""
 _COMMIT_PAGES = 3
 _FRESH_PAGES = 16
-"""A small commit writes a page for each of its rows, but about so many at most."""
+"""For estimating the size of the write-ahead log: a small commit writes a page for each
+of its rows, but about this many at most."""
 _ROW_BYTES = 100
 _KEYS_OF_LEAF = 100
 _ROW_COLUMNS = 9
@@ -87,7 +88,8 @@ _PRESENT = (
     + select_stored("dot, stage, hash, key", "dot IN (SELECT value FROM json_each(?1))")
     + ")"
 )
-"""Both return one row of JSON, because SQLite releases the GIL for each row."""
+"""The query that finds the stored rows for a list of dots.  Like ``_DOTS`` it returns
+one row of JSON, because SQLite releases the GIL for each row."""
 _KEYS_OF = "SELECT key FROM version WHERE dot IN (SELECT value FROM json_each(?))"
 _BURY = "INSERT OR REPLACE INTO gone VALUES (?, ?)"
 _INSERT = "INSERT INTO version VALUES "
@@ -96,14 +98,14 @@ assert _ONE_ROW.count("?") == _ROW_COLUMNS
 
 
 class CommitWriter:
-    """Writes to one database; only one thread may use it at a time."""
+    """Writes commits to one SQLite database, and maintains it; one thread at a time."""
 
     def __init__(self, connection: sqlite3.Connection, record: Record | None) -> None:
         """
         Continue after the last commit of a database.
 
         :param connection: the only one that writes; ``close`` closes it.
-        :param record: of the last commit; None if there was none.
+        :param record: the metadata of the last commit; None if there was none.
         """
         self._connection = connection
         # SQLite copies each page that a statement changes, to files if not told so.
@@ -111,9 +113,9 @@ class CommitWriter:
         self._actors = ActorNumbers(connection)
         self._unsettled = UnsettledRows(connection, self._actors)
         self._state: ReplicaState | None = None
-        """Of the last commit since the start."""
+        """The replica's state in the last commit; None until this process commits."""
         self.fences: dict[int, Fence] = {}
-        """The fences of valid stages, by stage."""
+        """By stage, the senders' lists of live versions in unfinished full joins."""
         self._tally = Tally()
         if record is not None:
             for stage, _, claim in record.fences:
@@ -121,11 +123,12 @@ class CommitWriter:
                 self.fences[stage] = fence
             self._tally = record.tally(self.fences)
         self._fresh = count_waiting(connection)
-        """Rows of small commits, and of versions that they removed."""
+        """Rows in the write buffer: inserts and removals of small commits."""
         found = {*self._stages_found(), *listed_stages(connection)}
         self._garbage = sorted(found - self._tally.valid.keys())
         self.first_stage = max(found | self._tally.valid.keys(), default=0)
-        """Greatest number of an older stage; those of this run get greater ones."""
+        """The greatest stage number left by earlier processes; the stages (staging
+        areas for deltas) of this process get greater ones."""
         # At the start it is not known how many rows were removed: assume all.
         removed = max(1, self._tally.rows) if record is not None else 0
         self.space = FileSpace(connection, removed=removed)
@@ -161,7 +164,9 @@ class CommitWriter:
 
     def maintain(self, due: Due) -> None:
         """
-        Do one slice of maintenance; for ``Due.CHECKPOINT`` call ``space.checkpoint``.
+        Do one short step of database maintenance, such as a vacuum or a buffer flush.
+
+        For ``Due.CHECKPOINT`` call ``space.checkpoint`` instead.
 
         :param due: what to do.
         :raises DiskFull: if the disk is full.
@@ -183,7 +188,7 @@ class CommitWriter:
 
     def sweep(self) -> None:
         """
-        Remove a slice of the rows of dropped stages.
+        Delete up to ``SWEEP_ROWS`` rows that dropped delta transfers have left.
 
         :raises DiskFull: if the disk is full.
         """
@@ -193,7 +198,7 @@ class CommitWriter:
 
     def _in_transaction(self, change: Callable[[], T], *, begun: bool = True) -> T:
         """
-        Do all that ``change`` does, or nothing.
+        Run ``change`` in a transaction; on failure also restore the counts in memory.
 
         :param begun: False: ``change`` begins the transaction itself, or has a single
             statement that writes.
@@ -254,7 +259,7 @@ class CommitWriter:
         return record
 
     def _apply_small(self, commit: Commit) -> Record:
-        """Store a small commit; mostly this is a single statement."""
+        """Store a small commit in the write buffer, mostly with a single statement."""
         tally, state = self._tally, commit.state
         rows = self._pack(commit.insert, 0)
         removed = self._count_removed(commit)
@@ -290,7 +295,7 @@ class CommitWriter:
         return dots
 
     def _differs(self, state: ReplicaState) -> bool:
-        """Whether a commit changes the rare parts of the state."""
+        """Whether the view or the retired actors differ from the last commit's."""
         last = self._state
         return (
             last is None
@@ -299,14 +304,14 @@ class CommitWriter:
         )
 
     def _store_rest(self, state: ReplicaState) -> None:
-        """Store the parts of a state that the record lacks, if they have changed."""
+        """Store the view and the retired actors, if they have changed."""
         if self._differs(state):
             self._store_meta("retired", state.retired)
             self._store_meta("membership", msgspec.msgpack.encode(state.membership))
             follow_protocol(self._connection, state.membership.protocol)
 
     def _can_wait(self, commit: Commit) -> bool:
-        """Whether a commit is small, and nothing else than versions may change."""
+        """Whether a commit can use the write buffer: small, and no delta is staged."""
         tally = self._tally
         return (
             self._state is not None
@@ -377,8 +382,8 @@ class CommitWriter:
         if rows := self._stored_dots(commit.forget_pasts):
             encoded = msgspec.json.encode(rows)
             if self._tally.valid:
-                # Versions of a valid stage may still be there although these dominate
-                # them.  Without their pasts nothing would show that.
+                # A valid stage may still hold versions that these rows overwrite.
+                # Without the rows' pasts nothing would show that.
                 select = f"{self._visible()} AND key IN ({_KEYS_OF})"
                 self._drop_dominated(select, (encoded,))
             smaller += self._unsettled.forget(encoded)
@@ -468,7 +473,7 @@ class CommitWriter:
     def _is_covered(
         self, row: _Present, siblings: Sequence[tuple[_Present, bytes | None]]
     ) -> bool:
-        # A version's own past may cover it, too, and does not dominate it.
+        # Skip the version itself: its own past may cover its dot (in a batch).
         dot = self._actors.named(row[0])
         return any(
             other is not row and covers(self._actors.unpack_past(past), dot)
@@ -515,7 +520,7 @@ class CommitWriter:
         return msgspec.json.decode(rows, type=list[_Present])
 
     def _count_gone(self, dots: list[int]) -> list[_Present]:
-        """Return those of the rows that are there, which will be removed."""
+        """Take the rows of these dots out of the counts; return those that exist."""
         rows = self._present(dots)
         for _, stage, hash_, _ in rows:
             self._tally.count_removed(stage, hash_ & HASH_MASK)
