@@ -1,1 +1,1 @@
-"""What a port needs, whatever its protocol: limits, and a way to stop."""
+"""Overload protection and graceful shutdown, shared by the HTTP and Redis ports."""

@@ -1,9 +1,9 @@
 """
-The limits of a port, and what it counts; health checks and metrics read them.
+Admission control: a port's limits and counters, which health checks and metrics read.
 
 Invariant: every counted request is released once, whether it was answered, refused or
 lost its connection.  So all counters are zero when no request is in progress.  Peers
-have a lane of their own, so that a cluster converges even if clients overload it.
+have a budget of their own, so that a cluster converges even if clients overload it.
 
 Requests that wait in sockets cannot be counted.  So ``Turn`` limits how long HTTP
 clients are served after one poll of the sockets.  Requests that are read later have
@@ -25,26 +25,28 @@ from twisted_kvs.metrics import RequestMetrics
 from .connection_limit import ConnectionLimit, CountedConnection
 
 PEER_REQUESTS_MAX = 1024
-"""Requests of peers in flight; a fixed limit of the protocol, far above any need."""
+"""Limit for peers' requests in flight; fixed, and far above any need."""
 HEAD_BYTES_MAX = 32 * MIB
 """Limit for the incomplete headers of all requests together."""
 ANSWER_BYTES_MAX = 64 * MIB
 """Limit for the unread answers of all clients together.  Up to 64 KiB per connection,
 which Twisted buffers without pausing its producer, are not counted."""
 LOADS_MAX = 16
-"""Limit for requests whose body is read while it arrives.  Each takes a few MiB, and
-more of them at once would not be faster."""
+"""Limit for concurrent bulk loads, whose bodies are read while they arrive.  Each takes
+a few MiB, and more of them at once would not be faster."""
 TOO_LATE = "overloaded: this node gets more requests than it can answer in time"
 TURN_LEAST_S = 0.025
+"""The least time for serving HTTP clients in one reactor turn, to which lasting
+overload shrinks it."""
 TURN_S = 0.2
-"""Limits for serving clients in one turn of the reactor.  A request may wait for one
-turn, for the rest of the next, and for the disk.  With 0.5 s for the disk, its answer
-takes less than the promised second."""
+"""The most time for serving HTTP clients in one reactor turn; later requests get 503.
+A request may wait for one turn, for the rest of the next, and for the disk.  With 0.5 s
+for the disk, its answer takes less than the promised second."""
 assert 2 * VALUE_BYTES_MAX < ANSWER_BYTES_MAX
 
 
 class Limited:
-    """A counter with a limit."""
+    """Counts the use of a resource, and raises ``Overloaded`` above its limit."""
 
     def __init__(self, most: int, what: str) -> None:
         """Start at zero; ``what`` names the unit in the error message."""
@@ -69,7 +71,7 @@ class Limited:
 
 
 class Turn:
-    """Limits how long clients are served in one turn of the reactor."""
+    """Load shedding: limits how long HTTP clients are served in one reactor turn."""
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
@@ -83,7 +85,11 @@ class Turn:
         return began is not None and self._clock.seconds() - began > self._budget_s
 
     def check(self) -> None:
-        """Start the turn at its first request; raise ``Overloaded`` if it is spent."""
+        """
+        Admit a request, or raise ``Overloaded`` if this turn's time is used up.
+
+        The first request of a reactor turn starts its clock.
+        """
         now = self._clock.seconds()
         if self._began is None:
             self._began = now
@@ -109,9 +115,10 @@ class RequestBudget:
         self, requests_max: int, body_bytes_max: int, what: str = "requests at once"
     ) -> None:
         self.requests = Limited(requests_max, what)
-        """From the end of their headers to their answer."""
+        """The requests in flight, each from the end of its headers to its answer."""
         self.body_bytes = Limited(body_bytes_max, "bytes for request bodies")
-        """Received, or announced by ``Content-Length``."""
+        """The bytes of request bodies in flight: received, or announced by
+        ``Content-Length``."""
 
     def check(self, body_bytes: int) -> None:
         """
@@ -135,7 +142,11 @@ class RequestBudget:
 
 
 class PortState:
-    """Shared by a port and its operations, so it is created before both."""
+    """
+    The limits, counters and drain flag for a node's incoming requests.
+
+    The port and the operations behind it share it, so it is created before both.
+    """
 
     def __init__(self, settings: Settings, clock: IReactorTime) -> None:
         self.settings = settings
@@ -162,7 +173,11 @@ class PortState:
     def check_room(
         self, connection: CountedConnection, budget: RequestBudget, body_bytes: int
     ) -> None:
-        """Do what ``admit`` does, for a request that may be answered late."""
+        """
+        Raise ``Overloaded`` if a limit of connections, memory or requests is reached.
+
+        Unlike ``admit``, it ignores how long this reactor turn has taken.
+        """
         if self.connection_limit.surplus:
             self.connection_limit.check(connection)
         if self.answers.used:
@@ -171,7 +186,9 @@ class PortState:
 
     def drain(self) -> None:
         """
-        Report not ready; close each connection of a client after its next answer.
+        Begin a graceful shutdown: report not ready, so that clients go elsewhere.
+
+        Each client connection closes after its next answer.
 
         Streams and bulk loads end within a second.
         """

@@ -22,7 +22,7 @@ SURPLUS_MAX = 128
 
 
 class Activity(enum.Enum):
-    """The stage of a connection."""
+    """The state of an incoming connection, from idle to closing."""
 
     IDLE = "idle"
     """No request is in progress."""
@@ -37,32 +37,36 @@ class Activity(enum.Enum):
 
 
 class CountedConnection(Protocol):
-    """A connection, as the port sees it."""
+    """What a port calls on its HTTP or Redis connections to enforce its limits."""
 
     def check(self, now: float) -> None:
         """Close the connection if it exceeds a time limit."""
 
     def outlive_pause(self) -> None:
-        """Accept no more writes, and close after the request in progress."""
+        """
+        React to a suspension of the process, after which requests may be outdated.
+
+        The connection accepts no more writes, and closes after the request in progress.
+        """
 
     def end_turn(self) -> None:
-        """Send the answers of this turn of the reactor, and read on."""
+        """Send the answers buffered in this reactor turn, and resume reading."""
 
     def close(self) -> None:
         """Close now, or after the answer to the request in progress."""
 
     def give_way(self) -> None:
-        """Close now; no request is in progress."""
+        """Close this idle connection, to make room for a new one."""
 
     def turn_away(self) -> None:
-        """Close now, even if a request is in progress."""
+        """Close this connection above the limit now, even during a request."""
 
     def abort(self) -> None:
         """Close now, without an answer."""
 
 
 class ConnectionLimit:
-    """The open connections of a port; clients and peers are counted separately."""
+    """Limits a port's client connections by closing idle ones; peers do not count."""
 
     def __init__(self, connections_max: int) -> None:
         self._connections_max = connections_max
@@ -113,14 +117,16 @@ class ConnectionLimit:
             self._idle[connection] = None
 
     def count_as_peer(self, connection: CountedConnection) -> None:
-        """Note that a connection is a peer's, after a verified message."""
+        """Exempt a connection from the clients' limit: a verified peer uses it."""
         if connection not in self._peers:
             self._clients.pop(connection, None)
             self.surplus.pop(connection, None)
             self._peers[connection] = None
 
     def check(self, connection: CountedConnection) -> None:
-        """Raise ``Overloaded`` if a client's connection is surplus."""
+        """
+        Raise ``Overloaded`` if this client connection was accepted above the limit.
+        """
         if connection in self.surplus:
             raise Overloaded(
                 f"overloaded: the limit of {self._connections_max} connections is "

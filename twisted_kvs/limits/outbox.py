@@ -1,5 +1,5 @@
 """
-The answers that a connection has to send, and those that its client has not read.
+The output buffer of a connection, with limits for clients that read slowly.
 
 All answers of one turn of the reactor are sent at its end: one system call for each
 connection, and no further turn if the kernel takes them at once.
@@ -22,10 +22,11 @@ CLOSE_S = 15.0
 """Time limit for a client to read its answers, plus one second per
 ``BYTES_PER_S_MIN`` of them; then the connection is aborted."""
 BYTES_PER_S_MIN = 64 * 1024
+"""The lowest rate at which a client must read its answers; see ``CLOSE_S``."""
 
 
 class Outbox:
-    """What a connection sends."""
+    """Buffers a connection's answers for one reactor turn, and counts unread bytes."""
 
     def __init__(
         self, transport: ITransport, unread: Limited, *, now: Callable[[], float]
@@ -40,15 +41,19 @@ class Outbox:
         self._waiting: list[bytes] = []
         self._full_since = 0.0
         self.unread_bytes = 0
-        """Of the answers that are counted."""
+        """Bytes of this connection's answers that count against the limit for unread
+        answers."""
         self.full = False
-        """Whether the kernel takes no more, because the client does not read."""
+        """Whether the socket's send buffer is full, because the client does not
+        read."""
 
     def put(self, *pieces: bytes, counted: int = 0) -> bool:
         """
-        Keep pieces for ``send``, and count so many bytes until they are read.
+        Buffer an answer for ``send``.
 
-        :returns: whether nothing was waiting; then the caller must see to ``send``.
+        :param counted: the bytes that count against the limit until the client has read
+            them.
+        :returns: whether the buffer was empty; then the caller must schedule ``send``.
         """
         if counted:
             self.unread_bytes += counted
@@ -68,7 +73,7 @@ class Outbox:
                 self._full_since = self._now()
 
     def forget(self) -> None:
-        """Count the answers no more: they were read, or the connection is lost."""
+        """Release the unread bytes: the client has read them, or has disconnected."""
         if self.unread_bytes:
             self._all.used -= self.unread_bytes
             self.unread_bytes = 0
@@ -77,7 +82,8 @@ class Outbox:
         """
         Return whether the client reads its answers too slowly.
 
-        :param sent_bytes: what it has sent instead, which takes time, too.
+        :param sent_bytes: the bytes that the client has sent meanwhile; they extend its
+            time.
         """
         if not (self.full and self.unread_bytes):
             return False

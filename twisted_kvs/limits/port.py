@@ -16,11 +16,14 @@ from .connection_limit import CountedConnection
 SWEEP_S = 1.0
 """How often connections are checked for being too slow."""
 SUSPENDED_S = SWEEP_S + 3.0
-"""If they were not checked for so long, the process or its machine was suspended."""
+"""If the periodic check of connections has not run for this long, the process or its
+machine was suspended."""
 
 
 class Port:
-    """The open connections of a port."""
+    """
+    Base of the HTTP and Redis listeners: tracks, times out and closes connections.
+    """
 
     def __init__(self, state: PortState, reactor: IReactorTime) -> None:
         self.state, self.reactor = state, reactor
@@ -59,7 +62,7 @@ class Port:
 
     def notice_pause(self) -> None:
         """
-        Give up connections that are older than a pause of the process or its machine.
+        Detect that the process was suspended, and retire the connections from before.
 
         Their clients may have given up meanwhile, and have written at another node.
         Old requests may still arrive: from the socket, or because TCP repeats what a

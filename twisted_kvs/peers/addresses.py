@@ -25,12 +25,14 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.errors import PeerUnreachable
 
 FRESH_S = 30.0
-"""A name is resolved again if it is used after this time."""
+"""How long the cached addresses of a host name count as fresh; a later use starts a new
+DNS lookup."""
 RETRY_S = 1.0
-"""The shortest time between two lookups of a name."""
+"""The shortest time between two DNS lookups of one host name."""
 HOSTS_MAX = 256
 LOOKUPS_MAX = 32
-"""Lookups at the same time, each on a thread; further names count as unreachable."""
+"""Limit for concurrent DNS lookups, each on a thread; further host names count as
+unreachable."""
 
 Lookup = Callable[[str], "Deferred[list[str]]"]
 """Resolves a host name; fires with its addresses, best first.  It may never fire."""
@@ -39,10 +41,10 @@ Lookup = Callable[[str], "Deferred[list[str]]"]
 @dataclass(slots=True)
 class _Host:
     addresses: list[str] = field(default_factory=list)
-    """The last one that accepted a connection comes first, those that failed last.
-    Otherwise they are in the resolver's order."""
+    """The host's IP addresses: the last one that accepted a connection first, those
+    that failed last, otherwise in the resolver's order."""
     looked_up: float = float("-inf")
-    """When the last lookup ended."""
+    """When the last DNS lookup of the host ended, in monotonic seconds."""
     suspect: bool = False
     """Whether the last lookup failed, or an address failed since then."""
     looking: bool = False
@@ -51,7 +53,7 @@ class _Host:
 
 
 class AddressBook:
-    """A cache of the addresses of hosts."""
+    """A DNS cache for the host names of peers, which prefers addresses that worked."""
 
     def __init__(self, clock: IReactorTime, *, lookup: Lookup) -> None:
         """:param lookup: resolves names; see ``thread_lookup``."""
@@ -84,7 +86,7 @@ class AddressBook:
         return waiting
 
     def worked(self, host: str, address: str) -> None:
-        """Return this address first from now on, because it accepted a connection."""
+        """Record that a host's address accepted a connection, so it is tried first."""
         known = self._hosts.get(host)
         if known is not None and address in known.addresses:
             known.addresses.remove(address)

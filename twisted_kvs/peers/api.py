@@ -15,7 +15,7 @@ class Reply(NamedTuple):
     """A verified answer of a peer."""
 
     boot_id: int
-    """Of the process that answered (R1)."""
+    """The random id of the process that answered; it changes at each restart (R1)."""
     answer: PeerAnswer
 
 
@@ -32,16 +32,18 @@ class PeerTransport(Protocol):
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
         """
-        Send one request and wait for its answer.
+        Send one request to a peer and wait for its answer.
 
-        It is sent again in one case only: the peer had already closed a kept
-        connection, and the request may be processed twice (it is not a forwarded write
-        or a ``Tell``).
+        It is retried in one case only: the peer had already closed a keep-alive
+        connection, and the request is idempotent (neither a forwarded write nor a view
+        change, ``Tell``).
 
         :param connect_s: limit for getting a connection, name lookup included.
         :param total_s: limit for the whole exchange, bodies included.  It also ends if
-            nothing is transferred for ``gossip_progress_s``; a ``Forward`` does not.
-        :param version: of the protocol; the peer refuses one that it does not speak.
+            nothing is transferred for ``gossip_progress_s``; a forwarded client request
+            does not.
+        :param version: the protocol version; the peer refuses one that it does not
+            speak.
         :returns: fires with the peer's answer, which may be ``Refused``.  Fails with
             ``PeerUnreachable`` if the request was certainly not sent, ``PeerTimedOut``
             if it may have been sent, or ``BadPeerMessage`` if the answer is malformed

@@ -1,5 +1,5 @@
 """
-The certificates of a node, read again when their files change.
+The TLS certificates of a node, reloaded when their files change.
 
 Invariant: there is always a usable certificate.  If new files are broken, the node goes
 on with what it read before.
@@ -23,43 +23,46 @@ from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.text import repaired_pem
 
 RETRY_S = 1.0
-"""How often the node tries files that it cannot use, if they do not change."""
+"""How often the node retries loading TLS files that were unusable and have not
+changed."""
 _EXPIRED = 10
 """OpenSSL's ``X509_V_ERR_CERT_HAS_EXPIRED``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsFiles:
-    """Where the certificates are, and whether connections may be without TLS."""
+    """The paths of a node's TLS files, and whether TLS is required."""
 
     certificate: str
-    """PEM file with this node's certificate, and what leads from it to the CA."""
+    """PEM file with this node's certificate and its intermediate certificates."""
     key: str
-    """PEM file with its private key."""
+    """PEM file with the private key of this node's certificate."""
     authorities: str
-    """PEM file with the certificates that vouch for peers."""
+    """PEM file with the CA certificates by which the node verifies its peers."""
     required: bool
-    """False: the node also accepts plain text, and falls back to it with peers."""
+    """Whether TLS is required; if not, the node also accepts plain text, and falls back
+    to it with peers."""
 
 
 class _Contexts(NamedTuple):
     server: ssl.SSLContext
     client: ssl.SSLContext
     expires: float
-    """Of the certificate, seconds since the epoch; 0 if it had expired before."""
+    """When the certificate expires, in seconds since the epoch; 0 if it had expired
+    when it was read."""
 
 
 _Stamp = tuple[tuple[int, ...], ...]
 
 
 class Certificates:
-    """Makes the TLS contexts of a node."""
+    """Provides a node's TLS contexts, and reloads them when their files change."""
 
     _log = Logger()
 
     def __init__(self, files: TlsFiles, *, now: Callable[[], float] = seconds) -> None:
         """
-        Read the files.
+        Load the certificate, the key and the CA certificates.
 
         :param now: returns monotonic seconds.
         :raises BadConfiguration: with one line, if they cannot be used.
@@ -69,7 +72,7 @@ class Certificates:
         self._contexts = _read(files)
         self._now = now
         self._problem = ""
-        """Why the files cannot be used; empty if they are in use."""
+        """Why the latest TLS files cannot be used; empty if they are in use."""
         self._tried_at = 0.0
 
     def server(self) -> ssl.SSLContext:
@@ -87,7 +90,7 @@ class Certificates:
         return self._newest().expires
 
     def read_again(self) -> None:
-        """Use the files as they are now, and log whether that is possible."""
+        """Reload the TLS files now, and log whether they can be used."""
         self._problem = ""
         self._try(self._look())
 
@@ -115,14 +118,16 @@ class Certificates:
             self._log.info("the new TLS files are in use")
 
     def _look(self) -> _Stamp:
-        """Return what changes whenever a file does; a missing one has no entry."""
+        """
+        Return inode, size and times of the TLS files that exist, to detect changes.
+        """
         files, found = self.files, []
         for path in (files.certificate, files.key, files.authorities):
             try:
                 file = os.stat(path)
             except OSError:
                 continue
-            # The last one changes with the owner and the permissions, too.
+            # The ctime changes with the owner and the permissions, too.
             times = file.st_mtime_ns, file.st_ctime_ns
             found.append((file.st_ino, file.st_size, *times))
         return tuple(found)
@@ -130,12 +135,13 @@ class Certificates:
 
 def _read(files: TlsFiles) -> _Contexts:
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    # Then a write never waits for the other end.
+    # Without renegotiation a write never waits for the other end.
     server.options |= ssl.OP_NO_RENEGOTIATION
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # Nodes have many names and addresses.  Their signed messages say who they are.
     client.check_hostname = False
-    # Without it a certificate could not vouch for itself, unless it is a CA's.
+    # Without this flag a certificate could not be its own trust anchor, unless it is a
+    # CA's.
     client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     _check("KVS_TLS_CERT (--tls-cert)", files.certificate, "a certificate")
     _check("KVS_TLS_CA (--tls-ca)", files.authorities, "certificates")
@@ -159,18 +165,23 @@ def _read(files: TlsFiles) -> _Contexts:
                 f"certificate that is valid by {files.authorities}, as for other nodes "
                 f"({error.verify_message})"
             ) from None
-        # The node starts: a new certificate needs no restart.
+        # An expired certificate does not stop the start: a new one needs no restart.
         expires = 0.0
     return _Contexts(server, client, expires)
 
 
 @contextmanager
 def _for_openssl(path: str) -> Iterator[str]:
-    """Give the path of a PEM file, or of a repaired copy that has no name on disk."""
+    """
+    Yield a path from which OpenSSL can read a PEM file.
+
+    If its encoding, indentation or line ends need repair, the path is that of an
+    anonymous copy.
+    """
     if not (os.path.isfile(path) and (pem := repaired_pem(Path(path).read_bytes()))):
         yield path
         return
-    # Some builds of Python lack it, also on Linux.
+    # Some builds of Python lack memfd_create, also on Linux.
     in_memory = hasattr(os, "memfd_create")
     with open(os.memfd_create("pem"), "wb") if in_memory else TemporaryFile() as file:
         file.write(pem)

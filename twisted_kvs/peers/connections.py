@@ -1,5 +1,5 @@
 """
-HTTP/1.1 connections to peers, as much of it as nodes need.
+A minimal HTTP/1.1 client with a connection pool, for requests between nodes.
 
 Twisted's own client takes longer for a request than the peer does for its answer, and
 does not report progress.  This one does, so that ``Conversation`` can tell a slow
@@ -32,7 +32,8 @@ from .envelope import PEER_HEADER
 from .tls import TlsConnection, sender_of
 
 UPLOAD_PIECE_BYTES = 64 * 1024
-"""Bodies are written in pieces of this size; each piece sent counts as progress."""
+"""Request bodies are written in pieces of this size; each piece sent resets the timeout
+for a stalled connection."""
 HEAD_BYTES_MAX = 256 * 1024
 """Limit for status line and headers of an answer, far above what a peer sends."""
 _STATUS = re.compile(rb"HTTP/1\.[01] ([0-9]{3})(?: .*)?")
@@ -45,16 +46,16 @@ class Lost(PeerTimedOut):
 
 
 class ConnectionUser(TypingProtocol):
-    """A ``Conversation``, as its connection sees it."""
+    """The callbacks of the request (``Conversation``) that uses a peer connection."""
 
     def progress(self) -> None:
         """Note that a part of the request was sent or a part of the answer received."""
 
     def check_head(self, code: int, seals: list[bytes], length: int) -> None:
         """
-        Check an answer before its body is read.
+        Verify the status and the signed header of an answer before its body is read.
 
-        :param seals: its headers ``KVS-Peer``.
+        :param seals: the values of its signature header, ``KVS-Peer``.
         :raises BadPeerMessage: if the body must not be read.
         """
 
@@ -88,7 +89,7 @@ class PeerConnections:
 
 @implementer(IBodyProducer)
 class Upload:
-    """The body of a request; a small one is written together with the headers."""
+    """Writes the body of a request to a peer; a small one goes with the headers."""
 
     def __init__(self, body: bytes, connection: PeerConnection) -> None:
         self.length = len(body)
@@ -112,7 +113,7 @@ class Upload:
         self._paused = True
 
     def resumeProducing(self) -> None:
-        """Continue: what was written has been sent, which counts as progress."""
+        """Resume the upload; the drained buffer shows that the peer is not stalled."""
         self._paused = False
         self.connection.progress()
         self._write()
@@ -132,7 +133,7 @@ class Upload:
 
 @implementer(IResponse)
 class PeerResponse:
-    """A whole answer, whose headers were checked."""
+    """A peer's complete answer, with verified headers, as a response for treq."""
 
     version = b"HTTP", 1, 1
     code = 200
@@ -156,7 +157,7 @@ class PeerResponse:
 
 
 class PeerConnection(Protocol):
-    """A connection to a peer."""
+    """An outgoing HTTP/1.1 connection to a peer, for one request at a time."""
 
     transport: Any
     sender: EagerSender | TlsConnection
@@ -164,9 +165,9 @@ class PeerConnection(Protocol):
     def __init__(self, connections: PeerConnections) -> None:
         self._connections = connections
         self.kept = False
-        """Whether it was idle before its present use."""
+        """Whether the connection is reused (keep-alive), not new for this request."""
         self.closing = False
-        """Whether the peer closes it after this answer."""
+        """Whether the peer has announced ``Connection: close`` in its answer."""
         self.user: ConnectionUser | None = None
         self._answered: Deferred[bytes] | None = None
         self._pieces: list[bytes] = []
@@ -174,12 +175,14 @@ class PeerConnection(Protocol):
         """Bytes of the answer's body that have not arrived; None within its headers."""
 
     def connectionMade(self) -> None:
-        """Send small requests at once."""
+        """Register the connection, and prepare to send without a reactor turn."""
         self._connections.add(self)
         self.sender = sender_of(self.transport)
 
     def request(self, head: bytes, upload: Upload) -> Deferred[bytes]:
         """
+        Send one HTTP request over this connection.
+
         :param head: the first line and the headers without ``Content-Length``.
         :returns: fires with the body of the answer, whose headers were checked; fails
             with ``Lost``, ``PeerTimedOut`` or ``BadPeerMessage``.
@@ -264,7 +267,7 @@ class PeerConnection(Protocol):
 
 class PeerPool:
     """
-    The connections to one peer.
+    The pool of keep-alive connections to one peer.
 
     If no connection is idle, a request starts to make a new one, and then takes
     whichever is available first: the new one, or one that another request has finished
@@ -285,7 +288,8 @@ class PeerPool:
         self._clock = clock
         self._kept_max, self._making_max, self._idle_s = kept_max, making_max, idle_s
         self._idle: dict[PeerConnection, float] = {}
-        """With the time until which it is kept; the longest idle one first."""
+        """The idle connections, each with the time until which it is kept; the longest
+        idle one first."""
         self._sweeping: IDelayedCall | None = None
         self._waiting: dict[Deferred[PeerConnection], None] = {}
         """Requests that wait for a connection, the oldest first."""
@@ -377,7 +381,7 @@ class PeerPool:
 
 @implementer(IAgent)
 class PeerAgent:
-    """Lets treq send requests over the connection of their ``Upload``."""
+    """A Twisted agent that sends treq's requests over an already chosen connection."""
 
     def request(
         self, method: bytes, uri: bytes, headers: Any = None, bodyProducer: Any = None

@@ -48,53 +48,55 @@ from .tls import OneProtocol, TlsFailed, connect_secured
 _HEAD = b"POST %b HTTP/1.1\r\nHost: %b\r\nKVS-Peer: %b\r\n"
 _NO_TLS = "no TLS with {peer}: {reason}"
 NO_TLS_INTERVAL_S = 60.0
-"""How often the log says that there is no TLS with a peer."""
+"""The shortest time between two warnings that TLS with a peer has failed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wiring:
-    """The objects and limits that all conversations of a node share."""
+    """The objects and limits that all of a node's requests to peers share."""
 
     reactor: Any
     """Makes connections and schedules timers."""
     alarm: Alarm
     client: HTTPClient
-    """Its agent is a ``PeerAgent``."""
+    """The treq client that sends gossip; its agent is a ``PeerAgent``."""
     signer: Signer
     codec: Codec
     addresses: AddressBook
     making_s: float
     """Limit for making a connection, even if the request that needed it has ended."""
     progress_s: float
-    """A conversation fails if nothing was sent or received for so long."""
+    """A request to a peer fails if nothing was sent or received for this long."""
     new_nonce: Callable[[], bytes]
     connections: PeerConnections
     traffic: Traffic
     certificates: Certificates | None
-    """None: connections are in plain text."""
+    """The node's TLS certificates; None: connections to peers are in plain text."""
     complaints: PeerWarnings
     port_offset: int
-    """How far above the port in its name a peer listens."""
+    """Added to the port in a peer's name to connect: with groups (shards), each group's
+    process has a port of its own."""
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A request, its receiver and its limits."""
+    """An encoded request to a peer, with its receiver and its time limits."""
 
     peer: Name
     version: int
-    """Of the protocol (R29)."""
+    """The protocol version in which the request is sent (R29)."""
     body: bytes
     repeatable: bool
-    """Whether the peer may process it twice."""
+    """Whether the request is idempotent, so that it may be sent a second time."""
     with_treq: bool
     is_forward: bool = False
-    """Whether it is a client's request, on which a busy peer may work in silence."""
+    """Whether this is a forwarded client request, on which a busy peer may work in
+    silence; then the timeout for a stalled connection does not apply."""
     connect_s: float
     total_s: float
 
 
 class Conversation:
-    """One request and its answer."""
+    """One request to a peer, from connecting to the verified answer or a timeout."""
 
     _log = Logger()
 
@@ -110,26 +112,26 @@ class Conversation:
             expired=self.stop,
         )
         self._upload: Upload | None = None
-        """Of the present try; None until there is a connection."""
+        """The body of the current attempt; None until there is a connection."""
         self._sent: Envelope | None = None
         self._answer: Envelope | None = None
         self._verdict: PeerError | None = None
         self._running: Deferred[Reply] | None = None
 
     def start(self) -> Deferred[Reply]:
-        """:returns: as ``PeerTransport.ask``."""
+        """Send the request; the Deferred fires or fails as in ``PeerTransport.ask``."""
         self._running = ensureDeferred(self._ask())
         return self._running.addBoth(self._ended)
 
     def stop(self, error: PeerError) -> None:
-        """End the conversation now; it fails with ``error``."""
+        """Abort the request now; its Deferred fails with ``error``."""
         if self._verdict is None and self._running is not None:
             self._verdict = error
             self._running.cancel()
 
     @property
     def connected(self) -> bool:
-        """Whether it has a connection, so that the request may have been sent."""
+        """Whether the request has a connection, so that it may have been sent."""
         return self._upload is not None
 
     # Request and answer.
@@ -268,7 +270,7 @@ class Conversation:
             every_s=NO_TLS_INTERVAL_S,
         )
 
-    # The end.
+    # Cleanup.
 
     def _ended(self, result: Reply | Failure) -> Reply | Failure:
         self._deadlines.stop()

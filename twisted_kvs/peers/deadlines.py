@@ -17,9 +17,10 @@ from twisted_kvs.core.errors import PeerError, PeerTimedOut, PeerUnreachable
 
 class Alarm:
     """
-    A timer for the next deadline of any conversation.
+    One shared timer for the timeouts of all requests to peers.
 
-    It stays set when that conversation has ended, and then serves the next ones.
+    It stays set when the request that it was set for has ended, and then serves the
+    next ones.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -29,14 +30,14 @@ class Alarm:
         self._call: IDelayedCall | None = None
 
     def watch(self, deadlines: Deadlines) -> None:
-        """Check these deadlines when the next one is due, until ``leave``."""
+        """Check a request's deadlines whenever one is due, until ``leave``."""
         self._watched[deadlines] = None
         next_at = deadlines.next_at
         if self._call is None or next_at < self._rings_at:
             self._set(next_at)
 
     def leave(self, deadlines: Deadlines) -> None:
-        """Check these no more."""
+        """Stop checking a request's deadlines."""
         self._watched.pop(deadlines, None)
 
     def stop(self) -> None:
@@ -60,10 +61,9 @@ class Alarm:
 
 class Deadlines:
     """
-    The three time limits of a conversation.
+    The three timeouts of one request to a peer.
 
-    They are for connecting, for the time without progress afterwards, and for the
-    whole.
+    They limit connecting, the time without progress afterwards, and the whole request.
     """
 
     def __init__(
@@ -75,7 +75,7 @@ class Deadlines:
         expired: Callable[[PeerError], None],
     ) -> None:
         """
-        Start the limit for the whole conversation.
+        Start the timeout for the whole request.
 
         :param expired: called at most once, with the error for the limit that was
             exceeded.
@@ -91,7 +91,7 @@ class Deadlines:
 
     @property
     def next_at(self) -> float:
-        """When one of the limits is exceeded if nothing happens before."""
+        """When the request's next timeout expires, if there is no progress before."""
         pending = self._progress_at if self._connect_at is None else self._connect_at
         return min(pending, self._total_at)
 

@@ -1,4 +1,4 @@
-"""Sending without a turn of the reactor."""
+"""Write to a socket at once, without waiting for the next turn of the reactor."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from twisted.internet.interfaces import ISystemHandle, ITCPTransport, ITransport
 
 class EagerSender:
     """
-    Sends over a connection what the kernel takes at once.
+    Writes directly to a connection's socket, bypassing Twisted's send buffer.
 
     Twisted would wait for the next turn of the reactor, which costs more than to send.
-    When the kernel is full for the first time, the transport takes over, since from
-    then on something may be waiting that must be sent before.
+    Once the kernel's buffer has been full, all writes go through the transport, whose
+    buffer may hold data that must be sent first.
     """
 
     def __init__(self, transport: ITransport) -> None:
-        """Use a connected transport; one without a plain socket sends everything."""
+        """Wrap a connected transport; without a plain socket, all writes go to it."""
         self._transport = transport
         if ITCPTransport.providedBy(transport):
             # Twisted's default only since 24.10; without it small messages wait 40 ms.
@@ -27,7 +27,7 @@ class EagerSender:
         self._full = self._socket is None
 
     def send(self, data: bytes) -> None:
-        """Send, or let the transport send later."""
+        """Write to the socket now; the transport buffers what the kernel refuses."""
         if not self._full:
             assert self._socket is not None
             try:
@@ -44,8 +44,8 @@ class EagerSender:
         """
         Return whether the other end has closed the connection.
 
-        A process that stood still finds what it was asked meanwhile, and sees only
-        later that the client has given up; so this looks behind what is unread.
+        A process that was suspended reads old requests first, and Twisted reports only
+        later that their client has given up.  So this peeks at the socket.
         """
         if self._socket is None:
             return False

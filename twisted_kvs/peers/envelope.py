@@ -7,8 +7,8 @@ in an answer says which request it belongs to.  So a node knows the sender and t
 length of a body before it reads it, and compares the hash before it decodes the body.
 
 The signature is an HMAC-SHA-256 over all fields.  Each has its length in front, so that
-two different envelopes never give the same bytes.  The first field is the use, so that
-an answer cannot pass as a request.
+two different envelopes never give the same bytes.  The first field says whether it is a
+request or an answer, so that an answer cannot pass as a request.
 
 Replays are not prevented.  Requests are idempotent, except for forwarded writes and the
 list of dead members in a view change.  An attacker who has recorded those can also have
@@ -37,7 +37,8 @@ PEER_HEADER = "KVS-Peer"
 PEER_PREFIX = "/kvs-peer/"
 NONCE_BYTES = 16
 BODY_BYTES_MAX = MESSAGE_BYTES_MAX + 1
-"""Size of a body: a message, and one byte that says how it is compressed."""
+"""The largest body between nodes: a message, and one byte that says how it is
+compressed."""
 HEADER_BYTES_MAX = 1024
 BOOT_ID_BITS = 64
 
@@ -48,23 +49,28 @@ _FIELDS = re.compile(
     rb" (?P<digest>[0-9a-f]{64}) (?P<mac>[0-9a-f]{64})"
 )
 _ROUTES_MAX = 512
-"""For so many pairs of processes the beginning of the signed bytes is hashed once."""
+"""Size of the caches by sender and receiver, so that the constant beginning of the
+signed bytes is hashed only once for each pair."""
 
 
 @lru_cache
 def peer_path(version: int) -> str:
-    """Return the path for messages of a protocol version."""
+    """Return the URL path to which nodes send messages of a protocol version."""
     return f"{PEER_PREFIX}v{version}"
 
 
 class Envelope(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """The fields of a header, verified if ``Signer`` returned it."""
+    """
+    The fields of the header ``KVS-Peer``, which signs a message between nodes.
+
+    They are verified if ``Signer`` returned them.
+    """
 
     version: int
-    """Of the protocol; an answer has that of its request (R29)."""
+    """The message's protocol version; an answer has that of its request (R29)."""
     sender: Name
     boot_id: int
-    """Of the sender's process (R1)."""
+    """The random id of the sender's process; it changes at each restart (R1)."""
     receiver: Name
     """The node that the sender meant to reach; a request may arrive at another one."""
     nonce: bytes
@@ -208,13 +214,13 @@ class Signer:
         return b"%d %b %016x %b" % (version, sender, self.boot_id, receiver.encode())
 
     def _begin(self, use: bytes, route: bytes) -> list[MessageMac]:
-        """Begin the signature of messages from one process to another, by each key."""
+        """Return one HMAC per key, fed with the fields that a pair of nodes repeats."""
         signed = _framed(use, _path_of(route), *route.split(b" "))
         return [MessageMac(key, signed) for key in self._keys]
 
 
 class _Route(NamedTuple):
-    """What all headers from one process to another have in common."""
+    """The fields that all signed headers from one process to another share."""
 
     version: int
     sender: Name

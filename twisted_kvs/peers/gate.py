@@ -46,7 +46,9 @@ class PeerWarnings:
         *,
         every_s: float = COMPLAINT_INTERVAL_S,
     ) -> None:
-        """Log an error of a peer, unless the same was logged just before."""
+        """
+        Log a peer's error, unless the same peer and error code were logged recently.
+        """
         now = self._clock.seconds()
         what = (peer, error.code)
         if self._silent_until.get(what, now) > now:
@@ -65,12 +67,12 @@ class PeerWarnings:
 
 
 class PeerGate:
-    """Verifies the envelopes of requests and signs answers."""
+    """Authenticates the incoming requests of peers, and signs the answers to them."""
 
     def __init__(self, *, signer: Signer, codec: Codec, clock: IReactorTime) -> None:
         """
-        :param signer: the same as in the transport.
-        :param codec: the same as in the transport.
+        :param signer: shared with the transport, which sends this node's requests.
+        :param codec: also shared with the transport.
         :param clock: limits how often a warning is logged.
         """
         self.codec = codec
@@ -104,7 +106,11 @@ class PeerGate:
         self.complaints.warn(peer, error)
 
     def sign(self, envelope: Envelope, message: PeerAnswer) -> tuple[bytes, bytes]:
-        """:returns: the header ``KVS-Peer``, and the body."""
+        """
+        Encode and sign the answer to a peer's request.
+
+        :returns: the header ``KVS-Peer``, and the body.
+        """
         body = self.codec.encode(message)
         self.traffic.sent += len(body)
         return self._signer.sign_answer(envelope, body), body

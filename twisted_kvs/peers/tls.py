@@ -37,23 +37,24 @@ the size that they once had, for as long as the connection is open."""
 
 
 class TlsFailed(Exception):
-    """There is no TLS connection; one line says why."""
+    """The TLS handshake with a peer has failed; the message says why."""
 
 
 @implementer(IProtocol)
 class TlsConnection:
     """
-    A TCP connection's protocol, and the transport of the protocol above it.
+    A TLS layer: the protocol of a TCP connection, and transport of the protocol above.
 
-    What it does not do itself, the TCP transport does: producers, addresses, aborts.
+    Whatever it does not implement is delegated to the TCP transport: producers,
+    addresses, aborts.
     """
 
     transport: Any = None
     _sender: EagerSender
     _tls: ssl.SSLObject | None = None
-    """None while the connection is in plain text."""
+    """The TLS session; None while the connection is in plain text."""
     _ready = False
-    """Whether the handshake is over."""
+    """Whether the TLS handshake is complete."""
     _ended = False
     """Whether either end has closed TLS; then nothing more can be sent."""
     _problem: ssl.SSLError | None = None
@@ -92,7 +93,9 @@ class TlsConnection:
                 self._advance()
 
     def _advance(self) -> None:
-        """Do what is possible with the input that is here."""
+        """
+        Continue the handshake, then decrypt and deliver the input received so far.
+        """
         tls = self._tls
         assert tls is not None
         try:
@@ -120,7 +123,7 @@ class TlsConnection:
         self.transport.loseConnection()
 
     def secured_now(self) -> None:
-        """Note that the handshake is over."""
+        """Hook for subclasses, called when the TLS handshake is complete."""
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._protocol.connectionLost(reason)
@@ -146,17 +149,17 @@ class TlsConnection:
             self._sender.send(self._outgoing.read())
 
     def loseConnection(self) -> None:
-        """Close when all is sent; do not wait until the other end says the same."""
+        """Close once all data is sent, without waiting for the peer's close_notify."""
         if self._tls is not None:
             self._ended = True
-            # It says goodbye, and complains that the other end has not.
+            # unwrap() sends close_notify, and raises because the peer's has not come.
             with suppress(ssl.SSLError):
                 self._tls.unwrap()
             self._flush()
         self.transport.loseConnection()
 
     def loseWriteConnection(self) -> None:
-        """End this direction only; TLS cannot do that, so it does nothing."""
+        """Half-close a plain-text connection; with TLS, which cannot, do nothing."""
         if self._tls is None:
             self.transport.loseWriteConnection()
 
@@ -168,12 +171,12 @@ class TlsConnection:
         return self._sender.closed_by_peer()
 
 
-# Of the class: to declare them for each connection would take 0.2 ms.
+# Declared on the class: doing it for each connection would take 0.2 ms.
 classImplements(TlsConnection, ISSLTransport, IPushProducer)
 
 
 class TlsServer(TlsConnection):
-    """A connection to this node's port; its first byte says whether it is TLS."""
+    """An incoming connection that detects from its first byte whether it is TLS."""
 
     _begun = False
 
@@ -185,14 +188,16 @@ class TlsServer(TlsConnection):
         refuse: Callable[[], None] | None,
     ) -> None:
         """
-        :param context: called when TLS begins.
+        :param context: returns the server's TLS context; called when TLS begins.
         :param refuse: called when plain text begins; None: plain text is allowed.
         """
         super().__init__(protocol)
         self._context, self._refuse = context, refuse
 
     def dataReceived(self, data: bytes) -> None:
-        """Look at the first byte, then deliver."""
+        """
+        Start TLS if the connection's first byte asks for it, then process the data.
+        """
         if not self._begun:
             self._begun = True
             if data[0] == HANDSHAKE:
@@ -203,7 +208,7 @@ class TlsServer(TlsConnection):
 
 
 class _TlsClient(TlsConnection):
-    """A connection to a peer."""
+    """An outgoing TLS connection to a peer."""
 
     def __init__(self, protocol: Any, context: ssl.SSLContext) -> None:
         super().__init__(protocol)
@@ -224,7 +229,7 @@ class _TlsClient(TlsConnection):
 
 
 class OneProtocol(Factory):
-    """Makes one connection, without the two lines that Twisted would log."""
+    """A factory for one given protocol instance, without Twisted's two log lines."""
 
     noisy = False
 
@@ -254,7 +259,7 @@ async def connect_secured(
 
 
 def sender_of(transport: ITransport) -> EagerSender | TlsConnection:
-    """Return what sends over a connected transport without a turn of the reactor."""
+    """Return an object that writes to a transport at once, with or without TLS."""
     if isinstance(transport, TlsConnection):
         return transport
     return EagerSender(transport)

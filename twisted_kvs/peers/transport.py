@@ -40,18 +40,19 @@ from .envelope import NONCE_BYTES, Signer
 from .gate import PeerWarnings
 
 CONNECTIONS_KEPT_MAX = 16
-"""Idle connections per peer; while there are more requests, more are open."""
+"""Limit for idle connections per peer; requests in progress may use more."""
 CONNECTION_IDLE_S = 30
-"""After this time an idle connection is closed.  Peers keep theirs longer, so that
-normally the side that sends requests closes."""
+"""After this time an idle connection to a peer is closed.  The accepting side waits
+longer, so that normally the side that sends requests closes."""
 QUESTIONS_MAX = 64
-"""Requests in progress to one peer; further ones wait.  It also limits how many
-connections to a peer are made at the same time."""
+"""Limit for concurrent requests to one peer; further ones wait.  It also limits how
+many connections to a peer are made at the same time."""
 PEERS_MAX = 64
-"""Peers whose connections are kept; a peer with requests in progress always counts."""
+"""Limit for the peers whose connection pools are kept; a peer with requests in progress
+is never evicted."""
 _OFTEN = Push, Forward, ForwardGets, Publish
-"""Requests that accompany those of clients.  With treq they would take more CPU time
-than all the rest."""
+"""The frequent messages between nodes, which client requests cause.  They bypass treq,
+which would take more CPU time than all the rest."""
 
 
 class _Peer:
@@ -70,7 +71,11 @@ class _Peer:
 
 
 class TreqTransport:
-    """Sends requests to peers, gossip with treq; see ``PeerTransport``."""
+    """
+    The ``PeerTransport`` of a real node: signed requests over pooled HTTP connections.
+
+    Gossip is sent with treq; frequent messages bypass it.
+    """
 
     def __init__(
         self,
@@ -142,7 +147,8 @@ class TreqTransport:
             total_s=total_s,
         )
         is_full = len(known.conversations) >= QUESTIONS_MAX or known.waiting
-        # These show that a busy peer is alive, and there are few of them at a time.
+        # Hello and Push skip the queue: they show that a busy peer is alive, and there
+        # are few of them at a time.
         if is_full and not isinstance(request, Hello | Push):
             return ensureDeferred(self._in_turn(known, question))
         return self._converse(known, question)
@@ -166,7 +172,9 @@ class TreqTransport:
             next(iter(known.waiting)).callback(None)
 
     async def _in_turn(self, known: _Peer, question: Question) -> Reply:
-        """Wait until fewer requests are in progress; the wait counts as connecting."""
+        """
+        Send a request once the peer has a free slot; the wait counts as connecting.
+        """
         began = self._reactor.seconds()
         turn: Deferred[None] = Deferred()
         known.waiting[turn] = None
@@ -190,7 +198,7 @@ class TreqTransport:
         )
 
     def close(self) -> Deferred[None]:
-        """:returns: fires when the connections are closed."""
+        """Fail all requests in progress; fires when the connections are closed."""
         self._closed = True
         for peer in self._peers.values():
             for turn in list(peer.waiting):

@@ -1,1 +1,1 @@
-"""The ``twistd kvs`` service: options, start and stop in order, the log."""
+"""The ``twistd kvs`` service: configuration, ordered start and stop, and logging."""

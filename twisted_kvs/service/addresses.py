@@ -1,4 +1,4 @@
-"""Addresses to listen on, as operators write them for other servers."""
+"""Parse listen addresses in the usual forms: a port, ``host:port`` or a URL."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ REDIS_PORT = 6379
 _DEFAULT_PORTS = {"http": 80, "https": 443, "redis": REDIS_PORT, "rediss": REDIS_PORT}
 _URL = re.compile(r"(?!unix:)([a-z]+)://([^/]*)(.*)", re.DOTALL)
 _HOST = r"\[[^]]*\]|localhost|\*|[\w-]*\.[\w.-]*|"
-"""A single word other than ``localhost`` is the type of a Twisted endpoint."""
+"""Matches the host in a listen address.  A single word other than ``localhost`` is no
+host, but the type of a Twisted endpoint."""
 _ADDRESS = re.compile(rf"(?:tcp:(?=.*:))?({_HOST})(?::([^:]*))?")
 _UNBRACKETED = re.compile(r"[0-9a-f]*:[0-9a-f]*:[0-9a-f:]*")
 
@@ -21,9 +22,9 @@ def parse_address(
     text: str, *, scheme: str, has_tls: bool
 ) -> tuple[str | None, int] | None:
     """
-    Parse ``PORT``, ``:PORT``, ``HOST:PORT`` or a URL.
+    Parse a listen address: ``PORT``, ``:PORT``, ``HOST:PORT`` or a URL.
 
-    :param scheme: of the protocol that the port speaks, without TLS.
+    :param scheme: the port's URL scheme without TLS: ``http`` or ``redis``.
     :param has_tls: whether the node has a certificate.
     :returns: an IP address and a port.  The address is empty for all of IPv4, and None
         if only a port is given.  None if this is rather a Twisted endpoint.
@@ -51,7 +52,7 @@ def parse_address(
 
 
 def without_password(text: str) -> str:
-    """Return a URL as a message may show it."""
+    """Return a URL with user and password masked, for error messages."""
     return re.sub(r"(?s)://.*@", "://...@", text)
 
 

@@ -1,4 +1,4 @@
-"""The addresses that a node tells others (R23), and those that it logs."""
+"""The address that a node announces to Redis clients (R23), and those in its log."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _INTERFACE = re.compile(r":interface=((?:\\.|[^:])*)")
 
 
 def is_own(host: str) -> bool:
-    """Return whether this machine has an IP address; behind a port mapping, not."""
+    """Whether an IP address is local to this machine; behind NAT it is not."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
             probe.bind((host, 0))
@@ -34,9 +34,9 @@ def find_redis_address(
     is_own: Callable[[str], bool] = is_own,
 ) -> RedisAddress:
     """
-    Return how Redis clients reach a node.
+    Return the address that this node announces to Redis clients, and its TLS modes.
 
-    :param endpoint: on which it listens for them.
+    :param endpoint: the Twisted endpoint on which it listens for them.
     """
     announced, tls = configuration.redis_announce, configuration.tls
     return RedisAddress(
@@ -50,7 +50,12 @@ def find_redis_address(
 def _default_name(
     me: Name, endpoint: str, is_own: Callable[[str], bool]
 ) -> Name | None:
-    """Return the node's IP address with the port of the endpoint, if that has it."""
+    """
+    Return the default address for Redis clients: the node's IP with the Redis port.
+
+    :returns: None if the node has a host name, or the endpoint does not listen on its
+        IP.
+    """
     address = address_of(endpoint)
     # Clients may be unable to resolve a host name that the nodes resolve.
     if address is None or not is_ip(me):

@@ -3,8 +3,9 @@ The auth file: the secrets that sign access tokens.  It is read again every seco
 
 Invariant: a file that cannot be read, or is invalid, changes nothing in a running node.
 
-A node may start open, without the file: see ``open_cluster``.  It uses the file as soon
-as there is one, and never opens again by itself.
+A node may start *open*, without the file and without authentication: see
+``open_cluster``.  It uses the file as soon as there is one, and never opens again by
+itself.
 """
 
 from __future__ import annotations
@@ -31,18 +32,19 @@ from twisted_kvs.core.errors import BadConfiguration
 from .text_files import read_text
 
 LOOK_S = 1.0
-"""How often the node reads the file.  What decides whether it can, such as the owner of
-its directory, is not seen in the file itself."""
+"""How often the node rereads the auth file.  It cannot watch for changes instead:
+whether it can read the file also depends on other things, such as the owner of its
+directory."""
 TOKENS_MAX = 1024
-"""Limit for the valid tokens that are remembered.  Verifying one takes longer than the
+"""Size of the cache of verified access tokens.  Verifying one takes longer than the
 rest of the check."""
 DAY_S = 86400
 EXPIRY_WARNING_S = 14 * DAY_S
 """How long before a token expires the node warns, once a day.  It does not on the last
 day: some programs issue tokens for hours, and renew them by themselves."""
 ADD_FILE = """kubectl patch secret kvs -p "stringData: {auth: '$(cat auth)'}\""""
-"""Gives the file to all nodes; only the manifests for Kubernetes let them start without
-it."""
+"""The command, shown in a warning, that gives the auth file to all nodes.  It is for
+Kubernetes, since only those manifests let nodes start without the file."""
 
 _OPEN = (
     "the auth file {path} is missing: clients need no access token, as before the "
@@ -58,11 +60,13 @@ _FORMER = (
 )
 
 _Content = AuthSecrets | str
-"""The secrets of the file, or why it cannot be used."""
+"""The result of reading the auth file: its secrets, or why it cannot be used."""
 
 
 class AuthFile(Service):
-    """Verifies access tokens with the secrets of a file."""
+    """
+    Verifies clients' access tokens against the auth file, which it keeps rereading.
+    """
 
     _log = Logger()
 
@@ -78,13 +82,14 @@ class AuthFile(Service):
         wall_us: Callable[[], int] = lambda: 0,
     ) -> None:
         """
-        Read the file.
+        Read the auth file for the first time.
 
         :param path: absolute, because a daemon changes its directory.
         :param is_open: the file is missing; clients need no token until it is there.
         :param remember: records for the next start whether this node is open.
         :param is_quiet: another process warns at the start about the same file.
-        :param mark: ``Secrets.marks`` of the cluster.
+        :param mark: returns the keyed hashes by which nodes compare their auth files
+            (``Secrets.marks``).
         :param wall_us: wall clock in microseconds since the epoch.
         :raises BadConfiguration: if it cannot be read, or is invalid.
         """
@@ -128,13 +133,15 @@ class AuthFile(Service):
         return None if self._is_open else self._decode(header)
 
     def marks(self) -> tuple[bytes, ...]:
-        """Return what tells other nodes whether they have the same secrets."""
+        """
+        Return keyed hashes of the secrets, by which nodes compare their auth files.
+        """
         return NO_AUTH_FILE if self._is_open else self._marks
 
     def _use(self, content: AuthSecrets) -> None:
         self._used = content
         self._marks = self._mark(content.secrets)
-        # Does not remember errors, so invalid tokens cannot displace valid ones.
+        # lru_cache does not cache errors, so invalid tokens cannot displace valid ones.
         self._decode = lru_cache(TOKENS_MAX)(self._verify)
 
     def _verify(self, header: bytes) -> AccessToken:
@@ -151,7 +158,7 @@ class AuthFile(Service):
         return token
 
     def read_again(self) -> None:
-        """Read the file now, and log it if it cannot be used."""
+        """Reload the auth file now; log a warning if it cannot be used."""
         if self.running:
             self._take(self._read())
 
@@ -167,7 +174,7 @@ class AuthFile(Service):
             self._warned.clear()
             self._decode.cache_clear()
         before, self._seen = self._seen, self._read()
-        # It may be half written: use it when it has not changed for LOOK_S.
+        # The file may be half written: use it when it has not changed for LOOK_S.
         if before == self._seen != self._taken:
             self._take(self._seen)
 

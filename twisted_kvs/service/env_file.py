@@ -49,7 +49,8 @@ def read_env_file(
         name = setting[1]
         is_ours = name.upper() in NAMES or name.upper().startswith("KVS_")
         if is_ours and not name.isupper():
-            # It would be ignored, and may be the one that protects the node.
+            # The misspelled name would be ignored, and may be the setting that protects
+            # the node.
             raise BadConfiguration(
                 f"line {number} of {path} has {name}, expected {name.upper()}"
             )

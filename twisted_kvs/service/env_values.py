@@ -1,5 +1,5 @@
 """
-Reads values as files with variables hold them.
+Clean up the values of environment variables: quotes, comments, ``~`` and typos.
 
 A shell removes quotes and comments and replaces ``~``.  ``docker run --env-file`` and
 Kubernetes hand on every character, and systemd all but the quotes.
@@ -24,7 +24,8 @@ OF_OTHERS = (
     *("KVS_CA", "KVS_NODE", "KVS_PAYLOAD_FILE", "KVS_TOKEN"),
     *("KVS_FILES", "KVS_NET", "KVS_PUBLISH"),
 )
-"""Variables of the ``kvs`` command and of ``compose.yaml``."""
+"""Environment variables of the ``kvs`` command and of ``compose.yaml``: a node ignores
+them without a warning."""
 _SERVICE = re.compile(r"KVS_(\w+_)?(SERVICE_(HOST|PORT)|PORT_\d+_(TCP|UDP))\w*")
 """Matches what Kubernetes sets for services whose names begin with kvs."""
 
@@ -43,13 +44,13 @@ def meant_path(text: str) -> str:
 
 
 def is_unclear_path(text: str) -> bool:
-    """Whether a shell would make another path of a value, or perhaps cut it short."""
+    """Whether a configured path has quotes, ``~``, a comment or a shell variable."""
     return text != meant_path(text) or _NOT_REPLACED.search(text) is not None
 
 
 def find_path(text: str, directory: str = "") -> str:
     """
-    Return the path that a value stands for: itself if it exists, else ``meant_path``.
+    Return a configured path as given if it exists, else unquoted, with ``~`` expanded.
 
     :param directory: where relative paths begin.
     """
@@ -58,7 +59,7 @@ def find_path(text: str, directory: str = "") -> str:
 
 def parse_path(text: str, directory: str = "") -> str:
     """
-    Return the same as ``find_path``.
+    Return a configured path as ``find_path`` does, but refuse leftover shell syntax.
 
     :raises BadConfiguration: if the path does not exist, and a comment, a variable or a
         single quote would become a part of its name.
@@ -79,7 +80,7 @@ def is_unclear_secret(secret: bytes) -> bool:
 
 def find_slips(environ: Mapping[str, str], known: Sequence[str]) -> list[str]:
     """
-    Return the names of variables that look like ours, but do not exist.
+    Return the environment variables that look like misspelled settings of a node.
 
     :param known: the names of a node's variables.
     """
@@ -98,12 +99,14 @@ def find_slips(environ: Mapping[str, str], known: Sequence[str]) -> list[str]:
 
 
 def _letters(name: str) -> str:
-    """Return what stays of a name in another case, order or division into words."""
+    """Return a name's sorted letters, to compare names despite case and word order."""
     return "".join(sorted(name.upper())).strip("_")
 
 
 def suggestion(name: str, known: Sequence[str]) -> str:
-    """Return the end of a message that says which name was probably meant, or none."""
+    """
+    Return "; did you mean NAME?" for a misspelled setting; empty if none is close.
+    """
     bare = {one.removeprefix("KVS_"): one for one in known}
     close = get_close_matches(name.upper().removeprefix("KVS_"), bare, 1, cutoff=0.75)
     return f"; did you mean {bare[close[0]]}?" if close else ""

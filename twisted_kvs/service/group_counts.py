@@ -1,8 +1,11 @@
 """
-Finds the members that are silent because they have another number of groups (G8).
+Diagnose members that seem dead because they have another number of groups (G8).
 
-Such machines cannot read each other's messages, which looks like a wrong secret or a
-closed port.  But the public port of each says in a header how many groups it has.
+A group is a shard; all machines must have the same ``KVS_GROUPS``.
+
+Machines with different numbers cannot read each other's messages, which looks like a
+wrong secret or a closed port.  But the public port of each says in a header how many
+groups it has.
 
 Invariants: only silent members, seeds, and a node that could not be added are asked.
 The answer is not signed, so it changes only what operators are told.
@@ -37,12 +40,14 @@ from twisted_kvs.slots import SlotRange
 
 LOOK_S = 2.0
 ASK_S = 20.0
-"""A member that stays silent is asked this often."""
+"""How often a member that stays unreachable is asked for its number of groups."""
 LOG_AGAIN_S = 60.0
 LIMIT_S = 3.0
-"""For a question.  A machine waits for each of its processes before it answers."""
+"""Timeout for asking a machine for its number of groups.  The machine waits for each of
+its processes before it answers."""
 ADDING_LIMIT_S = 0.5
-"""What is left of the second of ``update_view`` after its probe."""
+"""Timeout for asking a node that could not be added for its number of groups: what is
+left of the second of ``update_view`` after its probe."""
 ANSWER_BYTES_MAX = 4096
 
 _HEADER = re.compile(rb"\r\nKVS-Groups: ([0-9]{1,2});", re.IGNORECASE)
@@ -51,7 +56,7 @@ AskCount: TypeAlias = Callable[[Name], Coroutine[Any, Any, int | None]]
 
 
 class GroupCounts:
-    """What one process knows of the number of groups, its own and that of others."""
+    """Finds unreachable members whose number of groups (shards) differs from ours."""
 
     _log = Logger()
 
@@ -60,14 +65,16 @@ class GroupCounts:
     ) -> None:
         self.slot_range, self._clock, self._ask = slot_range, clock, ask
         self.own = range(slot_range.number, slot_range.number + 1)
-        """The groups for which this process answers by itself."""
+        """The groups (shards) for which this process answers without asking another
+        process."""
         self.others: dict[Name, int] = {}
-        """The silent members and seeds that have another number, with that number."""
+        """The unreachable members and seeds that have another number of groups, with
+        that number."""
         self._ask_at: dict[Name, float] = {}
         self._log_at: dict[Name, float] = {}
 
     def look(self, members: Members) -> None:
-        """Ask the silent members if that is due; call this every ``LOOK_S``."""
+        """Ask unreachable members for their number of groups; call every ``LOOK_S``."""
         now, silent = self._clock.seconds(), members.peers - members.alive()
         if members.joining:
             silent = frozenset(members.seeds.names)
@@ -75,7 +82,7 @@ class GroupCounts:
             for name in known.keys() - silent:
                 del known[name]
         for name in sorted(silent):
-            # Not at the first look: most seeds have answered by the next one.
+            # Do not ask at the first look: most seeds have answered by the next one.
             if now >= self._ask_at.setdefault(name, now + LOOK_S / 2):
                 self._ask_at[name] = now + ASK_S
                 self._count(name, LIMIT_S).addCallback(self._found, name)
@@ -97,12 +104,12 @@ class GroupCounts:
             )
 
     def explain(self, name: Name, count: int) -> str:
-        """Return the words for a machine that has another number of groups."""
+        """Return the error text for a machine that has another number of groups."""
         mine = self.slot_range.groups
         return f"{name} has KVS_GROUPS={count}, but this machine has KVS_GROUPS={mine}"
 
     def explain_refusal(self, refused: Failure, name: Name) -> Deferred[Never]:
-        """Fail with why a node was not added: its number of groups, if that differs."""
+        """Re-raise a failure to add a node, naming a ``KVS_GROUPS`` mismatch if any."""
 
         def refuse(count: int | None) -> Never:
             if count is None or count == self.slot_range.groups == 1:
@@ -122,7 +129,9 @@ class GroupCounts:
 
 
 class ExplainingTransport:
-    """A ``PeerTransport`` whose failed probes and joins name the numbers of groups."""
+    """
+    Wraps a ``PeerTransport``: failed probes and joins name a ``KVS_GROUPS`` mismatch.
+    """
 
     def __init__(self, transport: PeerTransport, counts: GroupCounts) -> None:
         self._transport, self._counts = transport, counts
@@ -139,7 +148,8 @@ class ExplainingTransport:
         asked = self._transport.ask(
             peer, request, connect_s=connect_s, total_s=total_s, version=version
         )
-        # These are repeated until they succeed, so they may count as never sent.
+        # Probes and joins are repeated until they succeed, so they may count as never
+        # sent.
         if peer in self._counts.others and isinstance(request, Hello | Join):
             problem = self._counts.explain(peer, self._counts.others[peer])
             asked.addErrback(_unreachable, problem)
@@ -154,14 +164,20 @@ def _unreachable(failure: Failure, problem: str) -> Failure:
 
 
 class PublicPorts:
-    """Asks machines for their number of groups, over TLS as peers are asked."""
+    """
+    Asks other machines' HTTP ports for their number of groups, with TLS if set up.
+    """
 
     def __init__(self, reactor: Any, certificates: Certificates | None) -> None:
         self._reactor, self._certificates = reactor, certificates
         self._addresses = AddressBook(reactor, lookup=thread_lookup(reactor))
 
     async def ask(self, name: Name) -> int | None:
-        """See ``AskCount``; it has no time limit, and may be cancelled."""
+        """
+        Return a machine's number of groups; None if no node answers.
+
+        There is no timeout; the caller may cancel.
+        """
         host, port = split_name(name)
         with suppress(PeerUnreachable):
             for address in await self._addresses.find(host):
@@ -218,5 +234,6 @@ def _count_in(answer: bytes) -> int | None:
     head, _, body = answer.partition(b"\r\n\r\n")
     if found := _HEADER.search(head):
         return int(found[1])
-    # Another program at this port has no header either.
+    # A node with one group sends no such header, but neither does another program at
+    # this port: the body tells them apart.
     return 1 if b'"live":true' in body else None

@@ -15,18 +15,20 @@ from collections.abc import Mapping
 
 PATH = "/health/live"
 TIMEOUT_S = 1.2
-"""Limit for connecting, and again for the answer; the engine allows 3 s in all."""
+"""The health check's timeout for connecting, and again for the answer; the container
+engine allows 3 s in all."""
 DEFAULT_PORT = 8080
 ANSWER_BYTES = 64
 """Bytes to read of the answer: enough for the status line."""
 
 _PARTS = re.compile(r"(?<!\\):")
 _AROUND = " \t\r\n\"'"
-"""What a value from a file may have around it; the node ignores it, too."""
+"""Blanks and quotes to strip from an environment variable, as the node does."""
 _ALL = re.compile(r"[0.:]*")
 """Matches the addresses that stand for all interfaces."""
 _ADDRESS = re.compile(r"(?:(\w+)://|tcp:)?(\[.*\]|localhost|[\d.*]*)(?::(\d+))?/?")
-"""The forms of ``addresses.py``, which is too slow to import."""
+"""Matches a listen address.  It repeats the forms of ``addresses.py``, which is too
+slow to import."""
 
 
 def where(environment: Mapping[str, str]) -> tuple[str, int]:

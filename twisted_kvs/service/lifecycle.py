@@ -49,14 +49,16 @@ from .options import Configuration
 from .variables import DRAIN_DEFAULT_S
 
 STOP_S = 3.4
-"""Limit for the stop after the drain; the interpreter needs the rest of 5 s to exit."""
+"""Time limit for a node's shutdown after the drain; the interpreter needs the rest of 5
+s to exit."""
 STOP_HANDOVER_S = 0.5
 STOP_PORT_S = 0.7
 STOP_CONNECTIONS_S = 1.8
 STOP_NODE_S = 2.9
 STOP_TRANSPORT_S = 3.1
 ANSWER_S = 1.0
-"""Every request is answered within this time."""
+"""The time within which a request in progress is answered; a shutdown keeps the
+connections open for at least this long."""
 # Each STOP_*_S counts from the end of the drain.  When it is over the next part is
 # stopped, even if this one has not finished.
 assert STOP_PORT_S + ANSWER_S < STOP_CONNECTIONS_S
@@ -75,10 +77,10 @@ class NodeLife(Protocol):
         """Start the gossip exchanges that are due, and return at once."""
 
     def leave(self) -> None:
-        """Let another replica become the primary, and return at once."""
+        """Begin to hand the role of primary to another replica, and return at once."""
 
     def hand_over(self) -> Deferred[None]:
-        """Fires when the next primary has this node's writes."""
+        """Wait, before a shutdown, until the next primary has this node's writes."""
 
     def stop(self) -> Deferred[None]:
         """Refuse new work; fires when acknowledged writes are safe."""
@@ -95,7 +97,8 @@ class StorageLife(Protocol):
 
 
 Close = Callable[[], "Deferred[None]"]
-"""Closes something.  Cancelling the Deferred only ends the wait for it."""
+"""A function that closes connections at shutdown.  Cancelling its Deferred only ends
+the wait for it."""
 
 
 class StartFailed(SystemExit, Exception):
@@ -108,14 +111,16 @@ class StartFailed(SystemExit, Exception):
 
 
 class StartCheck(Service):
-    """Checks when it starts, which is after ``twistd`` has changed the user."""
+    """
+    A service that runs a check at its start, after ``twistd`` has changed the user.
+    """
 
     def __init__(self, check: Callable[[], object]) -> None:
         """:param check: raises ``KVSError`` if the services after it cannot start."""
         self._check = check
 
     def startService(self) -> None:
-        """:raises StartFailed: with one line."""
+        """Run the check; raise ``StartFailed`` with one line if it fails."""
         super().startService()
         try:
             self._check()
@@ -137,7 +142,7 @@ class NodeService(Service):
     ) -> None:
         """
         :param start_lines: logged at the start, before the warnings.
-        :param warnings: about the configuration.
+        :param warnings: log lines about doubtful settings.
         """
         self._warnings = warnings
         self._node = node
@@ -248,7 +253,7 @@ class Parts:
     node: NodeService
     gossip: IService
     turns: IService
-    """Measures the reactor's turns; stops with the port."""
+    """The service that measures the event loop's lag; it stops with the port."""
     leave: Callable[[], None]
     """Begins the drain: from now on the node reports that it is not ready."""
     close_connections: Close
@@ -278,7 +283,7 @@ class KVSService(MultiService):
         :param assemble: makes the parts, given the state that the store holds.
         :param directory_given: the setting that chose the data directory, and its
             value; begins the error message if it cannot be used.
-        :param read_again: each reads files that may change while the node runs.
+        :param read_again: functions that reload the auth file and the certificates.
         :param drain_s: how long the node still answers after it was told to stop.
         :param clock: times the stop.
         """
@@ -351,19 +356,23 @@ class KVSService(MultiService):
         raise StartFailed(f"kvs: {reason}") from None
 
     def hurry(self) -> None:
-        """End the drain now; does nothing if the node is not draining."""
+        """
+        Cut the shutdown's drain period short, on a second signal; else do nothing.
+        """
         if self._draining is not None:
             self._log.info(HURRIED)
             self.end_drain()
 
     def end_drain(self) -> None:
-        """End the drain now, or leave it out if it has not begun."""
+        """
+        End the drain period before a shutdown now, or skip it if it has not begun.
+        """
         self._drain_s = 0.0
         if self._draining is not None:
             self._draining.cancel()
 
     def read_again(self) -> None:
-        """Read the files now that the node reads again when they change."""
+        """Reload the auth file and the TLS certificates, as on SIGHUP."""
         self._log.info("SIGHUP: reading the auth file and the certificates again")
         for read in self._read_again:
             read()
@@ -440,7 +449,9 @@ def log_start(log: Logger, lines: Sequence[str], warnings: Sequence[str]) -> Non
 def start_lines(
     configuration: Configuration, *, listen: str, redis_listen: str | None = None
 ) -> tuple[str, str]:
-    """Return the log lines with a node's addresses and settings, and with its page."""
+    """
+    Return a node's first two log lines: addresses and settings, and its web UI's URL.
+    """
     view = ",".join(configuration.first_view) or "not set"
     if configuration.join:
         view += f"; KVS_JOIN: {','.join(configuration.join)}"

@@ -22,15 +22,15 @@ from .options import Configuration
 from .variables import IN_CONTAINER
 
 BACKLOG = 1024
-"""Connections that the kernel accepts while the node is busy.  With Twisted's default
-of 50, clients that connect all at once wait for seconds.  ``net.core.somaxconn`` may
-impose a lower limit."""
+"""The listen backlog: connections that the kernel accepts while the node is busy.  With
+Twisted's default of 50, clients that connect all at once wait for seconds.
+``net.core.somaxconn`` may impose a lower limit."""
 REDIS_LISTEN = "KVS_REDIS_LISTEN (--redis-listen)"
 NETWORK = Path("/sys/class/net")
 
 
 class _Kind(NamedTuple):
-    """One of the two ports of a node."""
+    """The HTTP or the Redis port, as error messages about its setting describe it."""
 
     setting: str
     scheme: str
@@ -45,7 +45,7 @@ class PortService(MultiService):
     """Opens a port; if that fails, the error names the setting that chose it."""
 
     def __init__(self, port: IService, *, given: str) -> None:
-        """:param given: the setting and its value."""
+        """:param given: the setting that chose the port, and its value, for errors."""
         super().__init__()
         port.setServiceParent(self)
         self._given = given
@@ -68,7 +68,7 @@ class PortService(MultiService):
 
 def find_endpoint(configuration: Configuration, reactor: IReactorCore) -> str:
     """
-    Return the endpoint to listen on, and check that it can be used.
+    Return the Twisted endpoint for the HTTP port, and check that it can be used.
 
     After the fork, a daemon could report the problem only in its log.
 
@@ -84,8 +84,8 @@ def find_endpoint(configuration: Configuration, reactor: IReactorCore) -> str:
     family = socket.AF_INET6 if ":" in interface else socket.AF_INET
     try:
         with closing(socket.socket(family, socket.SOCK_STREAM)) as probe:
-            # Twisted sets it, too.  Without it, connections that closed a moment ago
-            # would block the port.
+            # Twisted sets SO_REUSEADDR, too.  Without it, connections that closed a
+            # moment ago would block the port.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((interface, port))
             probe.listen(1)
@@ -123,7 +123,9 @@ def _usual_interface(configuration: Configuration) -> str:
 def _checked(
     configuration: Configuration, listen: str, reactor: IReactorCore, kind: _Kind
 ) -> str:
-    """Return the endpoint for an address, a URL or a Twisted endpoint."""
+    """
+    Validate a listen setting (address, URL or endpoint); return a Twisted endpoint.
+    """
     has_tls = configuration.tls is not None
     try:
         address = parse_address(listen, scheme=kind.scheme, has_tls=has_tls)
@@ -140,7 +142,7 @@ def _checked(
             "TLS; set KVS_TLS_CERT to turn it on"
         )
     if listen.startswith(("tcp:", "tcp6:", "unix:")) and "backlog=" not in listen:
-        # It fails if the operator has set a backlog without its name.
+        # Adding a backlog fails if the operator has set one without its name.
         with suppress(TypeError, ValueError):
             longer = f"{listen}:backlog={BACKLOG}"
             serverFromString(reactor, longer)
@@ -162,7 +164,9 @@ def _refusal(kind: _Kind, listen: str, cause: str) -> BadConfiguration:
 
 
 def _has_network_card() -> bool:
-    """Whether this is the network of a machine; a container's own one has no cards."""
+    """
+    Whether a physical network interface is visible; in a container's network none is.
+    """
     return any(NETWORK.glob("*/device"))
 
 

@@ -66,10 +66,12 @@ _ANSWERS = "twisted.web._newclient.HTTPClientParser"
 _OF_TWISTD = re.compile(
     r"twistd .* starting up\.|reactor class: .*|\w+ starting on \S+"
 )
-"""Twisted logs these at level info, before the node's line with its addresses."""
+"""Matches Twisted's own start-up messages, which are demoted from info to debug so that
+the log begins with the node's addresses."""
 _OF_GROUP = "group {group}: {_said}"
 _INTEGER_MAX = 2**63
-"""Larger integers do not go to ``json``: Python refuses to convert very long ones."""
+"""Larger integers in log fields are not passed to ``json`` as numbers: Python refuses
+to convert very long ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,9 +79,9 @@ class LogStyle:
     """The format and the level of a node's log."""
 
     form: str = "text"
-    """One of ``FORMATS``."""
+    """The log format, ``text`` or ``json``."""
     level: str = "info"
-    """One of ``LEVELS``; events below it are not logged."""
+    """The lowest level that is logged, one of ``LEVELS``."""
     requests: bool = False
     """Whether each client request is logged."""
 
@@ -180,7 +182,11 @@ def as_json(event: LogEvent) -> str:
 def emit_json(
     line: str, group: int, publish: ILogObserver = globalLogPublisher
 ) -> None:
-    """Log what the process of a group has written: by ``as_json``, or any text."""
+    """
+    Republish a log line of a group's child process in the launcher's log.
+
+    :param line: JSON from ``as_json``; any other text is logged as an error.
+    """
     try:
         found = json.loads(line)
         event = {
@@ -301,8 +307,8 @@ def twistd_observer(
 
 
 def _reopen(file: LogFile) -> None:
-    """Write to the file that has the name now, after logrotate has renamed the old."""
-    # It goes on with the old one if the new one cannot be opened.
+    """Reopen the log file by its name, after logrotate has renamed the old one."""
+    # Logging goes on in the old file if the new one cannot be opened.
     with suppress(OSError), open(file.path, "ab"):
         file.reopen()
 
@@ -354,7 +360,9 @@ def syslog_observer(
 
 @implementer(ILogObserver)
 class _WithTraceback:
-    """Adds the traceback of another process, which is no failure, to the message."""
+    """
+    A log observer that appends a child process's traceback, a text, to the message.
+    """
 
     def __init__(self, observer: ILogObserver) -> None:
         self._observer = observer

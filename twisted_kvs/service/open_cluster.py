@@ -1,5 +1,5 @@
 """
-Decides whether a node starts open: without its auth file, clients need no token.
+Decide whether a node starts *open*: without its auth file, so clients need no token.
 
 This is for the upgrade of clusters that are older than access tokens.
 
@@ -26,17 +26,18 @@ from .options import Configuration
 FORMAT_WITHOUT_TOKENS = 2
 """Format of the stores of the last release that had no access tokens."""
 OPEN_FILE = "kvs.open"
-"""Is in the data directory of a node that has started open, until it has an auth file.
-Earlier releases ignore it."""
+"""A marker file in the data directory of a node that runs without authentication, until
+it has an auth file.  Earlier releases ignore it."""
 PATH = "/kv-store/get_node_details"
-"""Needs any valid token.  All releases have it."""
+"""The route that tests whether a member requires access tokens: it needs any valid
+token, and all releases have it."""
 ANSWER_S = 1.0
 
 _OK, _UNAUTHORIZED = 200, 401
 
 
 def may_start_open(configuration: Configuration) -> bool:
-    """Return whether the auth file is missing, and the operator allows that."""
+    """Whether the auth file is missing, and ``KVS_OPEN_UNTIL_AUTH`` allows that."""
     path = configuration.auth_file
     return configuration.open_until_auth and path is not None and _is_missing(path)
 
@@ -66,7 +67,7 @@ def starts_open(
 
 
 def remember(directory: str | None, is_open: bool) -> None:
-    """Record in a node's data directory, if it has one, whether the node is open."""
+    """Record in the data directory, if any, whether the node runs without tokens."""
     path = Path(directory or "", OPEN_FILE)
     if directory is not None and path.exists() != is_open:
         if is_open:
@@ -98,7 +99,11 @@ def ask_without_token(name: Name, *, context: ssl.SSLContext | None) -> int | No
 
 
 def _is_missing(path: str) -> bool:
-    """Return False also if there is no such directory: then a volume is missing."""
+    """
+    Whether a file is absent from its directory.
+
+    A missing directory gives False: then a whole volume is missing.
+    """
     directory, name = os.path.split(path)
     try:
         return name not in os.listdir(directory)

@@ -1,11 +1,11 @@
 """
-Reads the file with the cluster's secrets.
+Read the file with the cluster's secrets (``KVS_SECRET_FILE``).
 
 Up to release 0.3.0 every line was a secret, also a comment.  A node that signed with
 such a line at its last start accepts it once more: its data directory, the payloads of
 its clients and the members that are not updated yet depend on it.
 
-Invariant: a comment is accepted only while the data directory is bound to it.
+Invariant: a comment is accepted only while the data directory records its fingerprint.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ from twisted_kvs.text import decode
 from .text_files import read_bytes
 
 LINES_MAX = 100
-"""Limit for the lines that are compared with the data directory."""
+"""How many lines of the secret file are compared with the fingerprint in the data
+directory."""
 _ACCEPTS = (
     "this node has signed with line {number}, a comment, which anyone may guess; it "
     "now signs with the first secret, and accepts that line until its next start; "
@@ -88,7 +89,9 @@ def _as_read_earlier(content: bytes) -> dict[bytes, int]:
 
 
 def _find_bound(secrets: dict[bytes, int], directory: Path) -> bytes | None:
-    """Return the first of some secrets that a store in a directory was signed with."""
+    """
+    Return the first of ``secrets`` whose fingerprint a store in ``directory`` has.
+    """
     stored = set()
     # A start with groups may end after only some of the stores have a new secret.
     for path in chain(*map(directory.glob, (IDENTITY_FILE, f"*/*/{IDENTITY_FILE}"))):

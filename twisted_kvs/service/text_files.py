@@ -11,7 +11,8 @@ FILE_BYTES_MAX = MIB
 
 def read_text(path: str) -> str:
     """
-    Return the text in a file, as ``decode`` does.
+    Return the text of a settings or secrets file, decoded by
+    ``twisted_kvs.text.decode``.
 
     :raises BadConfiguration: if it cannot be read, or is too large.
     """
@@ -19,7 +20,11 @@ def read_text(path: str) -> str:
 
 
 def read_bytes(path: str) -> bytes:
-    """:raises BadConfiguration: if the file cannot be read, or is too large."""
+    """
+    Return the content of a small file with settings or secrets.
+
+    :raises BadConfiguration: if the file cannot be read, or is too large.
+    """
     shown = repr(path if len(path) <= 100 else path[:100] + "...")
     try:
         with open(path, "rb") as file:

@@ -1,4 +1,4 @@
-"""The turns of the reactor: shorten them, and measure how long they take."""
+"""Measure the lag of the event loop (the reactor), and cut its cost per event."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from twisted.python import log
 
 def drop_log_contexts() -> None:
     """
-    Let the reactor of this process handle sockets without a context for the log.
+    Save CPU time: stop Twisted from setting a logging context for each socket event.
 
-    It sets one for each event, which takes a tenth of the time of a GET.  Only calls of
-    ``twisted.python.log`` read it, for the prefix of their lines.
+    Setting it takes a tenth of the time of a GET.  Only calls of ``twisted.python.log``
+    read it, for the prefix of their lines.
     """
     vars(log)["callWithLogger"] = _call_logging_errors
 
@@ -32,7 +32,7 @@ def _call_logging_errors(
 
 class TurnProbe(Service):
     """
-    Measures the longest turn of the reactor, by a timer that fires late.
+    Measures event loop lag: the longest reactor turn, by how late a timer fires.
 
     The timer is due every ``STEP_S``.  If it fires late, the reactor was busy for that
     long, or the process did not get a processor.  A turn is measured as up to one step
@@ -43,7 +43,8 @@ class TurnProbe(Service):
     STEP_S = 0.05
     IDLE_STEP_S = 0.5
     BUSY_SHARE = 0.1
-    """A process that uses more than this share of a CPU is busy."""
+    """Above this share of a CPU the process counts as busy, and the lag is probed more
+    often."""
     SLICE_S = 10.0
     SLICES = 6
 

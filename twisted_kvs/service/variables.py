@@ -28,9 +28,9 @@ class Variable:
     """A setting: the option takes precedence over the environment variable."""
 
     option: str
-    """Without the leading dashes."""
+    """The setting's command-line option, without the leading dashes."""
     name: str
-    """Of the environment variable."""
+    """The name of the setting's environment variable."""
     doc: str
 
     @property
@@ -40,7 +40,7 @@ class Variable:
 
 @dataclass(frozen=True, slots=True)
 class Limit(Variable):
-    """A number of ``Settings`` that an operator may change."""
+    """A numeric field of ``Settings`` that an operator may set, with its range."""
 
     least: float
     most: float
@@ -230,4 +230,4 @@ LIMITS = (
     ),
 )
 NAMES = (SECRET, *(variable.name for variable in (*VARIABLES, *FLAGS, *LIMITS)))
-"""Of all environment variables that a node reads."""
+"""The names of all environment variables that a node reads."""
