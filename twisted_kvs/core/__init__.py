@@ -1,1 +1,5 @@
-"""The replication rules.  No I/O here; time and randomness are arguments."""
+"""
+The replication rules and their data types, without I/O.
+
+Time and randomness are arguments, so the simulator can replay every run.
+"""

@@ -33,10 +33,11 @@ from functools import lru_cache
 from typing import NewType, TypeAlias
 
 Name = NewType("Name", str)
-"""A node's canonical ``ip:port``."""
+"""A node's name: its address in the canonical form ``ip:port``."""
 
 Actor = NewType("Actor", str)
-"""The writer that a dot names: node name, ``#``, 16 hex digits of incarnation (R1)."""
+"""The identity under which a process writes, and the key of a version vector: node
+name, ``#``, and 16 hex digits that are drawn at each start (the incarnation, R1)."""
 
 VersionVector: TypeAlias = Mapping[Actor, int]
 Dot: TypeAlias = tuple[Actor, int]
@@ -44,15 +45,16 @@ Dot: TypeAlias = tuple[Actor, int]
 EMPTY: VersionVector = {}
 INCARNATION_BITS = 64
 COUNTER_MAX = 2**63 - 1
-"""Limit for L and timestamps."""
+"""Limit for Lamport counters and timestamps."""
 DOT_COUNTER_MAX = 2**43 - 2
-"""Limit for the counter of a dot; reached after 278 years at 1000 writes a second.  The
-store packs a dot into 63 bits, 43 of them for the counter."""
+"""Limit for the counter in a dot (the id of a write); reached after 278 years at 1000
+writes a second.  The store packs a dot into 63 bits, 43 of them for the counter."""
 
 
 def make_actor(name: Name, incarnation: int) -> Actor:
     """
-    Return the actor of one process start (R1).
+    Return the actor of one process start: the identity under which the process writes,
+    made of the node's name and a random incarnation (R1).
 
     :param incarnation: 64 random bits, drawn at every start.
     """
@@ -62,9 +64,10 @@ def make_actor(name: Name, incarnation: int) -> Actor:
 
 def both_actors(actor: Actor) -> tuple[Actor, Actor]:
     """
-    Return the two actors of the process that writes under this one, the same one first.
+    Return both actors (writer identities) of a process, ``actor`` first.
 
-    Their incarnations differ in the last bit.
+    A process uses its second actor for writes that depend on writes which it has not
+    received (R3).  The two incarnations differ in the last bit.
     """
     name, _, incarnation = actor.rpartition("#")
     return actor, make_actor(Name(name), int(incarnation, 16) ^ 1)
@@ -72,7 +75,7 @@ def both_actors(actor: Actor) -> tuple[Actor, Actor]:
 
 @lru_cache(maxsize=4096)
 def actor_name(actor: Actor) -> Name:
-    """Return the node name of an actor."""
+    """Return the node name in an actor (a writer identity, ``name#incarnation``)."""
     return Name(actor.rpartition("#")[0])
 
 
@@ -95,7 +98,8 @@ def leq(left: VersionVector, right: VersionVector) -> bool:
 
 def join(first: VersionVector = EMPTY, /, *others: VersionVector) -> VersionVector:
     """
-    Return the pointwise maximum: the least vector that covers all arguments.
+    Return the join of version vectors: their pointwise maximum, the least vector that
+    covers all arguments.
 
     Commutative, associative, idempotent.  Returns the first argument itself if that
     already covers the others, so the usual case allocates nothing.
@@ -113,7 +117,7 @@ def join(first: VersionVector = EMPTY, /, *others: VersionVector) -> VersionVect
 
 
 def meet(left: VersionVector, right: VersionVector) -> VersionVector:
-    """Return the pointwise minimum: the greatest vector that both cover."""
+    """Return the pointwise minimum of two version vectors: the writes in both."""
     return {
         actor: least
         for actor, counter in left.items()
@@ -122,7 +126,7 @@ def meet(left: VersionVector, right: VersionVector) -> VersionVector:
 
 
 def including(vector: VersionVector, dot: Dot) -> VersionVector:
-    """Return ``vector`` joined with one dot."""
+    """Return a version vector that covers ``vector`` and the write ``dot``."""
     actor, counter = dot
     if vector.get(actor, 0) >= counter:
         return vector
@@ -135,10 +139,13 @@ def missing_actors(wanted: VersionVector, known: VersionVector) -> list[Actor]:
 
 
 def own_writes(vector: VersionVector, name: Name) -> VersionVector:
-    """Return the entries of one node's actors, of all its incarnations."""
+    """
+    Return the entries of a version vector that belong to the node ``name``, over all
+    its process starts.
+    """
     return {actor: n for actor, n in vector.items() if actor_name(actor) == name}
 
 
 def restrict(vector: VersionVector, actors: Iterable[Actor]) -> VersionVector:
-    """Return only the entries of ``actors``."""
+    """Return a version vector with only the entries of ``actors``."""
     return {actor: vector[actor] for actor in actors if actor in vector}

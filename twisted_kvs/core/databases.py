@@ -1,7 +1,8 @@
 """
-The stored keys for what only Redis clients can name: other databases, any bytes (R35).
+How keys of Redis databases 1 to 15, and binary key names, are stored (R35).
 
-Such a *marked* key is a control character for its database, and a character for each
+A name in database 0 that is a valid HTTP key is stored as it is.  Any other name is
+stored as a *marked* key: a control character for its database, and a character for each
 byte of its name.  No key of HTTP has a control character, so nothing collides, and all
 marked keys sort before the others.
 """
@@ -13,27 +14,34 @@ import re
 DATABASES = 16
 NAME_BYTES_MAX = 4096
 STORED_KEY_MAX = 1 + NAME_BYTES_MAX
-"""Characters of any stored key."""
+"""Limit for the characters of a stored key, including the one for its database."""
 BEFORE_MARKED, FIRST_PLAIN = "\0", " "
-"""Sort before all marked keys, and before no plain one but after all marked ones."""
+"""Bounds for range scans.  Marked keys (those of other Redis databases, or with binary
+names) sort between the two; ordinary keys sort from ``FIRST_PLAIN`` on."""
 CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 """All control characters: Unicode's category Cc."""
 _NUL = "\u0100"
-"""Stands for the byte 0, at which SQLite would end a text."""
+"""Replaces the byte 0 in a stored key, because SQLite would end the text there."""
 
 
 def is_marked(key: str) -> bool:
-    """Return whether a stored key, or its beginning, is a marked one."""
+    """
+    Return whether a stored key or prefix is *marked*: encoded with a leading database
+    character, as for Redis databases other than 0 and for binary names.
+    """
     return "" < key < FIRST_PLAIN
 
 
 def marked_key(database: int, name: bytes) -> str:
-    """Return the marked key for a name; for its beginning, the beginning of that."""
+    """
+    Encode a Redis database number and a key name as a stored (*marked*) key.  A prefix
+    of the name gives a prefix of the stored key.
+    """
     return chr(database or DATABASES) + name.decode("latin-1").replace("\0", _NUL)
 
 
 def database_and_name(key: str) -> tuple[int, bytes]:
-    """Return how Redis clients know any stored key."""
+    """Decode a stored key into its Redis database number and key name."""
     if not is_marked(key):
         return 0, key.encode()
     name = key[1:].replace(_NUL, "\0").encode("latin-1", "replace")
@@ -41,7 +49,9 @@ def database_and_name(key: str) -> tuple[int, bytes]:
 
 
 def text_of(name: bytes) -> str | None:
-    """Return a name as text; None unless it is UTF-8 without control characters."""
+    """
+    Return a Redis key name as text; None unless it is UTF-8 without control characters.
+    """
     try:
         text = name.decode()
     except UnicodeDecodeError:
@@ -50,7 +60,10 @@ def text_of(name: bytes) -> str | None:
 
 
 def in_words(key: str) -> str:
-    """Return how a message names any stored key, or its beginning."""
+    """
+    Format a stored key or prefix for an error message: quoted, and with its Redis
+    database if the stored key encodes one.
+    """
     if not is_marked(key):
         return repr(key)
     database, name = database_and_name(key)
@@ -59,21 +72,33 @@ def in_words(key: str) -> str:
 
 
 def beginnings(database: int, begins: bytes) -> list[str]:
-    """Return how the stored keys begin whose names begin so, in their order."""
+    """
+    Return the stored prefixes to scan, in key order, for the Redis keys of ``database``
+    whose names start with ``begins``.
+    """
     plain = begins.decode(errors="ignore")
     marked = marked_key(database, begins)
     return [marked] if database or is_marked(plain) else [marked, plain]
 
 
 def ranges_of(prefix: str) -> tuple[str, ...]:
-    """Return the same for a stored prefix; a marked one has all of its database."""
+    """
+    Return the key ranges to scan for a stored prefix, as prefixes in key order.
+
+    A marked (database-encoded) prefix stands for all names of its Redis database that
+    start with it.  In database 0 these lie in two ranges: marked and ordinary keys.
+    """
     database, begins = database_and_name(prefix)
     plain = text_of(begins) if is_marked(prefix) and not database else None
     return (prefix,) if plain is None else (prefix, plain)
 
 
 def in_all_databases(prefix: str) -> tuple[str, ...]:
-    """Return the same for a prefix of plain keys, in any database."""
+    """
+    Return the stored prefixes to scan, in key order, for the names that start with
+    ``prefix`` in any Redis database.  An empty or already database-encoded prefix is
+    treated as by ``ranges_of``.
+    """
     if not prefix or is_marked(prefix):
         return ranges_of(prefix)
     marked = [marked_key(number, prefix.encode()) for number in range(DATABASES)]

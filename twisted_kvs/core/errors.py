@@ -24,7 +24,7 @@ class KVSError(Exception):
 
     def __init__(self, message: str = "", *, at: int | None = None) -> None:
         """
-        Say what is wrong.
+        Create the error with a message that says what is wrong.
 
         :param at: the number of the item that is to blame, if a request has several.
         """
@@ -46,13 +46,18 @@ class BadPayload(BadRequest):
 
 
 class BadCheckpoint(BadRequest):
-    """The checkpoint cannot be used for this feed (R26)."""
+    """
+    The checkpoint sent to resume a change feed was not issued by this cluster, or is
+    for other keys (R26).
+    """
 
     code = "bad_checkpoint"
 
 
 class BadName(BadRequest):
-    """The text is not a node's address."""
+    """
+    A text that should be a node's address (``host:port``) or a web origin is invalid.
+    """
 
     code = "bad_name"
 
@@ -65,7 +70,7 @@ class Unauthorized(KVSError):
 
 
 class Forbidden(KVSError):
-    """The access token of the request does not allow it."""
+    """The client's access token does not allow this operation or this key."""
 
     code = "forbidden"
     status = 403
@@ -86,7 +91,7 @@ class MethodNotAllowed(KVSError):
 
     def __init__(self, message: str, *, allow: str = "") -> None:
         """
-        Say what is wrong.
+        Create the error with a message and the value of the ``Allow`` header.
 
         :param allow: the methods that the path has, separated by commas.
         """
@@ -130,7 +135,10 @@ class ConditionFailed(KVSError):
 
 
 class IdempotencyMismatch(KVSError):
-    """The id of an earlier request was used for another one (R22)."""
+    """
+    The ``Idempotency-Key`` of an earlier request was reused for a different request
+    (R22).
+    """
 
     code = "idempotency_mismatch"
     status = 422
@@ -162,14 +170,20 @@ class SlowDisk(Unanswered):
 
 
 class NotServing(KVSError):
-    """This node has not joined yet, or cannot check a condition or move a member."""
+    """
+    This node cannot serve the request now: it has not joined a cluster yet, or cannot
+    check a write's condition or move a member in the view.
+    """
 
     code = "not_serving"
     status = 503
 
 
 class NotPrimary(NotServing):
-    """This node has stepped down while a request waited; nothing was written (R38)."""
+    """
+    This node stopped being the primary while the request waited; nothing was written
+    (R38).
+    """
 
     code = "not_primary"
 
@@ -252,7 +266,9 @@ class DiskFull(KVSError):
     code = "disk_full"
     status = 507
     means = "this node's disk is full"
+    """The cause in words, for log lines and error messages."""
     ends = "you free some space"
+    """What must happen before commits work again, in words for log lines."""
 
 
 class StoreLocked(DiskFull):
@@ -268,7 +284,10 @@ class StoreLocked(DiskFull):
 
 
 def error_of(code: str) -> type[KVSError]:
-    """Return the class of the error that another node has named."""
+    """
+    Return the error class for a ``code`` that another node has sent; ``KVSError`` if
+    the code is unknown.
+    """
     known = [KVSError]
     for kind in known:
         if kind.code == code:

@@ -1,4 +1,4 @@
-"""Which texts are keys, whatever the protocol of the client."""
+"""Validation of key names, shared by the HTTP and the Redis port."""
 
 from __future__ import annotations
 
@@ -12,9 +12,11 @@ KEY_CODE_POINTS_MAX = 200
 RESERVED = frozenset(
     {"get_node_details", "get_all_replicas", "update_view", "update-view"}
 )
-"""Names that are no keys.  Add none: clients may have a value under any other name."""
+"""Names of HTTP routes that cannot be used as keys.  Add none: clients may have a value
+under any other name."""
 NO_KEY = "update_view"
-"""One of them, for a version that must not touch the key of any client (R28)."""
+"""A reserved name, used as the key of internal versions that must not touch any
+client's key (R28)."""
 
 
 def check_key(key: str) -> str:
@@ -39,7 +41,7 @@ def check_key(key: str) -> str:
 @lru_cache(maxsize=256)
 def stored_key(database: int, name: bytes) -> str:
     """
-    Return the stored key for any name in any database (R35).
+    Return the key under which a Redis key name of a database is stored (R35).
 
     :raises TooLarge: if it has more than ``NAME_BYTES_MAX`` bytes.
     """

@@ -1,4 +1,4 @@
-"""A cache of what was used lately."""
+"""An approximate least-recently-used (LRU) cache with a limit in bytes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class LruCache(Generic[K, V]):
 
     def __init__(self, bytes_max: int, *, size: Callable[[K, V], int]) -> None:
         """
-        :param bytes_max: of all entries together.
+        :param bytes_max: limit for the size of all entries together.
         :param size: returns about how many bytes an entry takes.
         """
         self._half = bytes_max // 2
@@ -29,7 +29,7 @@ class LruCache(Generic[K, V]):
     def clear(self) -> None:
         self._young: dict[K, tuple[V, int]] = {}
         self._old: dict[K, tuple[V, int]] = {}
-        """Each value with its size."""
+        """The entries from before the last swap, each value with its size in bytes."""
         self._bytes = 0
 
     def get(self, key: K) -> V | None:
@@ -42,7 +42,7 @@ class LruCache(Generic[K, V]):
         return found[0]
 
     def put(self, key: K, value: V) -> None:
-        """Store the value of a key; one that is larger than half the limit is not."""
+        """Cache the value of a key, unless it is larger than half the cache's limit."""
         size = self._size(key, value)
         if size > self._half:
             # An earlier value must not come back.

@@ -40,7 +40,7 @@ _ORIGIN = re.compile(
     r"[a-z][a-z0-9+.-]*://(?:[a-z0-9_.-]+|\[[0-9a-f:.]+\])(?::[0-9]{1,5})?"
 )
 _DEFAULT_PORT = re.compile(r"(http://.*):80$|(https://.*):443$")
-"""Browsers leave these out."""
+"""Matches a web origin with the default port of its scheme, which browsers omit."""
 
 _V4, _V6, _HOST_NAME, _NO_NAME = range(4)
 _Order = tuple[int, int, str, int]
@@ -99,7 +99,8 @@ def parse_origins(text: str) -> tuple[str, ...]:
 
 def name_order(name: Name) -> tuple[object, ...]:
     """
-    Return the sort key of a name: IPv4 by number, IPv6 by number, host names.
+    Return the sort key of a node's address: IPv4 by number, then IPv6 by number, then
+    host names.
 
     Equal addresses are ordered by port.
 
@@ -111,7 +112,7 @@ def name_order(name: Name) -> tuple[object, ...]:
 
 def split_name(name: Name) -> tuple[str, int]:
     """
-    Return host, without brackets, and port.
+    Return the host, without IPv6 brackets, and the port of a node's address.
 
     :raises BadName: if ``name`` is not canonical.
     """
@@ -122,7 +123,7 @@ def split_name(name: Name) -> tuple[str, int]:
 
 
 def is_name(text: str) -> bool:
-    """Return whether a text is a name in canonical form."""
+    """Return whether a text is a node's address (``host:port``) in canonical form."""
     return _order(text)[0] != _NO_NAME
 
 
@@ -133,7 +134,10 @@ def _cached_is_actor(text: str) -> bool:
 
 
 def is_actor(text: str) -> bool:
-    """Return whether a text is a canonical name, ``#`` and 16 hex digits (R1)."""
+    """
+    Return whether a text is a valid actor (writer identity): a canonical node name,
+    ``#`` and 16 hex digits (R1).
+    """
     return len(text) <= _ACTOR_CHARACTERS_MAX and _cached_is_actor(text)
 
 
@@ -143,7 +147,7 @@ def is_ip(name: Name) -> int:
 
 
 def is_loopback(name: Name) -> bool:
-    """Return whether a name can be reached from its own machine only."""
+    """Return whether a node's address is a loopback address or ``localhost``."""
     kind, number, host, _ = _order(name)
     if kind == _V4:
         return ipaddress.IPv4Address(number).is_loopback

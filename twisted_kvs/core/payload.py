@@ -5,15 +5,16 @@ Invariant: a token that decodes was issued by this cluster, byte for byte.  Noth
 taken from a token before its signature was verified.  A single made-up counter in a
 payload could make every replica drop all future writes of a node (hole H6).
 
-A checkpoint of the feed (R26) is signed in the same way, and begins with ``c1.``.
+A checkpoint of the change feed (R26) is signed in the same way, and begins with
+``c1.``.
 
 Format: ``v1.<packed payload>.<signature>``.  The signature is the first 96 bits of an
 HMAC-SHA256 over ``v1.<packed payload>``.  Both parts are base64url without padding,
 which needs no escaping in forms, headers and URLs.
 
-The packed payload is L, then for each node name, sorted: its length, the name, the
-number of its incarnations, and for each of these, sorted, 8 bytes and a counter.
-Numbers are LEB128 varints.
+The packed payload is the Lamport counter, then for each node name, sorted: its length,
+the name, the number of its incarnations, and for each of these, sorted, 8 bytes and a
+counter.  Numbers are LEB128 varints.
 """
 
 from __future__ import annotations
@@ -36,13 +37,15 @@ from .names import is_actor
 from .wire import Counter
 
 TOKEN_BYTES_MAX = 64 * 1024
-"""Limit for a token from a client; headers and queries have a lower one."""
+"""Limit for an encoded causal payload from a client; headers and query strings have a
+lower one."""
 CACHE_BYTES_MAX = 2**20
 _PAYLOAD_BYTES = 600
-"""About what a payload takes in memory, beside its token."""
+"""Approximate memory of a cached payload, without its token."""
 
 CHECKPOINT_BYTES_MAX = 40 * 1024
-"""16 KiB for vectors.  A prefix and a key of 4,096 bytes take up to 11 KiB each."""
+"""Limit for an encoded checkpoint of the change feed: 16 KiB for version vectors, and
+up to 11 KiB each for a prefix and a key of 4,096 bytes."""
 _PREFIX = b"v1."
 _CHECKPOINT_PREFIX = b"c1."
 _MAC_BYTES = 12
@@ -68,13 +71,17 @@ _CHECKPOINT_GIVEN = (
 
 
 class Payload(NamedTuple):
-    """What a client has read and written."""
+    """
+    The causal payload: a session's record of what its client has read and written.
+    """
 
     vector: Mapping[Actor, Counter]
-    """Every write that the client depends on; closed."""
+    """The version vector of every write that the client depends on, directly or
+    indirectly."""
     lamport: int
-    """L: goes up with every answer, so that a read's payload is later than the payload
-    that the client sent, without naming a new dot."""
+    """A Lamport counter (L in the protocol) that grows with every answer.  It makes a
+    read's payload later than the one that the client sent, without naming a new
+    write."""
 
 
 EMPTY_PAYLOAD = Payload(EMPTY, 0)
@@ -82,32 +89,40 @@ EMPTY_PAYLOAD = Payload(EMPTY, 0)
 
 
 def join_payloads(payloads: Iterable[Payload]) -> Payload:
-    """Return the least payload that comes after all of these; there must be some."""
+    """
+    Return the least causal payload that covers all of ``payloads``, which must not be
+    empty.
+    """
     vectors, lamports = zip(*payloads, strict=True)
     return Payload(join(*vectors), max(lamports))
 
 
 class Checkpoint(NamedTuple):
-    """What a reader of the feed has received (R26)."""
+    """A reader's position in the change feed, from which it can resume (R26)."""
 
     prefix: str
-    """The feed has only keys that begin with this."""
+    """The key prefix that the change feed is restricted to."""
     done: VersionVector
-    """All changes up to here were reported.  It may not be closed."""
+    """The version vector of the changes that the reader has been told.  It may cover a
+    write without that write's causal past."""
     seen: VersionVector
-    """VV of the node that made the last page: covers ``done`` and all that was
-    reported.  Only a node that covers it can continue the feed."""
+    """The version vector of the node that made the last page: covers ``done`` and all
+    that was reported.  Only a node that covers it can continue the feed."""
     after: str | None = None
-    """The last key of the first listing so far; None after its end."""
+    """The last key sent in the feed's initial listing of all keys; None once that
+    listing is complete."""
 
     def convert(self, change: Callable[[VersionVector], VersionVector]) -> Checkpoint:
-        """Return the same with other vectors, to pack or to expand markers (R20)."""
+        """
+        Return this checkpoint with ``change`` applied to both version vectors, for
+        example to abbreviate or expand retired actors (R20).
+        """
         return self._replace(done=change(self.done), seen=change(self.seen))
 
 
 def before(x: Payload, y: Payload) -> bool:
     """
-    Return whether ``x`` is strictly before ``y``.
+    Return whether the causal payload ``x`` happened strictly before ``y``.
 
     A strict partial order: if the payloads are equal or concurrent, neither is before
     the other.
@@ -118,7 +133,10 @@ def before(x: Payload, y: Payload) -> bool:
 
 
 class PayloadCodec:
-    """Encodes payloads as tokens and verifies tokens; caches recent ones."""
+    """
+    Encodes causal payloads and feed checkpoints as signed tokens, and verifies such
+    tokens.  Caches recent payloads.
+    """
 
     def __init__(
         self, secrets: Secrets, *, cache_bytes_max: int = CACHE_BYTES_MAX
@@ -129,11 +147,13 @@ class PayloadCodec:
             cache_bytes_max, size=lambda token, _: len(token) + _PAYLOAD_BYTES
         )
         self._last: tuple[VersionVector, bytes] = EMPTY, b""
-        """The last vector that was encoded, and the same packed: once pasts are
-        forgotten, most answers have the same."""
+        """The last version vector that was encoded, with its packed bytes.  After
+        compaction, most answers carry the same vector."""
 
     def encode(self, payload: Payload) -> str:
         """
+        Return a causal payload as a signed token for the client.
+
         :param payload: its vector must not change afterwards.
         :returns: ASCII letters, digits, ``.``, ``_`` and ``-``; "" for the empty
             payload.
@@ -175,7 +195,7 @@ class PayloadCodec:
 
     def encode_checkpoint(self, checkpoint: Checkpoint) -> str:
         """
-        Return a checkpoint as a token, of the same characters as that of a payload.
+        Return a checkpoint of the change feed as a signed, URL-safe token.
 
         :raises ValueError: if a vector has an invalid actor or counter.
         """
@@ -183,9 +203,9 @@ class PayloadCodec:
 
     def decode_checkpoint(self, token: str, *, prefix: str) -> Checkpoint:
         """
-        Verify the token of a checkpoint, and return it for a feed.
+        Verify the token of a change feed's checkpoint, and return the checkpoint.
 
-        :param prefix: of the keys in the feed.
+        :param prefix: the key prefix that the reader wants to follow.
         :raises TooLarge: if it has more than ``CHECKPOINT_BYTES_MAX`` characters.
         :raises BadCheckpoint: if no secret of this cluster has signed exactly this
             token, or if the checkpoint is for a feed without some of these keys.
@@ -259,7 +279,10 @@ def _pack_vector(vector: VersionVector) -> bytes:
 
 
 def checkpoint_prefix(token: str) -> str:
-    """Return the prefix that a checkpoint is for, unverified; empty if it is none."""
+    """
+    Return the key prefix in the token of a feed checkpoint, without verifying the
+    signature; empty if the token cannot be parsed.
+    """
     try:
         packed = token.encode().removeprefix(_CHECKPOINT_PREFIX).partition(b".")[0]
         return _Unpacker(_unbase64(packed)).checkpoint().prefix
@@ -269,7 +292,7 @@ def checkpoint_prefix(token: str) -> str:
 
 def _pack_checkpoint(checkpoint: Checkpoint) -> bytes:
     prefix, done, seen, after = checkpoint
-    # Nothing more was seen by a reader that has received everything.
+    # Only the part of ``seen`` beyond ``done``: empty if the reader has caught up.
     more = {actor: n for actor, n in seen.items() if done.get(actor, 0) < n}
     parts = [prefix.encode(), _pack(Payload(done, 0)), _pack(Payload(more, 0))]
     if after is not None:
@@ -290,7 +313,7 @@ def _unpack(text: bytes) -> Payload:
 
 
 def _sign(mac: MessageMac, body: bytes) -> bytes:
-    """Return the end of a token: a dot and the signature."""
+    """Return the suffix of a signed token: a period and the signature of ``body``."""
     return b"." + _base64(mac.digest(body)[:_MAC_BYTES])
 
 
@@ -305,7 +328,8 @@ def _unbase64(text: bytes) -> bytes:
 @lru_cache(maxsize=_CACHED_ACTORS_MAX)
 def _split(actor: Actor) -> tuple[bytes, bytes]:
     """
-    Return the name of an actor, with its length, and the incarnation, both packed.
+    Return the two packed parts of an actor in a token: the node name with its length,
+    and the incarnation.
     """
     if not (is_actor(actor) or is_marker(actor)):
         raise ValueError(f"{actor!r} is not an actor")
@@ -325,8 +349,8 @@ def _varint(number: int) -> bytes:
 
 class _Unpacker:
     """
-    Reads the output of ``_pack`` and ``_pack_checkpoint``; raises IndexError or
-    ValueError for anything else.
+    Parser for the binary form of causal payloads and feed checkpoints; raises
+    IndexError or ValueError for malformed input.
     """
 
     def __init__(self, packed: bytes) -> None:

@@ -1,4 +1,5 @@
 """The release of this program; a module of its own, as every command imports it."""
 
 RELEASE = "0.4.0"
-"""As in ``setup.cfg``.  It is only shown: rules depend on the protocol version."""
+"""The release number, as in ``setup.cfg``.  It is only displayed: behaviour between
+nodes depends on the protocol version."""

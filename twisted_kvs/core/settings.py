@@ -21,22 +21,26 @@ class Settings:
 
     # What clients may send.
     value_bytes_max: int = 1 * MIB
-    """UTF-8 bytes of a value.  An option, at most 16 MiB."""
+    """Limit for a client's value, in bytes.  Operators can set it, up to 16 MiB."""
     payload_bytes_max: int = 64 * 1024
-    """Bytes of a causal payload in a request body."""
+    """Limit for a causal payload in a request body, in bytes."""
     payload_header_bytes_max: int = 8 * 1024
-    """Bytes of a causal payload in a header or in the query string."""
+    """Limit for a causal payload in a header or in the query string, in bytes."""
     payload_header_sent_bytes_max: int = 4 * 1024
-    """A longer payload is sent in the response body only, not in the header."""
+    """A causal payload with more bytes is sent in the response body only, not in the
+    header."""
     requests_in_flight_max: int = 1024
-    """Requests of clients that are being answered: headers complete, answer not sent
-    yet."""
+    """Limit for client requests that are being answered: headers complete, answer not
+    sent yet."""
     connections_max: int = 8192
-    """Open connections of clients; lower if the process may not open as many files."""
+    """Limit for open client connections; lower if the process may not open as many
+    files."""
     streams_max: int = 1000
-    """Open streams of clients; they are not requests in flight."""
+    """Limit for open streaming responses, such as change feeds.  They do not count as
+    requests in flight."""
     body_bytes_in_flight_max: int = 256 * MIB
-    """Bytes of request bodies in memory; clients and peers are counted separately."""
+    """Limit for the bytes of request bodies in memory; clients and peers are counted
+    separately."""
 
     # A client's request.
     request_s: float = 0.9
@@ -44,10 +48,11 @@ class Settings:
     redis_wait_s: float = 60.0
     """How long a Redis client waits for a busy primary or a slow disk."""
     handover_s: float = 0.6
-    """How long a plain Redis command waits for a new primary; then it runs without."""
+    """How long an unconditional Redis command waits for a new primary during a
+    failover; then it runs at another replica."""
     failover_s: float = 7.0
-    """How long a decision of a Redis client waits for a new primary: a silent one must
-    be believed dead first, and a second member may have fallen silent later."""
+    """How long a conditional Redis command waits for a new primary.  A silent primary
+    must be believed dead first, and a second member may have fallen silent later."""
     answer_reserve_s: float = 0.1
     """Reserved at the end of every deadline for the node's own answer."""
     connect_s: float = 0.15
@@ -60,108 +65,124 @@ class Settings:
     """A forwarded read without an answer after this time is also sent to the next
     replica."""
     long_read_s: float = 10.0
-    """Time limit of a forwarded step that reads more than fits into a usual try."""
+    """Time limit for forwarded Redis commands that read too much for a normal try."""
     causal_read_s: float = 0.5
-    """How long a read waits for writes that its payload names and this node lacks."""
+    """How long a read waits for writes that the client's causal payload names and this
+    node lacks."""
     staleness_wait_s: float = 0.5
-    """How long a read asks other members if its client limits the staleness (R25)."""
+    """How long a read with bounded staleness waits for the other members' recent writes
+    (R25)."""
     busy_wait_s: float = 0.02
-    """Delay before retrying a peer that was busy with a delta in parts (R14)."""
+    """Delay before a read pulls again from a peer that was busy with a multi-part delta
+    (R14)."""
     causal_read_spread_s: float = 0.1
-    """After this time a waiting read asks all live replicas, not only the writers of
-    what is missing."""
+    """After this time, a read that waits for missing writes asks all live replicas, not
+    only the nodes that made these writes."""
     put_wait_s: float = 0.1
-    """How long a PUT waits for writes that its payload names, to tell 201 from 200."""
+    """How long a PUT waits for writes that its causal payload names, to tell 201
+    (created) from 200 (replaced)."""
     push_ack_s: float = 0.05
-    """How long a write waits until one other replica has it, too."""
+    """How long the answer to a write waits for one other replica to acknowledge it."""
     ask_tried_s: float = 0.15
-    """How long a replica that gets a repeated write waits for what the replica has that
-    got it first."""
+    """How long a replica that gets a retried request pulls from the replicas that were
+    tried or skipped before, since they may have executed it."""
     lost_dots_s: float = 1.5
-    """For this long, reads do not wait again for writes that no peer could provide."""
+    """After no peer could provide some missing writes, reads do not wait for these
+    writes again for this long."""
     peer_skip_s: float = 1.0
-    """For this long, a peer that failed is not asked on behalf of clients."""
+    """After a request to a peer has failed, requests of clients avoid that peer for
+    this long."""
     start_hold_s: float = 0.3
     """How long a node that has just started holds requests while it looks for a replica
-    that serves."""
+    that has caught up."""
 
     # Gossip (R19).
     gossip_interval_s: float = 0.5
     gossip_jitter: float = 0.2
-    """Random part of the interval between two rounds, in both directions."""
+    """Random fraction by which the interval between two gossip rounds varies, in both
+    directions."""
     gossip_connect_s: float = 1.0
-    """Time limit for making a connection.  A client's request gives up earlier
+    """Time limit for connecting to a peer.  A client's request gives up earlier
     (``connect_s``), but the attempt goes on."""
     gossip_progress_s: float = 2.0
-    """An exchange is aborted after this time without progress."""
+    """A gossip exchange is aborted after this time without progress."""
     gossip_total_s: float = 30.0
-    """Time limit of one request in an exchange.  Each part of a delta is a request of
-    its own."""
+    """Time limit of one request in a gossip exchange.  Each part of a delta is a
+    request of its own."""
     dead_after_s: float = 3.0
     """Silence after which a member is believed dead."""
     probe_after_s: float = 1.5
-    """Silence after which a member is dialled out of turn."""
+    """Silence after which a member is probed at once, ahead of its turn in gossip."""
     suspect_dial_s: float = 2.0
     """Interval for dialling a member that is believed dead."""
     removed_dial_s: float = 86_400.0
-    """How long a removed member is dialled that may not know of its removal; starts
-    anew when this node restarts."""
+    """How long this node keeps contacting a removed member that may not know of its
+    removal; starts anew when this node restarts."""
     demotion_s: float = 30.0
-    """How long a node that is no longer a replica goes on pulling."""
+    """How long a replica that was demoted to a proxy keeps pulling writes from
+    peers."""
     probe_s: float = 0.45
-    """Time limit of each step of ``update_view``; all together have ``request_s``.  All
-    members are probed at once, the change is committed (in two thirds of the time
-    left), and all are told at once."""
+    """Time limit of each phase of a view change (``update_view``); all phases together
+    have ``request_s``.  All members are probed at once, the change is committed (in two
+    thirds of the time left), and all members are told at once."""
 
     # Deltas and pushes (R7, R8).
     delta_part_versions_max: int = 1000
     delta_part_bytes_max: int = 256 * 1024
-    """Bytes of keys and values in one part; a single larger version is sent alone."""
+    """Limit for the bytes of keys and values in one part of an anti-entropy delta; a
+    single larger version is sent alone."""
     delta_part_dots_max: int = 20_000
-    """Dots in one part of the list of a full join."""
+    """Limit for the dots (ids of live versions) that one part of a full join lists.  A
+    full join resynchronises a node that has missed compacted deletes (R10)."""
     delta_sessions_max: int = 8
-    """Deltas in parts that are being sent at the same time."""
+    """Limit for the multi-part deltas that a node sends at the same time."""
     delta_session_idle_s: float = 10.0
-    """A delta in parts is dropped if its next part is not requested within this
+    """The sender drops a multi-part delta if the next part is not requested within this
     time."""
     push_batch_versions_max: int = 500
     push_batch_bytes_max: int = 1 * MIB
     push_queue_versions_max: int = 5000
     push_queue_bytes_max: int = 16 * MIB
-    """Per peer.  A queue over its limit is dropped, and a pull brings what was in
-    it."""
+    """Limit for the writes that wait to be pushed to one peer, in bytes.  A queue over
+    its limit is dropped, and the peer pulls these writes later."""
     fold_versions: int = 500
-    """Staged versions that one commit folds."""
+    """How many staged versions of a received multi-part delta one commit folds, that
+    is, merges into the ordinary versions (R7)."""
     compact_interval_s: float = 2.0
     """Interval between two passes of compaction (R9 to R12)."""
     leaving_s: float = 30.0
-    """For so long compaction waits for the last writes of a removed member."""
+    """How long compaction waits for the last writes of a removed member."""
     lost_after_s: float = 30.0
-    """A write that others name is given up if no member has had it for so long (R28).
-    Longer than any message is on its way."""
+    """A write that other writes or clients depend on is given up as lost if no member
+    has had it for this long.  Longer than any message is in transit (R28)."""
     compact_versions: int = 100
-    """Versions in one slice of compaction at most: one turn of the event loop, one
-    commit."""
+    """Limit for the versions in one slice of compaction, which is one turn of the event
+    loop and one commit."""
     compact_bytes: int = 1 * MIB
-    """Bytes of keys and values in one slice; a single larger version is compacted
-    alone."""
+    """Limit for the bytes of keys and values in one slice of compaction; a single
+    larger version is compacted alone."""
     compact_turn_s: float = 0.01
-    """A slice that blocks the event loop for longer is followed by a smaller one."""
+    """A slice of compaction that blocks the event loop for longer is followed by a
+    smaller one."""
     compact_pause_s: float = 0.005
-    """Pause between two slices."""
+    """Pause between two slices of compaction."""
     graves_min: int = 20_000
-    """The feed remembers at least so many deletions, and a tenth of the versions, after
-    compaction (R26)."""
+    """How many compacted deletes (graves) a replica can remember for the change feed;
+    or a tenth of its number of versions, if that is more (R26)."""
     writers_kept: int = 8
-    """A merging value never folds so many of its latest writers (R34)."""
+    """How many of its latest writers (processes) a CRDT always tracks one by one.  The
+    history of older ones may be folded into one entry (R34)."""
     retire_interval_s: float = 10.0
-    """Least time between two generations of retired actors (R20)."""
+    """Minimum time between two rounds of retiring actors, which shortens version
+    vectors by the entries of ended processes (R20)."""
     compact_held_s: float = 10.0
-    """A member that has not reported for this long is shown as blocking compaction."""
+    """A member that has not reported its version vector for this long is shown as
+    blocking compaction."""
     compact_held_told_s: float = 60.0
-    """After this time the log names it, too."""
+    """A member that has blocked compaction for this long is named in the log."""
     commit_bytes_max: int = 64 * MIB
-    """Bytes of versions that wait for the disk.  Above this, clients get 503."""
+    """Limit for the bytes of versions that wait for the disk.  Above this, clients get
+    503."""
     full_disk_retry_s: float = 1.0
     """Interval at which a node with a full disk tries a commit."""
 
@@ -169,13 +190,13 @@ class Settings:
     """Whether replicas forward requests to each other, so that all handle equally
     many."""
     redis_local: bool = False
-    """Whether Redis commands without a condition run at the node that gets them, not
-    at the replica that decides (R23)."""
+    """Whether Redis commands without a condition run at the node that gets them, not at
+    the primary (R23)."""
     redis_scripts: bool = True
     """Whether Lua scripts may run at this node, and its clients may send them."""
     script_cpu_s: float = 0.25
-    """CPU time of a Lua script and its commands, or of all scripts of a transaction.
-    The node does nothing else meanwhile."""
+    """Limit for the CPU time of a Lua script and its commands, or of all scripts of a
+    transaction.  The node does nothing else meanwhile."""
 
     def __post_init__(self) -> None:
         """

@@ -5,7 +5,7 @@ The kinds of stored values.  Only this module tells them apart, by their first b
 text     a JSON string
 JSON     any other JSON text, in UTF-8, as its client has sent it
 binary   NUL, a media type, NUL, and any bytes
-merging  ``CRDT``, and what ``crdt/contents.py`` describes
+CRDT     the byte ``CRDT``, then what ``crdt/contents.py`` describes
 ======== ==========================================================
 """
 
@@ -22,7 +22,7 @@ VALUE_BYTES_MAX = 16 * 2**20
 """Limit of the protocol for one value.  The limit for clients is an option."""
 
 UNREAD = b"null"
-"""Stands for a value where only keys are listed."""
+"""Placeholder for a value that was not read from disk, because only keys are listed."""
 
 JSON = "application/json"
 TEXT = "text/plain; charset=utf-8"
@@ -30,17 +30,21 @@ OCTETS = "application/octet-stream"
 MEDIA_TYPE_MAX = 100
 """Characters of the media type of a binary value."""
 _BINARY = b"\0"
-"""Begins a binary value and ends its media type.  JSON text does not contain it."""
+"""Begins a binary value and ends its media type.  JSON text never contains this
+byte."""
 
 CRDT = b"\1"
+"""The first byte of a stored CRDT value."""
 EMPTIED = 1
-"""The expiry of a merging value that shows nothing, so compaction removes it."""
+"""The expiry time given to a CRDT without items.  It lies in the past, so the key
+counts as deleted and compaction removes it."""
 
 DAMAGED = _BINARY
-"""Stands for a stored value that does not match its hash; no value is like this."""
+"""Placeholder for a stored value that fails its checksum; equal to no valid value."""
 
 _UNREADABLE = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
-"""Text with these is stored as bytes: JSON would need six characters for each."""
+"""Control characters.  Text that has one is stored as binary: JSON would need six
+characters for each."""
 _to_json, _text_of = msgspec.json.encode, msgspec.json.Decoder(str).decode
 
 Value: TypeAlias = Annotated[
@@ -49,14 +53,14 @@ Value: TypeAlias = Annotated[
 
 
 class Binary(NamedTuple):
-    """Any bytes, with their media type."""
+    """A binary value: arbitrary bytes with their media type."""
 
     media_type: str
     content: bytes
 
 
 def merges(value: bytes | None) -> bool:
-    """Return whether a stored value is a merging one (R32)."""
+    """Return whether a stored value is a CRDT, whose siblings merge (R32)."""
     return value is not None and value[:1] == CRDT
 
 
@@ -66,7 +70,10 @@ def pack(binary: Binary) -> bytes:
 
 
 def pack_checked(binary: Binary) -> bytes:
-    """Like ``pack``; raise ``TooLarge`` if other nodes would refuse the result."""
+    """
+    Return a binary value as it is stored; raise ``TooLarge`` if the result exceeds the
+    protocol's limit, so that other nodes would refuse it.
+    """
     value = pack(binary)
     if len(value) > VALUE_BYTES_MAX:
         size = len(binary.content)
@@ -77,9 +84,10 @@ def pack_checked(binary: Binary) -> bytes:
 
 def unpack(value: bytes) -> Binary | None:
     """
-    Return a plain value as a binary one; None if it is JSON text.
+    Return the media type and content of a stored binary value; None if the value is
+    JSON text.  The value must not be a CRDT.
 
-    Call it before a value is shown.
+    Call this before a value goes to a client, because it detects damaged values.
 
     :raises ValueDamaged: if this node cannot read the value.
     """
@@ -92,7 +100,10 @@ def unpack(value: bytes) -> Binary | None:
 
 
 def shown_bytes(value: bytes | None) -> int:
-    """Return how many bytes a value takes in JSON; a binary one is in base64 there."""
+    """
+    Estimate how many bytes a stored value takes in a JSON response, where binary values
+    are in base64.
+    """
     if value is None:
         return 0
     if merges(value):
@@ -102,7 +113,10 @@ def shown_bytes(value: bytes | None) -> int:
 
 
 def is_readable(content: bytes) -> bool:
-    """Return whether bytes are a text that JSON shows."""
+    """
+    Return whether bytes are UTF-8 text without the control characters that JSON would
+    escape with six characters, and without DEL.
+    """
     try:
         content.decode()
     except UnicodeDecodeError:
@@ -132,7 +146,10 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
 
 
 def from_stored(value: bytes) -> bytes:
-    """Return a plain value as clients get it: text and bytes as they are, or JSON."""
+    """
+    Return a stored value, not a CRDT, as the bytes that clients get: text without JSON
+    quoting, binary content without its media type, other JSON as it is.
+    """
     if value.startswith(b'"'):
         return _text_of(value).encode() if b"\\" in value else value[1:-1]
     binary = unpack(value)

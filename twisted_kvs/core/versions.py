@@ -42,10 +42,12 @@ from .values import DAMAGED, EMPTIED, Value, merges
 from .wire import Counter, WireVector
 
 SEAL_TS = -1
-"""Timestamp of a seal: lower than that of any client's write."""
+"""Timestamp of a seal, the tombstone that compaction writes over a deleted key.  Lower
+than that of any client's write, so a seal loses against every concurrent one."""
 
 _new_hash = hashlib.blake2b(digest_size=8).copy
-"""A copy takes less time than to parse the parameters again."""
+"""Returns a fresh 64-bit BLAKE2b hash object; copying one is faster than creating
+it."""
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
@@ -57,31 +59,40 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     """
 
     actor: Actor
-    """The writer; its name is the node that first processed the write."""
+    """The identity of the writing process; includes the name of the node that first
+    processed the write."""
     counter: Counter
-    """The dot is ``(actor, counter)``."""
+    """The number of this write among its actor's writes.  ``(actor, counter)`` is the
+    dot, the unique id of the write."""
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
     value: Value | None
-    """Of one of the kinds in ``values.py``; None for a tombstone."""
+    """The stored value, in one of the formats of ``values.py``; None for a
+    tombstone."""
     ts: Annotated[int, msgspec.Meta(ge=SEAL_TS, le=COUNTER_MAX)]
-    """Wall clock of the node that minted the write, microseconds since the epoch;
-    ``SEAL_TS`` for a seal (R9).  A renewal has that of the version before (R31)."""
+    """The timestamp for last-writer-wins: the wall clock of the writing node,
+    microseconds since the epoch.  ``SEAL_TS`` for a seal (R9).  A write that only
+    changes the TTL keeps the timestamp of the version that it replaces (R31)."""
     past: WireVector
-    """Everything that the write comes after; closed.  Writes that are made together
-    come after each other, so it may cover the version's own dot.  Also empty after the
-    past was forgotten: the floor covers it then (R11)."""
+    """The causal context: a version vector of all writes that this one comes after,
+    directly or indirectly.  Writes of one batch come after each other, so it may cover
+    the version's own dot.  Compaction empties it once every member has these writes;
+    the replica's floor covers it then (R11)."""
     expires: Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)] = 0
     """When the value expires, microseconds since the epoch; 0: never.  A tombstone has
-    this only if it replaces missing writes: it may be kept until then (R28)."""
+    an expiry only if it replaces writes that its node had not received: it may be kept
+    until then (R28)."""
 
     @property
     def dot(self) -> Dot:
-        """``(actor, counter)``, the name of this write."""
+        """The unique id of this write: ``(actor, counter)``."""
         return self.actor, self.counter
 
     @property
     def is_seal(self) -> bool:
-        """Whether this is a seal: a tombstone that never wins against a value (R9)."""
+        """
+        Whether this is a seal: a tombstone written by compaction, which never wins
+        against a concurrent value (R9).
+        """
         return self.ts == SEAL_TS
 
     def is_over(self, wall_us: int) -> bool:
@@ -94,13 +105,17 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
 
     @property
     def upto(self) -> VersionVector:
-        """Past and dot: all writes that a reader of this version depends on."""
+        """
+        The version vector of this write and its causal past: all writes that a reader
+        of this version depends on.
+        """
         past, actor, counter = self.past, self.actor, self.counter
         return past if past.get(actor, 0) >= counter else {**past, actor: counter}
 
 
 Antichain: TypeAlias = tuple[Version, ...]
-"""The live versions of one key, pairwise concurrent, in no particular order."""
+"""The siblings of one key: its live versions, pairwise concurrent, in no particular
+order."""
 
 
 def dominates(later: Version, earlier: Version) -> bool:
@@ -110,7 +125,7 @@ def dominates(later: Version, earlier: Version) -> bool:
 
 def insert(siblings: Antichain, version: Version) -> Antichain:
     """
-    Join one version into an antichain (R4).
+    Merge one version into the siblings of its key (R4).
 
     :returns: ``siblings`` itself if the version is already there or is dominated; else
         a new antichain with it and without the versions that it dominates.
@@ -123,7 +138,7 @@ def insert(siblings: Antichain, version: Version) -> Antichain:
 
 
 def maximal(versions: Iterable[Version]) -> Antichain:
-    """Join any versions of one key into an antichain."""
+    """Return the siblings among versions of one key: those that no other replaces."""
     siblings: Antichain = ()
     for version in versions:
         siblings = insert(siblings, version)
@@ -132,7 +147,8 @@ def maximal(versions: Iterable[Version]) -> Antichain:
 
 def rank(version: Version) -> tuple[object, ...]:
     """
-    Return the sort key of concurrent versions; the greatest one wins (R5).
+    Return the last-writer-wins sort key of a version; among siblings the greatest one
+    wins (R5).
 
     Compares timestamp, node name, actor and counter.  It is the *name* of the node and
     not its number in the view, because numbers can shift (hole H14).
@@ -142,10 +158,12 @@ def rank(version: Version) -> tuple[object, ...]:
 
 def winner(siblings: Antichain) -> Version | None:
     """
-    Return the version that wins, the same on all nodes; None if there is none.
+    Return the sibling that wins by last-writer-wins, the same on all nodes; None if
+    there are no siblings.
 
-    Of concurrent renewals of a write, that is the one which lives longest (R31).  If a
-    sibling is a merging value, it is their join, which is not stored (R32).
+    Among concurrent TTL changes of one write, the one that expires last wins (R31).  If
+    a sibling is a CRDT, the result is the merge of the siblings, which is not stored
+    (R32).
     """
     if len(siblings) < 2:
         return siblings[0] if siblings else None
@@ -153,7 +171,7 @@ def winner(siblings: Antichain) -> Version | None:
 
 
 def has_crdt(siblings: Antichain) -> bool:
-    """Return whether one of these siblings is a merging value."""
+    """Return whether any sibling of a key is a CRDT."""
     for version in siblings:  # noqa: SIM110  # every write asks; a generator takes longer
         if merges(version.value):
             return True
@@ -161,7 +179,10 @@ def has_crdt(siblings: Antichain) -> bool:
 
 
 def doubted(siblings: Antichain) -> list[Dot]:
-    """Return the siblings of which their join may ignore writes (R34)."""
+    """
+    Return the dots of those CRDT siblings whose changes the merge may have ignored,
+    because another sibling has already compacted its history past them (R34).
+    """
     return _merged(siblings)[1] if len(siblings) > 1 and has_crdt(siblings) else []
 
 
@@ -191,7 +212,10 @@ def _plain_winner(siblings: Antichain) -> Version:
 
 
 def are_twins(one: Version, other: Version) -> bool:
-    """Return whether both are the same write, or renewals of it (R31)."""
+    """
+    Return whether two versions have the same value and timestamp: they are the same
+    write, or differ only by a change of its TTL (R31).
+    """
     return one.ts == other.ts and one.value is not None and one.value == other.value
 
 
@@ -201,13 +225,15 @@ def _life(version: Version) -> tuple[object, ...]:
 
 def shown_among(write: Version, siblings: Sequence[Version]) -> Version:
     """
-    Return a new write so that it wins against versions that it cannot replace (R31).
+    Return a new write with a timestamp that wins against the siblings which it cannot
+    replace causally (R31).
 
-    If it would lose, it ranks just after them: its node has had them, so it is later.
+    If the write would lose, it gets the winner's timestamp plus 1 µs: its node already
+    had these siblings, so the write really is later.
     """
     versions = (*siblings, write)
     if has_crdt(versions):
-        return write  # Its history says what it has seen (R32).
+        return write  # A CRDT records what it has seen by itself (R32).
     won = _plain_winner(versions)
     if won.value == write.value and (won.value is None or won.expires == write.expires):
         return write
@@ -218,8 +244,8 @@ def visible(siblings: Antichain, *, wall_us: int = 0) -> Version | None:
     """
     Return the version that a read shows, if any.
 
-    A tombstone that wins shows nothing, nor does a value that has expired: the versions
-    that it has beaten do not appear again.
+    A tombstone that wins shows nothing, nor does a value that has expired: the siblings
+    that lost against it do not appear again.
 
     :param wall_us: the wall clock, microseconds since the epoch; 0: before any value
         has expired.
@@ -229,19 +255,24 @@ def visible(siblings: Antichain, *, wall_us: int = 0) -> Version | None:
 
 
 def has_any_value(siblings: Antichain) -> bool:
-    """Return whether one of these siblings has a value, shown or not."""
+    """
+    Return whether any sibling of a key holds a value, even a losing or expired one.
+    """
     return not all(version.is_over(0) for version in siblings)
 
 
 def count_siblings(siblings: Antichain) -> int:
-    """Return the number of concurrent versions that clients know of."""
+    """
+    Return the number of siblings to report to clients.  Among several, seals (the
+    tombstones of compaction) do not count.
+    """
     if len(siblings) < 2:
         return len(siblings)
     return sum(not version.is_seal for version in siblings)
 
 
 def siblings_etag(siblings: Antichain) -> str:
-    """Return the ETag of the siblings of a key, which show a value."""
+    """Return the ETag of a key that has a value, computed from its siblings."""
     if len(siblings) == 1 and not siblings[0].is_seal:
         return etag_of_name(f"{siblings[0].actor}:{siblings[0].counter}")
     # Seals do not count, because replicas drop them at different times.
@@ -249,7 +280,9 @@ def siblings_etag(siblings: Antichain) -> str:
 
 
 def etag(dots: Iterable[Dot]) -> str:
-    """Return a text that identifies a set of siblings, the same on all nodes."""
+    """
+    Return the ETag for the dots (write ids) of a key's siblings; equal on all nodes.
+    """
     names = [f"{actor}:{counter}" for actor, counter in dots]
     return etag_of_name("|".join(sorted(names)))
 
@@ -263,7 +296,8 @@ def etag_of_name(name: str) -> str:
 
 def key_hash(key: str) -> int:
     """
-    Return the checksum of 32 bits by which a delta notices a damaged key (R17).
+    Return the 32-bit checksum of a key, which detects a key that was damaged on disk
+    before it is sent to a peer (R17).
 
     It is not the key's slot.  Only the text between the first ``{`` and the next ``}``
     counts, if there is any; stores hold these values, so that cannot change.
@@ -278,7 +312,8 @@ def key_hash(key: str) -> int:
 
 def version_hash(version: Version) -> int:
     """
-    Return a 64-bit hash of dot and value, for the self-check (R17).
+    Return a 64-bit hash of a version's dot, value and expiry, to detect disk damage and
+    diverged replicas (R17).
 
     The XOR of these hashes is the checksum of a replica, which each change updates in
     O(1).  The store keeps the hash of each version, and compares it when it reads the

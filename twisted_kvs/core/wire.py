@@ -1,4 +1,4 @@
-"""Types that messages and stored records share; decoders check their ranges."""
+"""Types shared by peer messages and stored records; decoders check their ranges."""
 
 from __future__ import annotations
 

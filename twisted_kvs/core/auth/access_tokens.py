@@ -27,32 +27,33 @@ from .secret_lines import secret_lines
 RIGHTS = ("read", "write", "admin")
 TOKEN_BYTES_MAX = 4096
 SECRET_CHARACTERS_MIN = 32
-"""HMAC-SHA256 needs secrets of 256 bits: whoever has a token can try shorter ones."""
+"""Minimum length of a secret in an auth file.  HMAC-SHA256 needs 256 bits: the holder
+of a token could find a shorter secret by brute force."""
 SECRETS_MAX = 100
-"""Limit for the lines of an auth file: each costs time for every invalid token."""
+"""Limit for the secrets in an auth file: each costs time for every invalid token."""
 
 _SECRET = re.compile(rf"([!-~]{{{SECRET_CHARACTERS_MIN},}})(?:\s+#.*)?")
-"""A secret has no blanks, so a comment may follow it."""
+"""Matches a line of an auth file: a secret without blanks, and an optional comment."""
 _NAME = r"[A-Za-z0-9._@-]{1,64}"
 _RIGHT = f"(?:{'|'.join(RIGHTS)})"
 _HEADER = b'{"alg":"HS256","typ":"JWT"}'
 
 
 class AccessToken(NamedTuple):
-    """What one client may do, and until when."""
+    """The content of a client's access token: its rights, key prefix and expiry."""
 
     name: str
-    """Of the client, for the log."""
+    """The client's name, for the log."""
     rights: frozenset[str]
-    """Some of ``RIGHTS``."""
+    """The client's rights: a subset of ``read``, ``write`` and ``admin``."""
     prefix: str
-    """Of the keys that the client may use; empty: all keys."""
+    """The client may use only keys with this prefix; empty: all keys."""
     expires_s: float
-    """Seconds since the epoch."""
+    """When the token expires, in seconds since the epoch."""
 
     @property
     def reads_all(self) -> bool:
-        """Whether it may read every key, and so may know how many there are."""
+        """Whether the client may read every key, and so may see the number of keys."""
         return "read" in self.rights and not self.prefix
 
     def check_key(self, key: str) -> None:
@@ -78,11 +79,11 @@ class AccessToken(NamedTuple):
 
 
 class AuthSecrets(NamedTuple):
-    """What an auth file contains."""
+    """The parsed auth file: the secrets that sign the access tokens of clients."""
 
     by_line: dict[int, bytes]
-    """The secrets in the order of the file.  Blank lines are not counted; comments are,
-    so that the numbers stay when a secret is commented out."""
+    """The secrets by line number, in the order of the file.  Blank lines are not
+    counted; comments are, so that the numbers stay when a secret is commented out."""
     former: tuple[int, ...]
     """The line numbers of comments that were secrets up to release 0.3.0."""
 
@@ -95,11 +96,14 @@ class _Header(msgspec.Struct, forbid_unknown_fields=True):
     alg: Literal["HS256"]
     typ: str = "JWT"
     kid: str = ""
-    """Names the key.  It is not needed: all secrets are tried."""
+    """The JWT key id.  Accepted and ignored: all secrets are tried."""
 
 
 class _Claims(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """All but ``prefix`` are registered claims (RFC 7519, RFC 8693)."""
+    """
+    The JWT claims of an access token.  All but ``prefix`` are registered claims (RFC
+    7519, RFC 8693).
+    """
 
     sub: Annotated[str, msgspec.Meta(pattern=rf"^{_NAME}\Z")]
     scope: Annotated[str, msgspec.Meta(pattern=rf"^{_RIGHT}(?: {_RIGHT})*\Z")]
@@ -115,7 +119,7 @@ _read_claims = msgspec.json.Decoder(_Claims).decode
 
 def encode_token(token: AccessToken, secret: bytes) -> str:
     """
-    Return a signed token.
+    Return an access token as a signed JSON Web Token.
 
     :param secret: a line of the auth file.
     :raises BadConfiguration: if the name is invalid or the prefix is too long.
@@ -135,7 +139,8 @@ def encode_token(token: AccessToken, secret: bytes) -> str:
 
 def decode_token(text: bytes, secrets: Sequence[bytes]) -> AccessToken:
     """
-    Return what a token contains; it may have expired.
+    Verify a JSON Web Token and return the access token in it; the expiry is not
+    checked.
 
     :param secrets: those of the auth file; one of them must have signed the token.
     :raises Unauthorized: if the token is invalid.

@@ -22,17 +22,18 @@ ESCAPE_ADVICE = "if a secret begins as a comment does, write a backslash before 
 
 
 class SecretLine(NamedTuple):
-    """A line that is not blank."""
+    """A non-blank line of a file with secrets: a secret or a comment."""
 
     number: int
-    """In the file, from 1."""
+    """The line number in the file, from 1."""
     text: str
-    """Without blanks around it, and without the backslash that escapes a comment."""
+    """The line without surrounding blanks, and without the backslash that escapes a
+    secret which looks like a comment."""
     is_comment: bool
 
 
 def split_lines(text: str) -> list[str]:
-    """Return the lines of a file of any system, without blanks around them."""
+    """Split a file at Unix, Windows or old Mac line ends, and strip each line."""
     # Files that were joined have a byte order mark where each of them began.
     return [line.lstrip("\ufeff").strip() for line in re.split(r"\r\n?|\n", text)]
 

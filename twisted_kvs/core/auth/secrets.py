@@ -49,38 +49,45 @@ class Secrets:
         if label != 1:
             known = tuple(_derive(secret, b"label %d" % label) for secret in known)
         self.token_keys = tuple(_derive(secret, b"token") for secret in known)
-        """Sign causal payloads."""
+        """The HMAC keys for causal payloads and feed checkpoints, one for each
+        secret."""
         self.peer_keys = tuple(_derive(secret, b"peer") for secret in known)
-        """Sign what nodes send each other."""
+        """The HMAC keys for messages between nodes, one for each secret."""
         self.fingerprints = tuple(
             _derive(secret, b"fingerprint")[:FINGERPRINT_BYTES].hex()
             for secret in known
         )
-        """Identify the secrets on disk and in logs, without revealing them."""
+        """Hashes that identify the secrets on disk and in logs, without revealing
+        them."""
         self.is_default = hmac.compare_digest(self._given[0], DEFAULT_SECRET)
         """Whether this node signs with the publicly known secret."""
         self.accepts_default = DEFAULT_SECRET in self._given
 
     def marks(self, others: Iterable[bytes]) -> tuple[bytes, ...]:
         """
-        Return a mark of a set of other secrets, for each secret of the cluster.
+        Return a keyed hash of an auth file's secrets (``others``), one for each secret
+        of the cluster.
 
-        Nodes compare their auth files by it.  Only a node that has the cluster's secret
-        can check a guess against it.
+        Nodes compare these hashes to detect that their auth files differ.  Only a node
+        that has the cluster's secret can check a guess against one.
         """
         use = b"auth file " + b"\n".join(sorted(set(others)))
         return tuple(_derive(secret, use)[:MARK_BYTES] for secret in self._given)
 
     def labelled(self, label: int) -> Secrets:
-        """Return the keys that the same secrets have with another label."""
+        """
+        Return independent keys, derived from the same secrets with another label.
+        Groups (shards) use labels to get keys of their own.
+        """
         return Secrets(self._given, label)
 
 
 class MessageMac:
     """
-    HMAC-SHA256 of many messages with the same key, and perhaps the same beginning.
+    A fast HMAC-SHA256 for many messages with the same key and an optional common
+    prefix.
 
-    Both are hashed only once (RFC 2104, section 4).
+    Key and prefix are hashed only once (RFC 2104, section 4).
     """
 
     def __init__(self, key: bytes, beginning: bytes = b"") -> None:
@@ -92,7 +99,7 @@ class MessageMac:
         self._outer = hashlib.sha256(bytes(x ^ 0x5C for x in padded))
 
     def digest(self, rest: bytes) -> bytes:
-        """Return the code of a message, given without its beginning."""
+        """Return the HMAC of the message made of the common prefix and ``rest``."""
         inner, outer = self._inner.copy(), self._outer.copy()
         inner.update(rest)
         outer.update(inner.digest())

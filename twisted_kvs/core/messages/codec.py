@@ -26,9 +26,10 @@ from .results import Changed, Read
 COMPRESS_ABOVE_BYTES = 1024
 SAMPLE_BYTES = 32 * 1024
 SAMPLE_SHARE_MAX = 2 / 3
-"""A client waits for a forwarded message.  It is compressed only if it is longer than a
-sample, and the sample shrinks to this share.  Else compression takes more time than it
-saves on a fast link: 70 ms to save a quarter of 16 MiB of base64."""
+"""The compression ratio that a sample of a forwarded message must reach, or the message
+is sent uncompressed; so is one shorter than a sample.  A client waits for the message,
+and on a fast link compression costs more time than it saves: 70 ms to save a quarter of
+16 MiB of base64."""
 _FORWARDED = Forward, Forwarded, ForwardGets
 _PLAIN, _ZSTD = b"\0", b"\1"
 # ValueError: a text is not valid UTF-8.
@@ -76,12 +77,20 @@ class Codec:
         return len(sample) <= SAMPLE_BYTES * SAMPLE_SHARE_MAX
 
     def decode_request(self, body: bytes) -> PeerRequest:
-        """:raises BadPeerMessage: if ``body`` is not a valid request."""
+        """
+        Decode and validate the request of a peer.
+
+        :raises BadPeerMessage: if ``body`` is not a valid request.
+        """
         request: PeerRequest = self._decode(self._requests, body)
         return request
 
     def decode_answer(self, body: bytes) -> PeerAnswer:
-        """:raises BadPeerMessage: if ``body`` is not a valid answer."""
+        """
+        Decode and validate the answer of a peer.
+
+        :raises BadPeerMessage: if ``body`` is not a valid answer.
+        """
         answer: PeerAnswer = self._decode(self._answers, body)
         return answer
 

@@ -13,11 +13,13 @@ from .requests import NO_OPTIONS, Operation, RequestOptions, Write
 from .results import Result
 
 GETS_MAX = 100
-"""GETs in one message."""
+"""Limit for the GETs that one ``ForwardGets`` message carries."""
 GETS_BYTES_MAX = 256 * 1024
-"""Bytes of all values in one answer; a larger value is sent alone."""
+"""Limit for the bytes of all values in one answer to batched GETs; a larger value is
+sent alone."""
 GET_ACTORS_MAX = 64
-"""Actors in the vector of a GET that shares a message."""
+"""A forwarded GET is batched with others only if the version vector of its causal
+payload has at most this many entries."""
 _WITHOUT_KEY = frozenset(
     {Operation.KEYS, Operation.WATCH, Operation.QUERY, Operation.STEPS}
 )
@@ -30,15 +32,17 @@ class Forward(PeerMessage, frozen=True, kw_only=True, tag="Forward"):
 
     operation: Operation
     writes: tuple[Write, ...]
-    """Of a GET or VERSIONS: the key, without a value.  KEYS has none."""
+    """The keys of the request, with the values to write.  For GET and VERSIONS: the key
+    without a value.  Empty for KEYS."""
     vector: WireVector
-    """P: the vector of the client's payload, which the forwarder has verified."""
+    """The version vector of the client's causal payload, which the forwarding node has
+    verified."""
     lamport: Natural
     upto: WireVector
-    """Covers the versions that the forwarder has of these keys: a write replaces them,
-    too."""
+    """A version vector of the versions that the forwarding node has of these keys: a
+    forwarded write replaces them, too."""
     budget_ms: Natural
-    """Time limit of this try, milliseconds."""
+    """Time limit for this forwarding attempt, in milliseconds."""
     options: RequestOptions = NO_OPTIONS
 
     def __post_init__(self) -> None:
@@ -47,19 +51,25 @@ class Forward(PeerMessage, frozen=True, kw_only=True, tag="Forward"):
 
 
 class Get(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A client's GET."""
+    """One client's GET in a batch of forwarded GETs."""
 
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
     vector: WireVector
-    """P: the vector of the client's payload, which the forwarder has verified."""
+    """The version vector of the client's causal payload, which the forwarding node has
+    verified."""
     lamport: Natural
     unless: tuple[str, ...] = ()
-    """As in ``RequestOptions``, like the next one."""
+    """The ETags of ``If-None-Match``: the client needs no value if the key has one."""
     bare: bool = False
+    """Whether the client wants the raw value in its own media type, not wrapped in
+    JSON."""
 
 
 class ForwardGets(PeerMessage, frozen=True, tag="ForwardGets"):
-    """Forwards GETs.  The receiver answers those for which it need not wait."""
+    """
+    Forwards a batch of GETs to a replica, which answers those that it can answer
+    without waiting.
+    """
 
     gets: Annotated[list[Get], msgspec.Meta(min_length=1, max_length=GETS_MAX)]
 
@@ -69,4 +79,5 @@ class Forwarded(PeerMessage, frozen=True, tag="Forwarded"):
 
     lamport: Natural
     results: list[Result | None]
-    """None: forward this GET alone."""
+    """One result for each forwarded request.  None: the replica could not answer that
+    GET of a batch at once, so forward it again alone."""

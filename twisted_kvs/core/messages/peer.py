@@ -1,5 +1,9 @@
 """
-Messages between nodes; those that carry requests of clients are in ``forwards``.
+Messages between nodes: gossip, replication, membership and pub/sub.  Those that carry
+requests of clients are in ``forwards``.
+
+VV is a node's version vector: the writes whose effect is in its store.  A *delta* is
+the set of versions that one node has and another lacks.
 
 Peer messages are msgspec Structs: the decoder checks each field against its annotation,
 so a decoded message has valid types and ranges.  A node ignores fields that it does not
@@ -36,20 +40,22 @@ from .requests import Executed
 
 MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
-pushes (R8) have one large value at most, the reply to a step two."""
+pushes (R8) have one large value at most, the reply to a Redis command two."""
 AWAITED_MAX = 1024
 RequestIds: TypeAlias = Annotated[list[str], msgspec.Meta(max_length=AWAITED_MAX)]
 
 
 class Standing(enum.IntEnum):
-    """How far a node has caught up (R15)."""
+    """The catch-up state of a node: lagging, provisional or serving (R15)."""
 
     LAGGING = 0
-    """Has not caught up: forwards requests to a replica that serves."""
+    """The node has not caught up, and forwards requests to a replica that has."""
     PROVISIONAL = 1
-    """Found no replica that serves: answers by itself, flagged stale."""
+    """The node found no replica that has caught up, so it answers requests itself and
+    flags the answers as stale."""
     SERVING = 2
-    """Has caught up, normally by a complete delta from a replica that serves."""
+    """The node has caught up, normally by pulling all missing writes from a replica
+    that had caught up."""
 
 
 class RedisAddress(
@@ -58,39 +64,48 @@ class RedisAddress(
     """How Redis clients reach a node (R23)."""
 
     name: Name | None = None
-    """Host and port; None if the node knows none that it could tell."""
+    """Host and port of the node's Redis port; None if the node knows no address that it
+    could give to clients."""
     announced: bool = False
-    """Whether the operator has set them, for all clients."""
+    """Whether the operator has configured this address, so that all clients get it."""
     plain: bool = True
-    """Whether the port speaks plain text."""
+    """Whether the Redis port accepts connections without TLS."""
     tls: bool = False
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
-    """State of the sender at one instant.  What it says about writes is durable."""
+    """
+    The sender's state, sent with gossip and membership messages.  What it says about
+    writes is on the sender's disk.
+    """
 
     actor: Actor
-    """The sender's actor; its name and boot id are in the signed envelope."""
+    """The sender's actor (writer identity); its name and boot id are in the signed
+    envelope."""
     lamport: Natural
-    """The sender's L (R18)."""
+    """The sender's Lamport counter, as in causal payloads (R18)."""
     standing: Standing
     holds_all: bool
-    """False for a proxy: its VV names only its own writes (R13)."""
+    """Whether the sender replicates all keys.  False for a proxy, whose version vector
+    names only its own writes (R13)."""
     digest: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
-    """Hash of (VV, view, K, retired actors).  Equal hashes: there is nothing to
-    exchange."""
+    """Hash of the sender's version vector, view, replica count and retired actors.  If
+    two nodes have equal digests, gossip has nothing to exchange."""
     live_hash: Annotated[int, msgspec.Meta(ge=0)] | None
-    """Checksum of R17.  None while it means nothing: at a proxy, or while a stage is
-    folded."""
+    """Checksum of all versions that the sender stores, to detect diverged replicas
+    (R17).  None while it means nothing: at a proxy, or while a multi-part delta is
+    still being merged into the store."""
     ages_ms: dict[Name, Natural]
     """How long ago the sender heard of each member, milliseconds."""
     retired: Annotated[str, msgspec.Meta(max_length=16)] = ""
-    """The generation of retired actors that the sender uses (R20)."""
+    """The name of the set (generation) of retired actors by which the sender shortens
+    version vectors (R20)."""
     whole: bool = True
-    """False while the sender lacks own writes that it dropped (R15).  Its VV alone is
-    then no report (R12)."""
+    """False while the sender lacks own writes that it dropped on becoming a proxy
+    (R15).  Compaction must then not rely on the sender's version vector alone (R12)."""
     log: Annotated[str, msgspec.Meta(max_length=16)] = ""
-    """``Retired.log`` of the sender."""
+    """Hash of all generations of retired actors that the sender knows
+    (``Retired.log``)."""
     wall_us: Natural
     """The sender's wall clock, microseconds since the epoch."""
     speaks: Protocol = PROTOCOL_MIN
@@ -98,20 +113,25 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     protocol: Protocol = PROTOCOL_MIN
     """The protocol version that the sender's cluster has agreed on."""
     place: Natural = 0
-    """The sender's place in the queue of those that decide conditions (R23)."""
+    """The sender's place in the failover order, whose first replica is the primary; 0:
+    it has none (R23)."""
     uses: Natural = 0
     """The protocol version that the sender uses, agreed or assumed (R29)."""
     redis: RedisAddress | None = None
     """None if the sender has no port for Redis clients, or is about to close it."""
     release: Annotated[str, msgspec.Meta(max_length=32)] = ""
-    """Of the sender's program."""
+    """The release number of the sender's program."""
     auth: Annotated[bytes, msgspec.Meta(max_length=16)] | None = None
-    """Stands for the secrets in the sender's auth file, see ``Secrets.marks``; empty if
-    its clients need no token.  From protocol version 6 on."""
+    """A keyed hash of the secrets in the sender's auth file (``Secrets.marks``), to
+    detect differing files; empty if its clients need no token.  From protocol version 6
+    on."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
-    """What an exchange compares when the digests differ."""
+    """
+    A node's version vectors and view, which a gossip exchange compares when the digests
+    of the two nodes differ.
+    """
 
     vv: WireVector
     clock: WireVector
@@ -119,110 +139,137 @@ class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tr
     replica_count: ReplicaCount | None
     """None if the sender has no view."""
     retired: bytes = b""
-    """All generations that the sender knows; empty if the receiver knows the same
-    (R20)."""
+    """All generations of retired actors, encoded, that the sender knows; empty if the
+    receiver knows the same (R20)."""
     dropped: WireVector = {}
-    """Own writes that the sender has dropped (R15).  Its vectors are a report only for
-    a node that has these, too (R12)."""
+    """The version vector of own writes that the sender dropped on becoming a proxy
+    (R15).  A receiver may use the sender's vectors for compaction only if it has these
+    writes, too (R12)."""
     cuts: Cuts = {}
-    """Where the sender has given up writes (R28)."""
+    """The writes that the sender has given up as lost: for each actor, the last counter
+    before them (R28)."""
 
 
 class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
-    """The answer to a pull: the whole delta or its first part (R7)."""
+    """
+    An anti-entropy transfer: the versions that the receiver lacks, or the first part of
+    them (R7).
+    """
 
     base: WireVector
-    """The delta may only be applied if the receiver's VV covers this."""
+    """The version vector from which the delta starts; the receiver may apply the delta
+    only if it has all these writes."""
     claim: WireVector
-    """What the receiver's VV covers after the whole delta was applied."""
+    """The version vector that the receiver covers once it has applied the whole
+    delta."""
     lamport: Natural
     standing: Standing
-    """Standing of the sender when it took the snapshot."""
+    """The sender's catch-up state when it took the snapshot for this delta."""
     versions: list[Version]
     session: Natural = 0
     """Number to request the next part with; 0: this is the whole delta."""
     floor: WireVector = {}
-    """Below this the sender has forgotten pasts and dropped seals (R10, R11)."""
+    """The version vector below which the sender has compacted causal history and
+    tombstones (R10, R11)."""
     full: bool = False
-    """Whether this is a full join (R10): then the parts also list the dots of all
-    versions that are live at the sender.  Only with a session."""
+    """Whether this is a full join, for a receiver that may have missed compacted
+    deletes: the parts then also list the dots of all the sender's live versions, and
+    the receiver removes the others.  Only in a multi-part delta (R10)."""
     executed: list[Executed] = []
-    """The requests that made writes which the claim covers and the base does not."""
+    """The records of the requests that made this delta's writes, so that the receiver
+    recognises their retries (R22)."""
     cuts: Cuts = {}
-    """Where the sender has given up writes (R28); its claim covers these."""
+    """The writes that the sender has given up as lost: for each actor, the last counter
+    before them.  ``claim`` covers the lost writes (R28)."""
 
 
 class Hello(PeerMessage, frozen=True, tag="Hello"):
-    """Opens an exchange by comparing digests.  Also serves as a probe."""
+    """
+    Opens a gossip exchange by comparing digests.  Also serves as a liveness probe.
+    """
 
     header: Header
     # Nodes that speak only protocol version 5 ignore the rest.
     takes_over: bool = False
     """Whether the sender wants to become the primary (R38)."""
     awaits: RequestIds = []
-    """Requests that the sender has forwarded, and whose answers it waits for (R30)."""
+    """The ids of requests that the sender has forwarded, and whose answers it waits for
+    (R30)."""
 
 
 class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
-    """Answers Hello."""
+    """Answers the first message of a gossip exchange, or a liveness probe."""
 
     header: Header
     vectors: Vectors | None
-    """None if the digests are equal."""
+    """The answering node's version vectors and view; None if the digests are equal."""
     objects: bool = False
-    """Whether the asker must not become the primary yet (R38)."""
+    """Whether the answering node objects to the asker becoming the primary now
+    (R38)."""
     works_on: RequestIds = []
-    """Those of the awaited requests that the sender has got and not answered yet."""
+    """The ids in ``Hello.awaits`` of forwarded requests that the answering node is
+    still working on."""
 
 
 class Exchange(PeerMessage, frozen=True, kw_only=True, tag="Exchange"):
-    """Second step of an exchange: gives a delta and asks for one (R19)."""
+    """
+    Second message of a gossip exchange: sends the writes that the receiver lacks, and
+    asks for those that the sender lacks (R19).
+    """
 
     header: Header
     vectors: Vectors
     delta: Delta | None
-    """What the receiver lacks, if it fits into one part."""
+    """The writes that the receiver lacks, if they fit into one message."""
     pull_me: bool = False
-    """What the receiver lacks does not fit into one part: the receiver should pull
-    it."""
+    """Whether the receiver should pull the writes that it lacks, because they do not
+    fit into one message."""
     one_part: bool = False
-    """The sender is receiving a delta in parts; another one must fit into one part."""
+    """Whether the delta in the answer must fit into one message, because the sender is
+    already receiving a multi-part delta."""
     wants: bool = True
-    """False if the sender takes no delta: a proxy never pulls."""
+    """Whether the sender wants the writes that it lacks; a proxy never does."""
 
 
 class ExchangeAnswer(PeerMessage, frozen=True, kw_only=True, tag="ExchangeAnswer"):
-    """Answers Exchange when the delta that came with it is durable."""
+    """
+    Ends a gossip exchange; sent when the writes that came with ``Exchange`` are on
+    disk.
+    """
 
     header: Header
     vectors: Vectors
     delta: Delta | None
-    """What the asker lacks, or the first part of it.  None if the asker takes no delta,
-    or if several parts are needed and cannot be sent now."""
+    """The writes that the asker lacks, or the first part of them.  None if the asker
+    takes no delta, or if several parts are needed and cannot be sent now."""
 
 
 class Pull(PeerMessage, frozen=True, kw_only=True, tag="Pull"):
-    """Asks for a delta without waiting for gossip (R7, R14)."""
+    """
+    Asks a peer for the writes that the sender lacks, without waiting for gossip (R7,
+    R14).
+    """
 
     header: Header
     base: WireVector
     one_part: bool = False
     staged: WireVector = {}
-    """Not needed, although ``base`` does not cover it: the asker has received it from
-    an earlier snapshot."""
+    """When an interrupted multi-part delta is resumed: the version vector of the writes
+    that the asker has already received, and that can be left out."""
 
 
 class PullAnswer(PeerMessage, frozen=True, tag="PullAnswer"):
-    """Answers Pull."""
+    """Answers ``Pull`` with the writes that the asker lacks."""
 
     header: Header
     delta: Delta | None
-    """None if only one part was asked for and the delta does not fit into it."""
+    """The writes that the asker lacks, or their first part.  None if it asked for a
+    single part and they do not fit."""
 
 
 class NextPart(PeerMessage, frozen=True, kw_only=True, tag="NextPart"):
     """
-    Asks for part ``index`` (from 1) of a delta in parts.
+    Asks for part ``index`` (from 1) of a multi-part anti-entropy delta.
 
     The part that was sent last may be asked for again.
     """
@@ -232,31 +279,36 @@ class NextPart(PeerMessage, frozen=True, kw_only=True, tag="NextPart"):
 
 
 class PartAnswer(PeerMessage, frozen=True, kw_only=True, tag="PartAnswer"):
-    """Answers NextPart."""
+    """Answers ``NextPart`` with one part of a multi-part delta."""
 
     versions: list[Version]
     more: bool
     live: LiveDots = {}
-    """Of a full join: dots of versions that are live at the sender, each in one part
-    only (R10)."""
+    """In a full join: dots of versions that are live at the sender, so that the
+    receiver keeps them.  Each dot is in one part only (R10)."""
 
 
 class Push(PeerMessage, frozen=True, kw_only=True, tag="Push"):
-    """New writes of the sender, without gaps within an actor (R8)."""
+    """
+    Replicates the sender's new writes to another replica at once.  The counters of each
+    actor have no gaps (R8).
+    """
 
     lamport: Natural
     versions: list[Version]
     executed: list[Executed] = []
-    """The requests that made these versions."""
+    """The records of the requests that made the pushed versions, so that the receiver
+    recognises their retries (R22)."""
     cuts: Natural = 0
-    """``cuts_id`` of the sender's cuts (R28)."""
+    """A hash (``cuts_id``) of the writes that the sender has given up as lost; the
+    receiver takes the push only if it has given up the same (R28)."""
 
 
 class PushAnswer(PeerMessage, frozen=True, tag="PushAnswer"):
-    """Answers Push when the accepted versions are durable."""
+    """Acknowledges pushed writes, once the accepted versions are on disk."""
 
     vv: WireVector
-    """The receiver's VV, restricted to the actors in the push."""
+    """The receiver's version vector, restricted to the actors in the push."""
 
 
 class Tell(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
@@ -266,17 +318,18 @@ class Tell(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
     view: dict[Name, Member]
     replica_count: ReplicaCount
     dead: list[Name]
-    """Members that were found dead.  Roles change at once."""
+    """The members that did not answer the probe.  The receiver believes them dead at
+    once, which may change roles."""
 
 
 class TellAnswer(PeerMessage, frozen=True, tag="TellAnswer"):
-    """Answers Tell."""
+    """Acknowledges a view change that was sent with ``Tell``."""
 
     header: Header
 
 
 class Join(PeerMessage, frozen=True, tag="Join"):
-    """Asks a member to add the sender (R37)."""
+    """Asks a member (a seed) to add the sender to the cluster (R37)."""
 
     header: Header
 
@@ -288,14 +341,16 @@ class JoinAnswer(PeerMessage, frozen=True, tag="JoinAnswer"):
 
 
 class Publish(PeerMessage, frozen=True, kw_only=True, tag="Publish"):
-    """Messages that clients have published (R36)."""
+    """Carries a batch of pub/sub messages from Redis clients to another node (R36)."""
 
     number: Natural
-    """Grows with each batch that the sender's process sends."""
+    """The sequence number of the batch within the sender's process; the receiver drops
+    duplicate and late batches by it."""
     messages: list[tuple[bytes, bytes]]
-    """Channels and texts."""
+    """The pub/sub messages, each as channel and content."""
     vector: WireVector
-    """Covers what the Redis clients of the sender have seen or written."""
+    """The version vector of what the sender's Redis clients have read or written, so
+    that subscribers can read these writes."""
     lamport: Natural
 
 
@@ -303,43 +358,47 @@ class PublishAnswer(PeerMessage, frozen=True, tag="PublishAnswer"):
     """Answers Publish when the subscribers have been sent its messages."""
 
     counts: list[Natural]
-    """How many have got each message; empty if the batch was dropped."""
+    """For each pub/sub message, how many subscriptions got it; empty if the batch was
+    dropped."""
 
 
 class CountSubscribers(PeerMessage, frozen=True, kw_only=True, tag="CountSubscribers"):
-    """Asks which channels have subscribers (R36)."""
+    """Asks a node for the subscriber counts of its pub/sub channels (R36)."""
 
     names: list[bytes] = []
-    """Only these; empty: all."""
+    """Count only these channels; empty: all."""
     matching: bytes = b"*"
-    """Only those that this pattern matches."""
+    """Count only the channels that match this glob pattern."""
     of_patterns: bool = False
-    """Whether it asks for patterns instead."""
+    """Whether to count pattern subscriptions instead of channel subscriptions."""
 
 
 class SubscriberCounts(PeerMessage, frozen=True, tag="SubscriberCounts"):
-    """Answers CountSubscribers."""
+    """A node's number of subscribers for each pub/sub channel or pattern."""
 
     counts: dict[bytes, Natural]
     complete: bool = True
-    """False if the names would not fit."""
+    """False if not all channel names fit into one message."""
 
 
 NOT_SERVING = 421
-"""The asking peer should try another node.  Not 503: the peer would take it for
-overload, and for the whole cluster if no other replica is left."""
+"""Status of a refusal by a node that cannot serve a forwarded request: the asking peer
+should try another node.  Not 503: the peer would take it for overload, and for the
+whole cluster if no other replica is left."""
 NOT_PRIMARY = 409
-"""The same, for a request that needs the primary (R23)."""
+"""Status of a refusal by a node that is not the primary, for a request that needs the
+primary (R23)."""
 DAMAGED_VALUE = "has a damaged value"
-"""Ends the message of a refusal whose status is also that of an internal error."""
+"""The end of a refusal's message if a value is damaged on disk.  It tells this case
+from an internal error, which has the same status."""
 
 
 class Refused(PeerMessage, frozen=True, tag="Refused"):
     """The peer refuses a request."""
 
     status: Annotated[int, msgspec.Meta(ge=400, le=599)]
-    """410 removed, 421 not serving, 409 another replica decides (R23), 503 overloaded,
-    507 disk full, 400 invalid."""
+    """The reason, as an HTTP status: 410 removed, 421 not serving, 409 not the primary
+    (R23), 503 overloaded, 507 disk full, 400 invalid."""
     message: str
 
 

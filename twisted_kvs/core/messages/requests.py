@@ -1,4 +1,7 @@
-"""What clients ask for, whatever their protocol and whichever node answers."""
+"""
+The requests of clients in internal form: the same for HTTP and Redis, and whether they
+run here or are forwarded.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,11 @@ from twisted_kvs.core.values import Value
 from twisted_kvs.core.wire import Natural
 
 REQUEST_ID_MAX = 100
-"""Characters of the id of a request."""
+"""Limit for the characters of a request's idempotency id."""
 
 
 class Operation(enum.StrEnum):
-    """What a client does with keys."""
+    """The kind of a client's request."""
 
     GET = "GET"
     PUT = "PUT"
@@ -29,15 +32,15 @@ class Operation(enum.StrEnum):
     VERSIONS = "VERSIONS"
     """Reads all versions of a key."""
     WATCH = "WATCH"
-    """Reads a page of the feed (R26)."""
+    """Reads a page of the change feed (R26)."""
     QUERY = "QUERY"
-    """Runs steps that only read (R30)."""
+    """Runs Redis commands that only read (R30)."""
     STEPS = "STEPS"
-    """Runs steps that may write."""
+    """Runs Redis commands that may write; a step is one command or one transaction."""
 
     @property
     def reads(self) -> bool:
-        """Whether it changes nothing."""
+        """Whether the operation is read-only."""
         return self in _READS
 
 
@@ -53,18 +56,18 @@ TTL_S_MAX = 10**9
 
 
 class Write(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One write of a request."""
+    """One key of a request, with the value to write, its condition and its TTL."""
 
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
     value: Value | None = None
-    """JSON text; None deletes."""
+    """The new value in stored form; None deletes the key."""
     expects: tuple[str, ...] | None = None
     """The condition: the key must have one of these ETags; ``ANY_VALUE``: any value;
     empty: no value.  None: there is no condition."""
     checks_only: bool = False
-    """Whether the condition is all there is: nothing is written."""
+    """Whether only the condition is checked, and nothing is written to this key."""
     ttl_s: Annotated[int, msgspec.Meta(ge=0, le=TTL_S_MAX)] = 0
-    """The value expires so many seconds after its timestamp; 0: see ``expires``."""
+    """The TTL in seconds, counted from the write's timestamp; 0: use ``expires``."""
     expires: Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)] = 0
     """When the value expires, microseconds since the epoch; 0: never."""
 
@@ -73,29 +76,36 @@ class Write(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return ts + self.ttl_s * 1_000_000 if self.ttl_s else self.expires
 
     def made_version(self, status: int) -> bool:
-        """Return whether the write has made a version, if this was its result."""
+        """
+        Return whether this write stored a new version, given its result ``status``.  A
+        mere check and a delete of a missing key store none.
+        """
         return not self.checks_only and status != NOTHING_TO_DELETE
 
 
 class Hidden(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A version that has lost against a concurrent one, as a backup has it (R21)."""
+    """
+    A sibling that reads do not show because it lost against a concurrent version, in
+    the form that backups export and import (R21).
+    """
 
     value: Value | None = None
-    """As it is stored; None if it is a deletion."""
+    """The sibling's value in stored form; None for a tombstone."""
     expires: Natural = 0
 
 
 HIDDEN_MAX = 100
-"""Hidden versions of one key."""
+"""Limit for the losing siblings of one key in a backup."""
 
 ANY_VALUE = ("*",)
 CREATED, DONE, NOTHING_TO_DELETE = 201, 200, 404
-"""What a write has done."""
+"""The results of one write, as HTTP statuses: it created the key, it succeeded
+otherwise, or it found nothing to delete."""
 
 
 def meets(etag: str, expects: tuple[str, ...]) -> bool:
     """
-    Return whether a key meets a condition.
+    Return whether a key's ETag satisfies the condition of a conditional write.
 
     :param etag: of the key; empty if it has no value.
     :param expects: as in ``Write``.
@@ -108,11 +118,13 @@ def meets(etag: str, expects: tuple[str, ...]) -> bool:
 LISTED_MAX = 1000
 KEYS_MAX = 100
 WRITES_MAX = 500
-"""Keys of a batch, and of steps that share a request."""
+"""Limit for the keys of a batch, and of Redis commands that share one request."""
 DELIMITERS_MAX = 8
-"""Each of them is searched for in every key of a page."""
+"""Limit for the delimiter characters of a key listing; each is searched for in every
+key of a page."""
 STEP_WRITES_MAX = 10_000
-"""Keys that one step writes: libraries put all keys of a task into one transaction."""
+"""Limit for the keys that one Redis command or transaction writes.  It is high because
+libraries put all keys of a task into one transaction."""
 
 
 class Selection(
@@ -123,19 +135,20 @@ class Selection(
     forbid_unknown_fields=True,
     gc=False,
 ):
-    """Which keys to list."""
+    """The parameters of a key listing: which keys, how many, with or without values."""
 
     keys: Annotated[tuple[str, ...], msgspec.Meta(max_length=KEYS_MAX)] = ()
-    """Exactly these; then the other fields but ``values`` do not count."""
+    """If not empty, list exactly these keys; all other fields but ``values`` are then
+    ignored."""
     prefix: str = ""
     after: str = ""
-    """Only what sorts after this key or folder.  Without it and without a prefix,
-    marked keys are left out (R35)."""
+    """The cursor: list only what sorts after this key or folder.  With neither cursor
+    nor prefix, the keys that only Redis clients can name are left out (R35)."""
     delimiter: Annotated[str, msgspec.Meta(max_length=DELIMITERS_MAX)] = ""
     """Keys that contain one of its characters after the prefix are grouped into
     folders."""
     limit: Annotated[int, msgspec.Meta(ge=1, le=LISTED_MAX)] = 100
-    """For keys and folders together."""
+    """The page size: limit for keys and folders together."""
     values: bool = True
 
 
@@ -145,16 +158,17 @@ NOW = "now"
 
 class ExpiryPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
-    Which expiries a reader of events has been told (R36); at first, all earlier ones.
+    The cursor of a reader of keyspace notifications in the store's index of expiry
+    times: which ``expired`` events it has been sent (R36).
 
-    Times are microseconds since the epoch.  A round goes back from ``upto_us`` to
-    ``done_us``, in the order of the store's index.
+    Times are microseconds since the epoch.  Each round scans the index backwards, from
+    ``upto_us`` to ``done_us``.  A new reader skips all earlier expiries.
     """
 
     done_us: Natural = 0
     upto_us: Natural = 0
     below_us: Natural = 0
-    """Where the round continues; 0: it has ended."""
+    """The expiry time at which the current backward scan continues; 0: it has ended."""
     below_row: Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)] = 0
 
     @property
@@ -162,7 +176,10 @@ class ExpiryPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return not self.below_us
 
     def is_ahead(self, expires: int) -> bool:
-        """Return whether the reader has yet to come to a time."""
+        """
+        Return whether the reader's scan has not reached the expiry time ``expires``
+        yet.
+        """
         return expires > self.upto_us or self.done_us < expires <= self.below_us
 
 
@@ -174,58 +191,70 @@ class WatchOptions(
     forbid_unknown_fields=True,
     gc=False,
 ):
-    """Which keys a reader of the feed follows, and where it continues (R26)."""
+    """Which keys a reader of the change feed follows, and where it resumes (R26)."""
 
     prefix: str = ""
     since: str = ""
-    """A checkpoint; empty: begin with all keys; ``NOW``: with future changes."""
+    """The checkpoint to resume from.  Empty: begin with a listing of all keys; ``NOW``:
+    only future changes."""
     values: bool = True
     all: bool = False
-    """Also what ordinary readers are not shown, and a backup needs: hidden versions,
-    and the keys of all databases."""
+    """Whether the feed also has what only a backup needs: losing siblings, and the keys
+    of all Redis databases."""
     hidden: bool = True
-    """False: ``all`` adds no hidden versions."""
+    """Whether ``all`` includes the losing siblings; False: only the other databases."""
     may_reset: bool = False
-    """Begin anew if the node lacks what the reader has received; else refuse."""
+    """Whether the feed restarts from scratch if this node lacks writes that the reader
+    has received; if False, the node refuses the request."""
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
-    """How long to wait for a change if there is none."""
+    """How long to wait for a change if there is none (long polling)."""
     events: ExpiryPlace | None = None
-    """If set, pages have events in place of entries."""
+    """If set, pages carry keyspace events instead of entries, and ``expired`` events
+    continue from this cursor (R36)."""
 
 
 EVERYTHING = WatchOptions()
 
 
 class Needs(enum.IntEnum):
-    """What a step needs, and so where it may run (R30); a later one is enough, too."""
+    """
+    The routing class of a Redis command or transaction: where it may run, and whether
+    it may be retried.  Each member is stricter than the one before, and can be used in
+    its place (R30).
+    """
 
     READS = enum.auto()
-    """It writes nothing."""
+    """The command is read-only."""
     WRITES = enum.auto()
-    """What it writes does not depend on a value, or only changes when one expires.  It
-    may run at any node, and twice."""
+    """The command is a blind write, or only changes a TTL.  It may run at any node, and
+    may run twice."""
     MERGES = enum.auto()
-    """It changes a merging value.  It may run at any node, but only once (R33)."""
+    """The command changes a CRDT.  It may run at any node, but only once (R33)."""
     DECISION = enum.auto()
-    """It is a conditional write: only the replica that decides runs it (R23)."""
+    """The command is a conditional write, which only the primary runs (R23)."""
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Commands that a replica runs together: one, or those of a transaction."""
+    """
+    The unit that a replica runs atomically: one Redis command, or the commands of one
+    transaction.
+    """
 
     commands: list[tuple[bytes, list[bytes], Natural]]
-    """Names and arguments, each with the number of its database."""
+    """The Redis commands: name, arguments and database number of each."""
     value_bytes_max: Natural
-    """The limit of the node that has the client."""
+    """The limit for value sizes at the node to which the client is connected."""
     watched: dict[str, str] = {}
-    """They run only if these keys have not changed since they had these marks."""
+    """The keys under ``WATCH``, each with a fingerprint of its state at that time.  The
+    commands run only if none has changed."""
     token: AccessToken | None = None
-    """What the client may do; its node has verified that."""
+    """The client's access token, already verified by the node that the client uses."""
     whole: bool = False
-    """Whether an error of a command ends the step, which then writes nothing."""
+    """Whether the first failing command aborts the step, so that nothing is written."""
     divisible: bool = False
-    """Whether the client's node can run its one command in parts, if the values of its
-    keys are too large for one turn.  Nodes of protocol version 5 ignore this."""
+    """Whether the client's node can split this multi-key command into smaller ones, if
+    the values are too large for one turn of the event loop.  Nodes of protocol version
+    5 ignore this."""
 
 
 class RequestOptions(
@@ -237,71 +266,92 @@ class RequestOptions(
     gc=False,
 ):
     """
-    What else a request asks for.
+    The optional parameters of a request: idempotency id, durability, routing, and the
+    arguments of single operations.
 
     A node refuses a forwarded request with an option that it does not know.
     """
 
     id: Annotated[str, msgspec.Meta(max_length=REQUEST_ID_MAX)] = ""
-    """The client's ``Idempotency-Key``, with a hash of its token if it has one; or one
-    that the forwarding node has made, which begins with a space (R22)."""
+    """The id by which a retry is recognised: the client's ``Idempotency-Key``, with a
+    hash of its access token if it has one; or an id that the forwarding node has made,
+    which begins with a space (R22)."""
     copies: Annotated[int, msgspec.Meta(ge=1)] = 1
     """How many replicas should have the write on disk before it is answered."""
     unless: tuple[str, ...] = ()
-    """Of a GET: the client needs no value if the key has one of these ETags."""
+    """For GET, the ETags of ``If-None-Match``: the client needs no value if the key has
+    one of them."""
     tried: tuple[Name, ...] = ()
-    """Replicas that got this write before and did not answer; or that should have
-    decided a conditional one, and could not (R23)."""
+    """The replicas that got this write before and did not answer; for a conditional
+    write, also those that should have decided it as the primary and could not (R23)."""
     selection: Selection = ALL_KEYS
-    """Which keys a KEYS lists."""
+    """For KEYS: which keys to list."""
     following: WatchOptions = EVERYTHING
-    """Of WATCH."""
+    """For WATCH: which keys the change feed follows, and where it resumes."""
     dot: Dot | None = None
-    """Of VERSIONS: answer what became of this write, too."""
+    """For VERSIONS: the id of a write; the answer also says whether that write is
+    shown, hidden or replaced."""
     max_staleness_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
-    """Of a read: ask the other members first if this node may lack writes that they
-    have acknowledged longer ago (R25)."""
+    """Bounded staleness for a read: pull from the other members first if this node may
+    lack writes that were acknowledged more than this many seconds ago (R25)."""
     hidden: dict[str, tuple[Hidden, ...]] | None = None
-    """Of a BATCH, by key: siblings that lose against its write, the greatest first."""
+    """For a BATCH that restores a backup: by key, the siblings to recreate as losers
+    against the written value, highest rank first."""
     bare: bool = False
-    """Only ``web/`` reads it: the client wants a value in its own media type."""
+    """Whether the HTTP client wants the raw value in its own media type, not wrapped in
+    JSON.  Only ``web/`` reads this."""
     steps: tuple[Step, ...] = ()
-    """Of QUERY and STEPS, whose writes only name the keys."""
+    """For QUERY and STEPS: the Redis commands to run.  The request's ``writes`` then
+    only list their keys, without values."""
     decided: bool = False
-    """Whether the steps need a decision (R23)."""
+    """Whether the Redis commands include a conditional write, so that only the primary
+    may run them (R23)."""
     once: bool = False
-    """Whether no other node runs the steps if one has got them and is silent (R33)."""
+    """Whether the Redis commands change a CRDT and must run at most once: if a replica
+    got them and is silent, they are not simply run at another node (R33)."""
     ordered: bool = False
-    """Whether the replica that decides is asked first, as long as it answers (R30)."""
+    """Whether the request goes to the primary first, as long as the primary answers, so
+    that Redis clients see one order of commands (R30)."""
     skipped: tuple[Name, ...] = ()
-    """Replicas that were not asked for an ordered request: they have just failed."""
+    """The replicas that a request meant for the primary has bypassed, because they have
+    just failed."""
     patient: bool = False
-    """Of QUERY: whether its sender waits for a reply of many megabytes."""
+    """For QUERY: whether the sender waits long enough for a reply of many megabytes."""
     repeats_after_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
-    """Of STEPS: how long ago a replica got them and did not answer; None: none did.
-    Only steps that cannot count twice run then (R33).  From protocol version 6 on."""
+    """For retried Redis commands: how long ago a replica got them and did not answer;
+    None on the first try.  A retry runs only commands that cannot count twice (R33).
+    From protocol version 6 on."""
 
 
 NO_OPTIONS = RequestOptions()
 
 
 class Executed(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A request to write that has been executed, for when it is repeated (R22)."""
+    """
+    The record of an executed write request, kept so that a retry gets the same result
+    and is not executed again (R22).
+    """
 
     id: Annotated[str, msgspec.Meta(min_length=1, max_length=REQUEST_ID_MAX)]
     digest: Annotated[bytes, msgspec.Meta(max_length=32)]
-    """Hash of what it writes, if a client chose the id: the same id with another
+    """Hash of the request's writes, if a client chose the id: the same id with another
     request is an error."""
     first: Dot
-    """The dot of its first version; the others follow without a gap."""
+    """The dot (write id) of the request's first version; its other versions have the
+    following counters."""
     ts: Natural
-    """Their timestamp, microseconds since the epoch."""
+    """The timestamp of the request's versions, microseconds since the epoch."""
     statuses: list[Natural]
-    """The result of each of its writes; see ``Write.made_version``."""
+    """The result of each write of the request: ``CREATED``, ``DONE`` or
+    ``NOTHING_TO_DELETE``."""
     replies: list[bytes] = []
-    """Of STEPS: the outcome of each step that has run; empty if it was long."""
+    """For Redis commands: the packed reply of each command or transaction that has run;
+    empty for a reply that was too long to keep."""
 
     @property
     def last(self) -> Dot:
-        """Of STEPS, which has a status for each version: the dot of the last one."""
+        """
+        The dot (write id) of the request's last version.  Only for STEPS, which has one
+        status for each version.
+        """
         return self.first[0], self.first[1] + len(self.statuses) - 1

@@ -1,9 +1,9 @@
 """
-What a request about keys has found or changed.
+The results of clients' reads and writes, in internal form.
 
 A result is the same whether this node has made it or another one: results travel
-between nodes as they are (R13).  The node that has the client writes them in the
-client's protocol.
+between nodes as they are (R13).  The node to which the client is connected encodes them
+in the client's protocol.
 """
 
 from __future__ import annotations
@@ -28,31 +28,33 @@ class _Result(
     msgspec.Struct, frozen=True, kw_only=True, array_like=True, tag=True, gc=False
 ):
     payload: Payload
-    """Covers what was read or written, and the client's payload."""
+    """The new causal payload: covers the client's, and what was read or written."""
     fresh: bool = True
-    """False if the node may lack writes that the client depends on (R14, R15, R20), or
-    that are older than the client allows (R25)."""
+    """False if the result is stale: the node may lack writes that the client depends on
+    (R14, R15, R20), or that are older than the client allows (R25)."""
     staleness_s: float | None = None
-    """For a client that limits it: the result has everything that was acknowledged
-    longer ago than this (R25)."""
+    """For a read with bounded staleness: the result includes every write that was
+    acknowledged more than this many seconds ago (R25)."""
 
 
 class Read(_Result, frozen=True, kw_only=True, tag="Read"):
-    """What one key shows."""
+    """The result of reading one key: the winning version, if any, and the ETag."""
 
     version: Version | None
     etag: str
-    """Identifies the siblings; empty if the key has no value."""
+    """The key's ETag, a hash of its siblings' ids; empty if the key has no value."""
     siblings: Natural
-    """The number of concurrent versions; seals do not count."""
+    """The number of concurrent versions, without the tombstones of compaction
+    (seals)."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a key shows in a list or in the feed."""
+    """One key with its value and metadata, in a key listing or in the change feed."""
 
     key: str
     value: bytes | None = None
-    """As it is stored; None if the key has none, empty if it was not asked for."""
+    """The value in stored form; None if the key has none, empty if values were not
+    asked for."""
     expires: Natural = 0
     etag: str = ""
     ts: Natural = 0
@@ -60,13 +62,14 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The number of the node that has taken the write."""
     siblings: Natural = 0
     hidden: tuple[Hidden, ...] = ()
-    """For ``WatchOptions.all``: the other versions, also if the key shows no value."""
+    """For a backup (``WatchOptions.all``): the losing siblings, also if the key shows
+    no value."""
     omitted: Natural = 0
-    """How many of them are missing, because one message would not hold them."""
+    """How many losing siblings were left out of ``hidden`` to fit into one message."""
 
 
 class Listed(_Result, frozen=True, kw_only=True, tag="Listed"):
-    """A page of keys (R24)."""
+    """The result of a key listing: one page of keys and folders (R24)."""
 
     entries: list[Entry]
     folders: list[str]
@@ -79,30 +82,32 @@ class Sibling(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     dot: Dot
     value: bytes | None
-    """None if it is a deletion, or has expired."""
+    """The sibling's value; None if it is a tombstone or has expired."""
     expires: Natural
     ts: Natural
     node: Natural
     joined: bool = False
-    """Whether it is part of ``Examined.merged``."""
+    """Whether this sibling is part of the CRDT merge in ``Examined.merged``."""
 
 
 class Examined(_Result, frozen=True, kw_only=True, tag="Examined"):
-    """All versions of a key."""
+    """The result of a VERSIONS request: all siblings of a key, also the losing ones."""
 
     siblings: list[Sibling]
-    """The winner first, or those that are joined.  Without an ETag none is shown."""
+    """The key's siblings, beginning with the winner or with those that are merged as a
+    CRDT.  If ``etag`` is empty, reads show none of them."""
     etag: str
     fate: FateName | None = None
     """What has become of the write that the client has asked about."""
     held_by: list[Natural] = []
-    """Numbers of the replicas that are known to have that write."""
+    """The numbers of the replicas known to have the write that the client asked
+    about."""
     merged: Hidden | None = None
-    """What the siblings show together, if they are joined (R32)."""
+    """The merged value of the siblings, if they are merged as a CRDT (R32)."""
 
 
 class KeyEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What has happened to a key (R36)."""
+    """A keyspace notification: a key, and what has happened to it (R36)."""
 
     key: str
     name: EventName
@@ -111,61 +116,73 @@ class KeyEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Watched(
     _Result, frozen=True, kw_only=True, eq=False, gc=True, weakref=True, tag="Followed"
 ):
-    """A page of the feed (R26); readers at the same place share one object."""
+    """
+    A page of the change feed; readers at the same position share one object (R26).
+    """
 
     reset: bool
-    """Whether the reader must first discard its copy."""
+    """Whether the reader must discard its copy of the keys before it applies this
+    page."""
     entries: list[Entry]
     checkpoint: str
-    """Signed, like the ``since`` that the reader has sent."""
+    """The signed checkpoint after this page; the reader sends it as ``since`` to
+    resume."""
     live: bool
-    """Whether the copy is now what the node shows; otherwise more follows at once."""
+    """Whether the reader has caught up with this node; if not, more pages follow at
+    once."""
     events: list[KeyEvent] = []
     place: ExpiryPlace | None = None
-    """``WatchOptions.events`` of the next page."""
+    """The cursor for ``expired`` events, to send as ``WatchOptions.events`` for the
+    next page."""
 
 
 class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
-    """What steps have read (R30)."""
+    """The result of read-only Redis commands (R30)."""
 
     replies: list[bytes]
-    """The packed outcome of each step that has run; see ``commands/steps.py``."""
+    """The packed outcome of each step (command or transaction) that has run; see
+    ``commands/steps.py``."""
 
 
 class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
-    """A request to write that was executed, now or before."""
+    """The result of a write request that was executed, now or in an earlier try."""
 
     executed: Executed | None
-    """None if there was nothing to write."""
+    """The record of what the request wrote; None if there was nothing to write."""
     copies: Natural = 0
     """How many replicas are known to have the write on disk."""
     repeated: bool = False
-    """Whether it was executed before."""
+    """Whether the request was a retry of one that had already been executed."""
     replies: list[bytes] = []
-    """Of steps, as in ``Replied``."""
+    """For Redis commands: the packed outcome of each command or transaction that
+    ran."""
 
 
 class Rejected(_Result, frozen=True, kw_only=True, tag="Rejected"):
-    """A request that any other replica would reject, too, for what is stored."""
+    """
+    The result of a request that failed because of the stored data, for example on a
+    condition.  Any other replica would reject it, too.
+    """
 
     code: str
     message: str
     at: Natural | None = None
     etag: str = ""
-    """Of the key whose condition has failed; empty if that has no value."""
+    """The ETag of the key whose condition has failed; empty if that key has no
+    value."""
 
     @classmethod
     def of(
         cls, error: KVSError, payload: Payload = EMPTY_PAYLOAD, etag: str = ""
     ) -> Rejected:
-        """Return the result for an error."""
+        """Return the rejection that carries ``error`` back to the client's node."""
         return cls(
             code=error.code, message=str(error), at=error.at, payload=payload, etag=etag
         )
 
     @property
     def error(self) -> KVSError:
-        """The error, to raise it or to show it."""
+        """The rejection as an exception, to raise or to show to the client."""
         return error_of(self.code)(self.message, at=self.at)
 
 

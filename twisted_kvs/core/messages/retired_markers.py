@@ -1,5 +1,8 @@
 """
-Replaces retired actors in peer messages by markers, and back (R20).
+Shortens the version vectors in peer messages, and expands them again (R20).
+
+One *marker* entry replaces a whole *generation*: an agreed set of retired actors, which
+are the writer identities of ended processes.
 
 A message has a marker only if its receiver is known to know the generation.  Markers
 are expanded before a received message is used.  Only a client's causal payload can keep
@@ -31,7 +34,10 @@ _OF_DELTA = ("base", "claim", "floor")
 
 
 def shrink(message: _Message, retired: Retired, generation: str) -> _Message:
-    """Return a message for a receiver that knows ``generation``."""
+    """
+    Return a peer message with shortened version vectors: one marker entry replaces the
+    retired actors of ``generation``, which the receiver must know.
+    """
     if not generation or not retired.knows(generation):
         return message
     pack = partial(retired.pack, generation=generation)
@@ -40,7 +46,8 @@ def shrink(message: _Message, retired: Retired, generation: str) -> _Message:
 
 def grow(message: _Message, retired: Retired) -> _Message:
     """
-    Return a received message with all markers expanded.
+    Return a received peer message with full version vectors: each marker entry is
+    replaced by the retired actors that it stands for.
 
     :raises BadPeerMessage: if a marker outside of a client's payload names a
         generation that is not known here.
