@@ -1,11 +1,10 @@
 """
-What all commands share that ask a cluster: their options, their client, their errors.
+The options, client and errors shared by all ``kvs`` commands that contact a cluster.
 
-Invariant: what goes wrong is one line on standard error, which names the next step, and
-an exit status that is not 0; standard output holds nothing but what was asked for.
+Invariant: an error is one line on standard error, which names the next step, and an
+exit status that is not 0.  Standard output holds only the requested result.
 
-Commands must start fast: what is slow to import is imported by the command that needs
-it, when it runs.
+Commands must start fast, so a command imports slow modules only when it runs.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ from .exact_json import parse_number
 from .names import typed
 
 PAYLOAD_FILE_BYTES_MAX = 2**20
-"""Read of a file that keeps a payload, which has at most 64 KiB."""
+"""How much of a ``--payload`` file is read; a causal payload has at most 64 KiB."""
 _NAME_CA = "name the ca.crt of this cluster with --ca or KVS_CA"
 _TLS_ADVICE = {
     UNTRUSTED: _NAME_CA,
@@ -47,41 +46,44 @@ _TLS_ADVICE = {
     OUT_OF_DATE: "check the clock, or give the node a new certificate",
     NO_TLS: "ask it without --ca, KVS_CA and https://",
 }
-"""By a part of the message, which lists a cause for each node that was asked."""
+"""
+Advice for TLS errors, by a part of the error's message.  The message lists a cause for
+each node that was asked.
+"""
 
 
 class NoValue(click.ClickException):
-    """There is no value; as all of these, one line on standard error."""
+    """Exit status 1 of ``kvs``: the key has no value."""
 
     exit_code = 1
 
 
 class BadInput(click.ClickException):
-    """The command, or what it is to send, is wrong."""
+    """Exit status 2 of ``kvs``: the arguments, or the data to send, are invalid."""
 
     exit_code = 2
 
 
 class Failed(click.ClickException):
-    """No node answers, or the request failed."""
+    """Exit status 3 of ``kvs``: no node answers, or the request has failed."""
 
     exit_code = 3
 
 
 class Refused(click.ClickException):
-    """The condition of a write does not hold."""
+    """Exit status 4 of ``kvs``: the condition of a write does not hold."""
 
     exit_code = 4
 
 
 class Incomplete(click.ClickException):
-    """An import has left something out."""
+    """Exit status 5 of ``kvs``: an import has left out some data."""
 
     exit_code = 5
 
 
 class GivenPath(click.Path):
-    """A path as nodes read theirs: without quotes that no shell has removed."""
+    """A click path that drops quotes which no shell has removed, as nodes do."""
 
     def convert(
         self,
@@ -93,7 +95,7 @@ class GivenPath(click.Path):
 
 
 class Connect(Protocol):
-    """Makes the client of a command; tests bring their own."""
+    """A factory for the client of a ``kvs`` command; tests pass their own."""
 
     def __call__(
         self,
@@ -104,7 +106,7 @@ class Connect(Protocol):
         parse_number: Callable[[str], float],
         db: int | None,
     ) -> Client:
-        """Return a client of these nodes that continues after a payload."""
+        """Return a client for ``nodes`` that continues the session of ``payload``."""
 
 
 @contextmanager
@@ -112,14 +114,14 @@ def one_line_errors(
     next_step: Callable[[Exception], str] | None = None,
 ) -> Iterator[None]:
     """
-    Turn an error into one line and an exit status.
+    Turn a store or OS error into a one-line message and an exit status of ``kvs``.
 
     :param next_step: returns what to add to the message; empty for nothing.
     """
     try:
         yield
     except BrokenPipeError:
-        # Nobody reads on: click ends without a word, as others do.
+        # The reader of the pipe has gone: click exits silently, as other tools do.
         raise
     except (KVSError, OSError) as error:
         kind: type[click.ClickException] = Failed
@@ -142,12 +144,15 @@ db_option = click.option(
     help="A database of Redis clients, 0 to 15.  With it, a name may be any bytes: "
     "\\xHH stands for one.",
 )
-"""For a command that ``asks``; it converts ``key``, ``prefix`` or ``command``."""
+"""
+The option ``--db``, for a command that is decorated with ``asks``.  With it, escapes
+for bytes are decoded in the arguments ``key``, ``prefix`` and ``command``.
+"""
 
 
 def asks(command: Callable[..., None]) -> Callable[..., None]:
     """
-    Give a command the options that say which cluster to ask, and how to answer.
+    Decorate a ``kvs`` command with ``--node``, ``--ca``, ``--payload`` and ``--json``.
 
     The command is called with a client and ``as_json``, besides its own parameters.
     """
@@ -243,11 +248,11 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
 
 def _kept_payload(payload_file: str) -> str:
     """
-    Read a file that keeps a payload; make it, if it is not there.
+    Read the causal payload from a ``--payload`` file; create the file if missing.
 
-    :raises OSError: if it cannot be written, either: a change that was made and then
-        not remembered would not be seen by the next command.
-    :raises BadPayload: if it is no text.
+    :raises OSError: if the file is not writable: the next command might then miss this
+        command's writes.
+    :raises BadPayload: if the file is no text.
     """
     with open(payload_file, "a+b") as file:
         file.seek(0)

@@ -14,13 +14,13 @@ _encode = JSONEncoder(ensure_ascii=False).encode
 
 
 class Number(float):
-    """A number that Python would write in another way."""
+    """A JSON number that remembers its text, which ``float`` would print otherwise."""
 
     text: str
 
 
 def parse_number(text: str) -> float:
-    """Return the number that is written like this in JSON."""
+    """Parse a JSON number so that ``to_json`` prints the same text again."""
     if len(text) < 16 and text.isdigit():
         return int(text)
     number = Number(text)
@@ -31,7 +31,7 @@ def parse_number(text: str) -> float:
 
 
 def to_json(value: Value) -> str:
-    """Return JSON text, with spaces after commas and colons."""
+    """Format a value as JSON, with each parsed number exactly as it was written."""
     if isinstance(value, Number):
         return value.text
     if isinstance(value, dict):

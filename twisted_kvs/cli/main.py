@@ -1,5 +1,5 @@
 """
-The ``kvs`` command: ask a cluster, change it, or try one.
+The entry point of ``kvs``, the command line for clients and operators.
 
 A command is imported when it is used, so that each starts fast.
 """
@@ -52,7 +52,7 @@ class _Commands(click.Group):
         if cmd_name not in COMMANDS:
             return None
         module = import_module(f".commands.{COMMANDS[cmd_name]}", __package__)
-        # "import" is a word of Python.
+        # "import" is a keyword of Python.
         command: click.Command = getattr(module, cmd_name.replace("import", "import_"))
         return command
 
@@ -67,7 +67,7 @@ class _Commands(click.Group):
                 raise click.UsageError(
                     f"put -- before a value such as {error.option_name}", error.ctx
                 ) from None
-            # It may quote a node, a key or a file.
+            # The message may quote a node, a key or a file, with control characters.
             error.message = error_message(error.message)  # type: ignore[misc] # final in click, but a copy would lose its kind
             raise
 

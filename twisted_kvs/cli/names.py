@@ -1,8 +1,8 @@
 r"""
-Names of keys in a database, where they may be any bytes: ``\xHH`` stands for one.
+Escapes in key names for ``kvs --db``, where a name is any bytes: ``\xHH`` is one.
 
-Invariant: what ``shown`` returns, ``typed`` turns into the same name.  Other
-backslashes are ordinary characters, since the keys of PHP programs have many.
+Invariant: ``typed`` reverses ``shown``.  Other backslashes are ordinary characters,
+since the keys of PHP programs have many.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ _ODD = re.compile(r"[\x00-\x1f\x7f-\x9f\udc80-\udcff]|\\(?=x[0-9A-Fa-f]{2})")
 
 
 def typed(text: str) -> str:
-    """Return an argument with the bytes that its escapes stand for."""
+    r"""Decode the ``\xHH`` escapes in a key name from the command line."""
     raw = _ESCAPE.sub(lambda one: bytes([int(one[1], 16)]), os.fsencode(text))
     return raw.decode(errors="surrogateescape")
 
 
 def shown(client: Client, name: str) -> str:
-    """Return a name as it is printed."""
+    r"""Return a key name for printing; with ``--db``, odd bytes become ``\xHH``."""
     if client.db is None:
         return name
     return _ODD.sub(lambda one: "".join(f"\\x{b:02x}" for b in _raw(one[0])), name)
 
 
 def sent(client: Client, name: str) -> str | bytes:
-    """Return a name for a path or a query."""
+    """Return a key name for a URL's path or query: bytes with ``--db``, else text."""
     return name if client.db is None else _raw(name)
 
 

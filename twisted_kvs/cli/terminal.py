@@ -1,5 +1,5 @@
 """
-Print what other clients have written, without letting it control a terminal.
+Prints untrusted text, such as keys and values, without letting it control a terminal.
 
 Invariant: a terminal shows control characters as escapes; a pipe or a file gets the
 exact bytes.
@@ -24,7 +24,7 @@ _CONTROL = re.compile(
 
 
 def echo(output: str | bytes, *, nl: bool = True, err: bool = False) -> None:
-    """Print to standard output, or with ``err`` to standard error."""
+    """Print to standard output or error; on a terminal, escape control characters."""
     stream = sys.stderr if err else sys.stdout
     if is_terminal(stream):
         click.echo(_escaped(output, stream.encoding), nl=nl, err=err)
@@ -50,7 +50,7 @@ def error_message(message: str) -> str:
 
 
 def own_command() -> str:
-    """Return what was typed to start this program, for a shell."""
+    """Return the shell word that starts ``kvs``, for commands that it suggests."""
     typed = sys.argv[0]
     return shlex.quote(typed) if os.path.basename(typed) == "kvs" else "kvs"
 

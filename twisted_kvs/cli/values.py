@@ -1,7 +1,8 @@
 """
-The VALUE of a command: text, bytes or JSON.
+Parses the VALUE argument of ``kvs put`` and ``resolve``: text, bytes or JSON.
 
-Invariant: no error shows it, because it may be a secret, and errors end up in logs.
+Invariant: no error shows the value, because it may be a secret, and errors end up in
+logs.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from .client_options import BadInput
 from .terminal import standard_input
 
 INPUT_BYTES_MAX = 16 * 2**20
-"""No node takes a longer value."""
+"""How much of a value is read from standard input; no node takes a longer one."""
 raw_option = click.option(
     "--raw", is_flag=True, help="Write VALUE as bytes, which need not be text."
 )
@@ -28,7 +29,7 @@ json_option = click.option(
 
 
 class ValueCommand(click.Command):
-    """A command with a VALUE, which may look like an option."""
+    """A click command whose usage errors never quote its VALUE, a possible secret."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         known = {"-", *(name for one in self.get_params(ctx) for name in one.opts)}
@@ -71,7 +72,7 @@ def parse_value(text: str, *, raw: bool, from_json: bool) -> Value:
 
 
 def _checked(text: str) -> JSONText:
-    """Return JSON that a request can contain."""
+    """Check that a text is valid JSON, and wrap it to be sent unchanged."""
     try:
         # Numbers stay as they are written.
         json.loads(text, parse_int=str, parse_float=str, parse_constant=_refuse)

@@ -1,1 +1,1 @@
-"""What commands for operators use: status table, placement, files of a cluster."""
+"""Support for the operator's commands: status table, replica moves, ``kvs init``."""

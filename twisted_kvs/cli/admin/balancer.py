@@ -1,10 +1,12 @@
 """
-Carries out the moves of ``placement``, through the public port of one machine (G9).
+Moves replicas between machines for ``kvs balance``, ``add`` and ``remove`` (G9).
 
-A node without groups counts as a machine with one group.
+``placement`` plans the moves; this module carries them out through the public port of
+one machine.  A node without groups (shards) counts as a machine with one group.
 
-Invariants: a replica is moved only while all members are alive and all staying replicas
-of all groups serve.  Nothing is kept but the views, so a command can be repeated.
+Invariants: a replica is moved only while all members are alive, and all staying
+replicas of all groups have caught up.  The membership views are the only state, so an
+interrupted command can be repeated.
 """
 
 from __future__ import annotations
@@ -21,9 +23,12 @@ from .status_table import NodeStatus, SilentGroup, parse_groups, parse_node
 
 POLL_S = 0.25
 PATIENCE_S = 5.0
-"""A member that is silent for so long, beyond the time to notice it, counts as dead."""
+"""
+How long the balancer waits for a silent member before it counts it as dead, in addition
+to the time that the nodes need to notice the silence.
+"""
 COPY_S = 3600.0
-"""The longest wait for a new replica."""
+"""The longest time that the balancer waits for a new replica to copy the data."""
 REPORT_S = 5.0
 _NO_COPY = (
     "; no live replica has caught up, so keys may be missing until you start it and "
@@ -32,18 +37,18 @@ _NO_COPY = (
 
 
 class NotMoved(KVSError):
-    """Replicas cannot be moved now."""
+    """The balancer cannot move replicas now, for example because a member is down."""
 
     code = "not_moved"
 
 
 class Balanced(NamedTuple):
-    """The result of a command."""
+    """The result of rebalancing: how many replicas moved, and what each machine has."""
 
     moved: int
     groups: int
     held: dict[str, int]
-    """Of how many groups each machine is a replica."""
+    """For each machine, the number of groups (shards) of which it is a replica."""
 
     def __str__(self) -> str:
         counts = " or ".join(map(str, sorted({*self.held.values()})))
@@ -54,7 +59,11 @@ class Balanced(NamedTuple):
 def update_view(
     client: Client, kind: str, node: str, group: int | None = None
 ) -> dict[str, Value]:
-    """Change the view of one group, or of all; return the answer."""
+    """
+    Ask a node to add, remove or reorder a member, in one group (shard) or in all.
+
+    Return the node's answer.
+    """
     only = "" if group is None else f"&group={group}"
     path = f"/kv-store/update_view?type={kind}{only}"
     try:
@@ -69,21 +78,22 @@ def update_view(
 
 @dataclass(eq=False, repr=False)
 class Balancer:
-    """Moves replicas, one after the other."""
+    """Evens out the replicas of groups (shards) over machines, one move at a time."""
 
     client: Client
     _: KW_ONLY
     now: Callable[[], float]
     sleep: Callable[[float], object]
     say: Callable[[str], object]
-    """Shows a line of progress."""
+    """Prints a line of progress for the operator."""
 
     def balance(self, leaving: str | None = None) -> Balanced:
         """
-        Move replicas until all machines hold about the same, and all replicas serve.
+        Move replicas until all machines hold about equally many, and all have caught
+        up.
 
-        :param leaving: a machine that is to hold nothing, if K others are left.
-        :raises KVSError: if that is not possible now.
+        :param leaving: a machine that is to hold no replica, if K others are left.
+        :raises KVSError: if replicas cannot be moved now.
         """
         groups = self._settled(leaving)
         moves = _plan(groups, leaving)
@@ -102,12 +112,13 @@ class Balancer:
 
     def can_hand_over(self, name: str) -> bool:
         """
-        Return whether a machine is a member of all groups, and still answers.
+        Return whether a machine that is to be removed can hand over its data first.
 
-        One that has just died is believed alive, so it must be heard again.
+        It must be a member of all groups (shards), and still answer.  A machine that
+        has just died is still believed alive, so it must be heard from again.
 
-        :raises BadRequest: if the machine that answers is no member: it may not hear
-            one that is alive.
+        :raises BadRequest: if the machine that the client asks is no member, and so
+            might not hear a live one.
         """
         began = self.now()
         while True:
@@ -133,7 +144,7 @@ class Balancer:
         return parse_groups(status) or [parse_node(status)]
 
     def _settled(self, leaving: str | None) -> list[NodeStatus]:
-        """Wait until nothing stands against a move; return the groups then."""
+        """Wait until a replica may safely be moved; return the status of each group."""
         began = calm_at = said_at = self.now()
         while True:
             found, now = self._look(), self.now()
@@ -164,7 +175,7 @@ class Balancer:
 
 def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
     """
-    Return why no replica may be moved, and what to do; None if one may.
+    Return why no replica may be moved now, with advice; None if one may.
 
     :raises BadRequest: if the machine that answers is no member.
     """
@@ -209,7 +220,11 @@ def _is_served(group: NodeStatus) -> bool:
 
 
 def _lagging(groups: Sequence[NodeStatus], leaving: str | None) -> str | None:
-    """Return which replica does not serve; one that leaves may never catch up."""
+    """
+    Return a message that names a replica that has not caught up, or None.
+
+    The ``leaving`` machine is ignored, since it may never catch up.
+    """
     for one in groups:
         for name in one.replicas:
             if name != leaving and one.standing_of(name) != "serving":

@@ -1,5 +1,5 @@
 """
-The CA that ``kvs init`` makes, and its certificates for nodes, as PEM.
+The certificate authority (CA) of ``kvs init``, and its TLS certificates for nodes.
 
 Certificates have the extensions of RFC 5280, without which Python 3.13 refuses them.
 """
@@ -23,9 +23,9 @@ from twisted_kvs.text import repaired_pem
 
 CA_LIFE = timedelta(days=3650)
 NODE_LIFE = timedelta(days=730)
-"""Apple's systems refuse a certificate for more than 825 days."""
+"""The validity of a node's certificate; Apple's systems refuse more than 825 days."""
 BACKDATED = timedelta(days=1)
-"""The clock of a node or a client may be behind."""
+"""How far back a certificate's validity begins, since some clocks are behind."""
 
 Key: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 _PEM = serialization.Encoding.PEM
@@ -39,7 +39,11 @@ def make_key() -> bytes:
 
 
 def load_key(pem: bytes) -> Key:
-    """:raises BadConfiguration: if this is no key that can sign here."""
+    """
+    Parse a private key from PEM.
+
+    :raises BadConfiguration: unless it is an EC or RSA key without a password.
+    """
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
         key = serialization.load_pem_private_key(repaired_pem(pem) or pem, None)
         if isinstance(key, Key):
@@ -62,13 +66,13 @@ def make_ca(key: Key, now: datetime) -> bytes:
 
 
 class Authority:
-    """Signs the certificates of nodes."""
+    """The cluster's certificate authority, which signs the nodes' TLS certificates."""
 
     def __init__(self, certificates: bytes, key: Key, now: datetime) -> None:
         """
-        :param certificates: one of them is for the key; there are two while an operator
-            replaces the CA.
-        :raises BadConfiguration: if none is, or it has expired.
+        :param certificates: the CA's certificates as PEM, one of them for ``key``;
+            there are two while an operator replaces the CA.
+        :raises BadConfiguration: if none matches the key, or that one has expired.
         """
         try:
             found = x509.load_pem_x509_certificates(

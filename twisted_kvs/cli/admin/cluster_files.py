@@ -6,8 +6,8 @@ Invariants:
 * A file is only ever created.  So a second call completes an interrupted one, and a
   file that the operator has deleted is made anew.  Only ``update_copies`` replaces
   files.
-* Once ``cluster.json`` exists, no new secret or CA is made: a node with these could not
-  talk to the others.
+* Once ``cluster.json`` exists, no new secret or CA is made: a node with a new one could
+  not talk to the others.
 * Nothing is written before all files are made, so bad input leaves nothing behind.
 * The directory of a node has all that it needs, and neither the CA's key nor a token.
 """
@@ -62,39 +62,47 @@ SECRET, AUTH, GITIGNORE = "secret", "auth", ".gitignore"
 CA_CERT, CA_KEY, NODE_CERT, NODE_KEY = "ca.crt", "ca.key", "node.crt", "node.key"
 PRIVATE = frozenset({SECRET, AUTH, CA_KEY, NODE_KEY, CLIENT_ENV})
 COPIED = SECRET, AUTH, CA_CERT
-"""The directory of each node has a copy of these."""
+"""The cluster-wide files of which each node's directory gets a copy."""
 OPERATOR = "# operator"
 """The comment in the auth file above the secret that signs the token of client.env."""
 LOCAL_HOSTS = "localhost", "127.0.0.1"
-"""In each certificate, for clients on the node's own machine."""
+"""Host names that every node's certificate has, for clients on the same machine."""
 
 
 class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The content of ``cluster.json``: what later calls take from the first one."""
+    """
+    The content of ``cluster.json``: the options of the first ``kvs init``.
+
+    Later calls reuse them when they add nodes.
+    """
 
     view: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1)]
     """The nodes that found the cluster; all others join it."""
     replicas: Annotated[int, msgspec.Meta(ge=1)] = 3
     redis_port: Annotated[int, msgspec.Meta(ge=0, le=PORT_MAX)] = REDIS_PORT
-    """0: none."""
+    """The first port for Redis clients; 0: the nodes have no Redis port."""
     names: tuple[str, ...] = ()
-    """Hosts that each certificate has besides that of its node."""
+    """Extra host names for every node's certificate, such as a load balancer's."""
     groups: int = 1
 
     def http_ports(self, node: Name) -> range:
-        """Return the port in a node's name, and those of its groups."""
+        """Return all HTTP ports of a node: the one in its name, and one per group."""
         _, port = split_name(node)
         return range(
             port, port + 1 + SlotRange(self.groups - 1, self.groups).port_offset
         )
 
     def redis_ports(self, first: int) -> range:
-        """Return the Redis ports of a node, given its setting or 0."""
+        """Return a node's Redis ports, one per group; none if ``first`` is 0."""
         return range(first, first + self.groups if first else 0)
 
 
 class ClusterFiles:
-    """One directory: ``add`` makes the files that are missing, ``write`` saves them."""
+    """
+    The directory that ``kvs init`` fills with secrets, certificates and settings.
+
+    ``add`` prepares the missing files in memory, and ``write`` saves them.
+    """
 
     def __init__(self, directory: Path, now: datetime) -> None:
         self._directory = directory
@@ -104,7 +112,7 @@ class ClusterFiles:
 
     def read_plan(self) -> ClusterPlan | None:
         """
-        Return the plan of the first call; None if this is the first.
+        Read ``cluster.json``; return None if ``kvs init`` has not run here before.
 
         :raises BadConfiguration: if it is invalid or was deleted.
         """
@@ -127,7 +135,7 @@ class ClusterFiles:
 
     def add(self, plan: ClusterPlan, nodes: Sequence[Name]) -> None:
         """
-        Make what the cluster and these nodes lack.
+        Prepare in memory the files that the cluster and the given nodes lack.
 
         :raises BadConfiguration: if a file that is needed is missing or invalid.
         """
@@ -136,7 +144,8 @@ class ClusterFiles:
         _check_reachable([*members, *nodes])
         if plan.groups > 1:
             check_names([*members, *nodes], plan.groups)
-        # For a restore, the operator has made it, and put the old files into it.
+        # The directory also counts as new if the operator has created it for a restore,
+        # with only the old secrets and CA in it.
         if not top.exists() or {*os.listdir(top)} <= {*COPIED, CA_KEY}:
             self._new[top / GITIGNORE] = b"*\n"
         if not (top / PLAN).exists():
@@ -147,7 +156,7 @@ class ClusterFiles:
                 self._new[top / CA_CERT] = make_ca(self._key(top / CA_KEY), self._now)
             encoded = msgspec.json.format(msgspec.json.encode(plan))
             self._new[top / PLAN] = encoded + b"\n"
-        # A first node may still run although its directory is deleted.
+        # A founding node may still run although its directory is deleted.
         reserved = dict(redis_ports)
         for node in dict.fromkeys([*plan.view, *nodes]):
             if node not in reserved:
@@ -161,7 +170,7 @@ class ClusterFiles:
         self._make(top / CLIENT_ENV, lambda: self._client_settings(list(redis_ports)))
 
     def outdated_copies(self) -> list[Path]:
-        """Return the copies that differ from their originals, of all nodes."""
+        """Return the nodes' copies of secret, auth and ca.crt that are out of date."""
         return [
             copy
             for node in self._read_nodes()
@@ -173,7 +182,7 @@ class ClusterFiles:
 
     def update_copies(self) -> None:
         """
-        Let ``write`` replace the outdated copies.
+        Let ``write`` replace the nodes' outdated copies of secret, auth and ca.crt.
 
         :raises BadConfiguration: if an original is invalid.
         """
@@ -182,8 +191,9 @@ class ClusterFiles:
             self._replaced.add(copy)
 
     def has_revoked_token(self) -> bool:
-        """Whether no line of the auth file has signed the token in ``client.env``."""
-        # The operator may have made another script of it, or keep ``auth`` elsewhere.
+        """Whether no secret of the auth file has signed the token in ``client.env``."""
+        # The operator may have turned client.env into another script, or may keep
+        # ``auth`` elsewhere.
         with suppress(BadConfiguration, KeyError):
             token = read_env_file(str(self._directory / CLIENT_ENV))["KVS_TOKEN"]
             signing = parse_auth_file(decode(self._original(AUTH))).secrets
@@ -194,7 +204,7 @@ class ClusterFiles:
         return False
 
     def path_of(self, node: Name) -> Path:
-        """Return the path of a node's settings."""
+        """Return the path of a node's settings file, ``node.env``."""
         return self._directory / directory_name(node) / NODE_ENV
 
     def describe_ports(self, plan: ClusterPlan, nodes: Sequence[Name]) -> Iterator[str]:
@@ -208,10 +218,10 @@ class ClusterFiles:
             )
 
     def write(self) -> list[Path]:
-        """Create the files, and return them."""
+        """Save the prepared files to disk, and return their paths."""
         self._directory.mkdir(0o700, parents=True, exist_ok=True)
         if self._directory / GITIGNORE in self._new:
-            # It may be a volume of another user.
+            # The directory may be a volume that belongs to another user.
             with suppress(PermissionError):
                 self._directory.chmod(0o700)
                 for path in self._directory.iterdir():
@@ -221,7 +231,7 @@ class ClusterFiles:
             path.parent.mkdir(0o755, exist_ok=True)
             mode = 0o600 if path.name in PRIVATE else 0o644
             if path in self._replaced:
-                # A node may be reading it.
+                # Replace the file atomically, since a node may be reading it.
                 draft = path.with_name(f"{path.name}.new")
                 draft.unlink(missing_ok=True)
                 _create(draft, content, mode)
@@ -238,7 +248,7 @@ class ClusterFiles:
             with _blaming(path):
                 node = parse_name(unquoted(settings.get("IPPORT", "")))
             port = unquoted(settings.get("KVS_REDIS_LISTEN", "")).rpartition(":")[2]
-            # Not a copy that the operator has made.
+            # Skip a copy of a node's directory that the operator has made.
             if path == self.path_of(node):
                 found[node] = int(port) if port.isdecimal() else 0
         return found
@@ -262,7 +272,11 @@ class ClusterFiles:
         self._new[own / NODE_CERT] = authority.certify(self._key(own / NODE_KEY), hosts)
 
     def _original(self, name: str) -> bytes:
-        """:raises BadConfiguration: if a node could not start with a copy of it."""
+        """
+        Return the content of a cluster-wide file of which nodes get copies.
+
+        :raises BadConfiguration: if a node could not start with a copy of it.
+        """
         path = self._directory / name
         content = self._read(path)
         if not content.strip():
@@ -314,7 +328,7 @@ class ClusterFiles:
 
 def parse_host(text: str) -> str:
     """
-    Return a host name or an IP address as a certificate has it.
+    Return a host name or an IP address in the normal form for a certificate.
 
     :raises BadConfiguration: if it is neither.
     """
@@ -329,7 +343,7 @@ def parse_host(text: str) -> str:
 
 @contextmanager
 def _blaming(path: Path) -> Iterator[None]:
-    """Name the file in an error about its content."""
+    """Turn an error about a file's content into one that names the file."""
     try:
         yield
     except (KVSError, msgspec.MsgspecError, UnicodeError) as error:
@@ -341,7 +355,12 @@ def _make_secret() -> bytes:
 
 
 def _make_auth() -> bytes:
-    """``kvs token`` signs with the first secret, so that one can be revoked alone."""
+    """
+    Return a new auth file, with one secret for applications and one for the operator.
+
+    ``kvs token`` signs with the first, so the applications' tokens can be revoked
+    alone.
+    """
     return b"# applications\n%b%b\n%b" % (
         _make_secret(),
         OPERATOR.encode(),
@@ -350,7 +369,11 @@ def _make_auth() -> bytes:
 
 
 def _operator_line(auth: str, signing: Sequence[int]) -> int:
-    """Return the first line that signs below the comment ``OPERATOR``, or of all."""
+    """
+    Return the line of the auth file whose secret signs the operator's token.
+
+    It is the first secret below the comment ``OPERATOR``, or else the first of all.
+    """
     lines = [line.text.lower() for line in secret_lines(auth)]
     heading = lines.index(OPERATOR) + 1 if OPERATOR in lines else 0
     return next((line for line in signing if line > heading), signing[0])
@@ -381,7 +404,7 @@ def _check_reachable(nodes: Sequence[Name]) -> None:
 def _choose_redis_port(
     plan: ClusterPlan, node: Name, chosen: dict[Name, int], nodes: Sequence[Name]
 ) -> int:
-    """Return the port of the plan, or the next one that has room for all groups."""
+    """Return the first Redis port for a node, with free ports for all its groups."""
     if not plan.redis_port:
         return 0
     host, _ = split_name(node)
@@ -392,7 +415,7 @@ def _choose_redis_port(
         or {split_name(other)[0], host} <= {*LOCAL_HOSTS}
         for port in (*plan.http_ports(other), *plan.redis_ports(chosen.get(other, 0)))
     }
-    # It runs on this machine, perhaps beside a node that it replaces.
+    # An added loopback node runs on this machine, perhaps beside one that it replaces.
     is_added_here = is_loopback(node) and node not in plan.view
     port = next(
         n
@@ -408,7 +431,7 @@ def _choose_redis_port(
 
 
 def _is_in_use(host: str, port: int) -> bool:
-    """Whether a program on this machine listens there."""
+    """Whether a program on this machine listens at a host and port."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         socket.create_server((host, port), family=family).close()
@@ -420,7 +443,11 @@ def _is_in_use(host: str, port: int) -> bool:
 def _settings(
     plan: ClusterPlan, node: Name, redis_port: int, members: Sequence[Name]
 ) -> bytes:
-    """Return a node's file.  Docker would keep quotes, and no value needs them."""
+    """
+    Return the content of a node's ``node.env``.
+
+    Values have no quotes: Docker would keep them, and no value needs them.
+    """
     membership = [f"K={plan.replicas}", f"VIEW={','.join(plan.view)}"]
     if node not in plan.view:
         membership = [f"KVS_JOIN={','.join(members)}"]

@@ -1,12 +1,12 @@
 """
-Plans which replicas move, so that all machines hold about as many groups (G9); pure.
+Plans replica moves, so that all machines hold about equally many groups (G9).
 
-The replicas of a group are the first K members of its view, and a view is changed only
-by putting one member last.
+A group is a shard.  Its replicas are the first K members of its membership view, and a
+view is changed only by putting one member last.
 
-Invariants: a move replaces one replica of one group by one proxy.  A plan for several
-groups depends on which machines are replicas, not on the order of the proxies, so a
-command that is repeated continues with the same moves.
+Invariants: no I/O.  A move replaces one replica of one group by one proxy.  A plan for
+several groups depends on which machines are replicas, not on the order of the proxies,
+so a command that is repeated continues with the same moves.
 """
 
 from __future__ import annotations
@@ -16,19 +16,23 @@ from typing import NamedTuple
 
 
 class ReplicaMove(NamedTuple):
-    """One machine takes the place of another among the replicas of a group."""
+    """The move of one replica of a group (shard) from one machine to another."""
 
     group: int
     old: str
     new: str
 
     def steps(self, view: Sequence[str], k: int) -> list[str]:
-        """Return the members to put last, in order; only the last one changes roles."""
+        """
+        Return the members to put at the end of the view, in order, for this move.
+
+        Only the last of these changes alters which members are replicas.
+        """
         return [*view[k : view.index(self.new)], self.old]
 
 
 def loads(replicas: Sequence[Collection[str]], names: Iterable[str]) -> dict[str, int]:
-    """Return of how many groups each machine is a replica."""
+    """Return, for each machine, of how many groups (shards) it is a replica."""
     return {name: sum(name in group for group in replicas) for name in sorted(names)}
 
 
@@ -36,10 +40,10 @@ def plan(
     views: Sequence[Sequence[str]], k: int, leaving: str | None = None
 ) -> list[ReplicaMove]:
     """
-    Return moves after which the loads of any two machines differ by at most one.
+    Return replica moves after which machines differ by at most one replica.
 
-    :param views: of each group; all have the same members.
-    :param leaving: a machine that is to hold nothing, if K others are left.
+    :param views: the ordered members of each group (shard); all have the same members.
+    :param leaving: a machine that is to hold no replica, if K others are left.
     """
     replicas, staying = [{*view[:k]} for view in views], {*views[0]} - {leaving or ""}
     moves: list[ReplicaMove] = []

@@ -1,4 +1,4 @@
-"""How ``kvs status`` shows what a node says of itself; pure."""
+"""Parses the JSON status of a node, and formats it as the text of ``kvs status``."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _AUTH_FILES: dict[str | None, str] = {
 
 
 class BadStatus(KVSError):
-    """The answer is not the status of a node."""
+    """The answer to ``GET /kvs/status`` does not have the form of a node's status."""
 
     code = "bad_status"
 
@@ -57,9 +57,9 @@ class _Protocol(msgspec.Struct, frozen=True):
 
 class NodeStatus(msgspec.Struct, frozen=True):
     """
-    The status of a node, of a group or of a machine.
+    The parsed answer of ``GET /kvs/status``: of a node, a group (shard) or a machine.
 
-    Other fields are ignored, so that nodes can gain some.
+    Unknown fields are ignored, so that later releases can add some.
     """
 
     name: str
@@ -89,11 +89,11 @@ class NodeStatus(msgspec.Struct, frozen=True):
     other_group_counts: dict[str, int] = {}
 
     def standing_of(self, name: str) -> str:
-        """Return the standing of a member."""
+        """Return a member's catch-up state: serving, provisional or lagging."""
         return self.peers.get(name, self).standing
 
     def has_heard(self, name: str, *, within_s: float) -> bool:
-        """Return whether a member is this node, or has sent something that recently."""
+        """Return whether a member is this node, or was heard within ``within_s``."""
         if name not in self.peers:
             return name == self.name
         ago_s = self.peers[name].heard_s_ago
@@ -101,20 +101,24 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
 
 class SilentGroup(msgspec.Struct, frozen=True):
-    """A group whose process has given no status."""
+    """A group (shard) whose process has returned an error in place of its status."""
 
     group: int
     error: str
 
 
 def parse_node(status: dict[str, Value]) -> NodeStatus:
-    """:raises BadStatus: if it is not the status of a node."""
+    """
+    Parse the JSON status of a node.
+
+    :raises BadStatus: if it has another form.
+    """
     return _convert(status, NodeStatus)
 
 
 def parse_groups(status: dict[str, Value]) -> list[NodeStatus | SilentGroup]:
     """
-    Return the groups in the status of a machine; none for any other status.
+    Parse the status of each group (shard) of a machine; empty if it is not sharded.
 
     :raises BadStatus: if they are not understood.
     """
@@ -133,11 +137,11 @@ def _convert(fields: object, kind: type[_T]) -> _T:
 
 def status_table(status: dict[str, Value]) -> str:
     """
-    Write a node's status for people: the node, then its view, then its knowledge.
+    Format a node's status as text: a summary, the members, and its version vector.
 
-    A machine shows its groups in place of its knowledge.
+    A sharded machine shows its groups in place of the version vector.
 
-    :raises BadStatus: if it is not the status of a node.
+    :raises BadStatus: if the argument is not the status of a node.
     """
     node, groups = _convert(status, NodeStatus), parse_groups(status)
     known = [one for one in groups if isinstance(one, NodeStatus)]
@@ -159,7 +163,7 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
     role = _role(node.name, node, known)
     if node.group is not None:
         role += f" in group {node.group} of {node.group_count}"
-    # A proxy keeps nobody's writes: it has nothing to catch up with.
+    # A proxy stores no data, so it has nothing to catch up with.
     standing = f", {node.standing}" if node.role == "replica" else ""
     head = f"{node.name}  {role}{standing}"
     replicas = ", ".join(node.replicas) or "none"

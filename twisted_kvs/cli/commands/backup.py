@@ -1,4 +1,8 @@
-"""The commands for backups: files with the lines of ``GET /v1/watch?all=true``."""
+"""
+``kvs export`` and ``kvs import``: backup, restore, and import from other stores.
+
+A backup is a file with the lines of ``GET /v1/watch?all=true``.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest
 
 CHECKPOINT_BYTES_MAX = 2**20
-"""So much of an unfinished line is kept, since it may be the checkpoint."""
+"""How much of an unfinished input line is kept, to detect the final checkpoint."""
 _Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
 
 
@@ -106,7 +110,8 @@ def export(
             )
         before = read_backup(since)
         if before.prefix != prefix:
-            # A narrower one would do for the node, but not for the next increment.
+            # The node would accept a narrower prefix, but the next incremental backup
+            # would not.
             raise BadRequest(
                 f"{since} has the keys that begin with {before.prefix!r}, expected a "
                 f"backup of those that begin with {prefix!r}"
@@ -175,20 +180,22 @@ def import_(
     **redis: Any,
 ) -> None:
     """
-    Write what is in backups, or in another store.
+    Restore backups, or import another store.
 
-    Name backups from the oldest FILE to the newest.  Begins with the last one that has
-    all keys.  If one is incomplete or missing, nothing is written.  Other keys of the
-    cluster stay as they are.
+    Name backups from the oldest FILE to the newest.  The import begins with the last
+    one that has all keys.  If one is incomplete or missing, nothing is written.  Other
+    keys of the cluster stay as they are.
 
-    "-" stands for standard input, whose lines are written as they arrive:
-    kvs watch --json | kvs import --node HOST:PORT -
+    "-" stands for standard input, whose lines are written as they arrive: kvs watch
+    --json
+
+    kvs import --node HOST:PORT -
 
     FILE may also be the JSON of "consul kv export" or "etcdctl get -w json".  A URL
     names a running Redis, Valkey or KeyDB, or any node of a Redis Cluster:
     redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS.
     """
-    # Not over lines that are being typed.
+    # Show no progress over lines that the user is typing.
     is_typed = "-" in files and is_terminal(sys.stdin)
     progress = Progress("importing", is_shown=is_terminal(sys.stderr) and not is_typed)
 
@@ -225,7 +232,7 @@ def import_(
 
 
 def _tls_options(options: dict[str, Any], *, is_used: bool) -> RedisTls:
-    """Return the options that begin with ``--redis``; raise if they do not fit."""
+    """Check the ``--redis-*`` TLS options of ``kvs import``, and return them."""
     tls = RedisTls(**{name.removeprefix("redis_"): x for name, x in options.items()})
     if tls.any_name and not tls.ca:
         # Anyone can get a certificate for some name from a public CA.
@@ -244,7 +251,11 @@ def _file(path: str) -> str:
 
 
 def _restore_input(load: _Load, head: bytes, pieces: Iterable[bytes]) -> Loaded:
-    """Load standard input; a shell does not report that its writer has failed."""
+    """
+    Import standard input, and raise if it is empty or a truncated backup.
+
+    A shell does not tell this process that the writer of its pipe has failed.
+    """
     if not in_utf_8(head).decode(errors="replace").strip("\ufeff \t\r\n"):
         raise BadRequest("standard input is empty; has the command before it failed?")
     lacks_end = begins_backup(head)
@@ -274,7 +285,7 @@ def _restore(
     *,
     head: bytes = b"",
 ) -> Loaded:
-    """Load lines; an error names the file and the line in it."""
+    """Bulk-load the lines of backups; an error names the file and the line in it."""
     try:
         return load(pieces)
     except KVSError as error:
@@ -297,9 +308,9 @@ def _move(
     as_json: bool,
     database: int | None = None,
 ) -> None:
-    """Load the keys of another store, or of one of its databases."""
+    """Import the keys of another store, such as Redis, and print a summary."""
     written = 0
-    # So the errors of a source that refuses come before any of the cluster.
+    # Read the first key now, so that errors of the source come before the cluster's.
     outcomes = iter(outcomes)
     outcomes = chain(list(islice(outcomes, 1)), outcomes)
     try:
@@ -332,7 +343,7 @@ def _print(loaded: Loaded, *, as_json: bool) -> None:
 
 
 def _first_lines(pieces: Iterator[bytes]) -> bytes:
-    """Return enough of the first pieces to recognize their format."""
+    """Return enough of the beginning of the input to recognize its format."""
     head = b""
     for piece in pieces:
         head += piece
@@ -342,7 +353,11 @@ def _first_lines(pieces: Iterator[bytes]) -> bytes:
 
 
 def arriving(file: BufferedReader) -> Iterator[bytes]:
-    """Yield what arrives, and nothing each second, until the end or Ctrl-C."""
+    """
+    Yield the chunks of a pipe as they arrive, until its end or Ctrl-C.
+
+    An empty chunk is yielded for each second without input.
+    """
     ready = select.poll()
     ready.register(file, select.POLLIN)
     with suppress(KeyboardInterrupt):

@@ -1,4 +1,4 @@
-"""Commands for operators: the state of a node, and the members of its cluster."""
+"""``kvs status``, ``add``, ``remove`` and ``balance``: the commands for operators."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def balance(client: Client, as_json: bool) -> None:
 
 
 def _machine(client: Client) -> str | None:
-    """Return the name of the machine that answers; None if it has one group."""
+    """Return the name of the machine that answers; None if it is not sharded."""
     found = client.ask("GET", "/kvs/status")
     if "group" in found:
         raise BadRequest(
@@ -118,7 +118,7 @@ def _say(progress: str) -> None:
 
 @contextmanager
 def _unbalanced(state: str, next_step: str = "run: kvs balance") -> Iterator[None]:
-    """Let an error say what has been done, and how to go on."""
+    """Add to an error of the balancer what has been done, and what to do next."""
     try:
         yield
     except KVSError as error:

@@ -1,4 +1,4 @@
-"""Commands for concurrent versions: why one of them won, and how to replace them."""
+"""``kvs why`` and ``kvs resolve``: explain and replace siblings (concurrent writes)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from twisted_kvs.client import Client, Value
 from twisted_kvs.client.calls import versions_path
 
 SHOWN_CHARACTERS = 60
-"""Of a value; the rest is cut off."""
+"""How many characters of a value ``kvs why`` prints; the rest is cut off."""
 FATES = {
     "shown": "reads return it",
     "hidden": "it lost to a concurrent write",
@@ -45,7 +45,7 @@ def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
         echo(to_json(answer))
         return
     echo(explain(answer))
-    # Versions that merge need no help, and VALUE would be a plain one.
+    # The siblings of a CRDT merge by themselves, and VALUE would be a plain value.
     first, *others = answer["versions"] or [{}]
     if others and "merged" not in answer and "kind" not in first:
         option = "" if client.db is None else f"--db {client.db} "
@@ -65,7 +65,7 @@ def resolve(
 ) -> None:
     """Replace all concurrent versions of KEY by VALUE.  "-" is standard input."""
     given = parse_value(value, raw=raw, from_json=from_json)
-    # The write comes after all that this session has read: each of the versions.
+    # This read makes the write below supersede each of the siblings.
     versions = client.versions(key).versions
     if kind := next((one.kind for one in versions if one.shown and one.kind), ""):
         raise BadInput(
@@ -81,7 +81,7 @@ def resolve(
 
 
 def has_conflict(client: Client, key: str) -> bool:
-    """Whether a key has concurrent versions that have not all merged into its value."""
+    """Whether a key has siblings of which one has lost, instead of being merged."""
     answer = client.ask("GET", versions_path(sent(client, key), None, client.db))
     if "merged" in answer:
         return any(map(_has_lost, answer["versions"]))
@@ -89,7 +89,7 @@ def has_conflict(client: Client, key: str) -> bool:
 
 
 def explain(answer: dict[str, Value]) -> str:
-    """Write the versions of a key for people; one line for each that is not shown."""
+    """Format the siblings of a key for ``kvs why``: which one won, and why."""
     return "\n".join(_lines(answer))
 
 

@@ -1,4 +1,4 @@
-"""Commands for counters, sets and hashes, and one for any command of Redis."""
+"""``kvs incr``, ``members`` and ``field`` for CRDTs; ``kvs run`` for Redis commands."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from twisted_kvs.client.results import to_base64
 
 _NUMBER = re.compile(r"[-+]?([0-9]{1,30}\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]{1,4})?")
 _HYPHENS = {"ignore_unknown_options": True}
-"""Lets an argument such as -1 through."""
+"""Settings of click that accept an argument such as -1, which looks like an option."""
 ttl_option = click.option(
     "--ttl",
     type=click.IntRange(1),
@@ -132,7 +132,7 @@ def run(client: Client, command: Sequence[str], as_json: bool) -> None:
 
 
 def _show(result: Value, *, as_json: bool) -> None:
-    """Print a result; without JSON, each item of a list has a line."""
+    """Print the result of a command; without JSON, one line for each item of a list."""
     if as_json:
         echo(to_json(_for_json(result)))
     elif isinstance(result, list):

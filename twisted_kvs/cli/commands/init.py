@@ -84,7 +84,7 @@ def init(
     """
     if not (nodes or update_copies):
         raise click.UsageError("Missing argument 'NODE...'.")
-    # They import Twisted and cryptography.
+    # Imported late, since this loads Twisted and cryptography, which is slow.
     from twisted_kvs.cli.admin.cluster_files import (
         CLIENT_ENV,
         PLAN,
@@ -94,7 +94,7 @@ def init(
     )
 
     with one_line_errors():
-        # Most often a variable that is not set.
+        # An empty --dir most often comes from a shell variable that is not set.
         if not directory:
             raise BadConfiguration("--dir is empty; leave it out or name a directory")
         named = _parse_nodes(nodes) if nodes else ()

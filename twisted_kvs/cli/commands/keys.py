@@ -1,4 +1,4 @@
-"""Commands that read and write keys."""
+"""``kvs get``, ``put``, ``delete`` and ``ls``: read, write and list keys."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BATCH_WRITES = 500
 
 
 def state(client: Client, key: str, found: Found) -> dict[str, Value]:
-    """Return the state of a key as the API writes it."""
+    """Return a key with its value and metadata, as the JSON fields of the HTTP API."""
     fields = name_fields(client, key) | found._asdict()
     del fields["value"], fields["kind"]
     if found.expires is None:
@@ -124,7 +124,7 @@ def put(
 def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
     """Delete KEY, whatever its value."""
     if recursive and not key:
-        # As from a shell's variable that is not set.
+        # An empty KEY may come from a shell variable that is not set.
         raise BadInput("got an empty KEY, which would delete all keys; name a folder")
     if recursive:
         count = _delete_all(client, key)
@@ -141,7 +141,7 @@ def delete(client: Client, key: str, recursive: bool, as_json: bool) -> None:
 
 
 def _delete_one(client: Client, key: str) -> Written | None:
-    """Return the write that deletes a key; None if there was no value."""
+    """Delete a key; return the write's metadata, or None if there was no value."""
     try:
         # Client.delete does not return the write.
         with client.batch() as batch:
@@ -152,7 +152,7 @@ def _delete_one(client: Client, key: str) -> Written | None:
 
 
 def _delete_all(client: Client, prefix: str) -> int:
-    """Delete in batches; return how many keys had a value."""
+    """Delete all keys with a prefix, in batches; return how many had a value."""
     count, keys = 0, client.keys(prefix)
     while some := list(islice(keys, BATCH_WRITES)):
         try:
@@ -161,8 +161,8 @@ def _delete_all(client: Client, prefix: str) -> int:
                     batch.delete(key)
             count += len(batch.written) - batch.written.count(None)
         except BadRequest:
-            # With groups, only a load may have keys of several slots.  If the batch had
-            # another fault, the load is refused, too.
+            # In a sharded cluster, only a bulk load may have keys of several slots.  If
+            # the batch had another fault, the bulk load is refused, too.
             lines = [name_fields(client, key) | {"deleted": True} for key in some]
             text = "".join(f"{json.dumps(line)}\n" for line in lines)
             count += backup.load(client, [text.encode()]).written

@@ -1,7 +1,8 @@
 """
 ``kvs demo`` and ``kvs simulate``: try a cluster on this machine, or in virtual time.
 
-What they run is imported when it runs, so that help and completion are fast.
+The demo and the simulator are imported only when they run, so that help and completion
+are fast.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ def demo(count: int, replicas: int, port: int | None, data_dir: Path | None) -> 
         nodes=count,
         replicas=replicas,
         port=port or DEMO_PORT,
-        # A directory has the data of nodes with certain ports.
+        # A data directory belongs to nodes with certain ports, so these must stay.
         may_move=port is None and data_dir is None,
         directory=data_dir,
     )
@@ -165,7 +166,7 @@ def simulate(
         groups=bool(chosen["groups"]),
     )
     if trace_file is not None:
-        # Now, and not when hours have been spent.
+        # Find out now whether the file is writable, not after hours of simulation.
         _write(trace_file, "")
     click.echo(f"seed {order.seed}")
     result = run_all(order, lambda line: click.echo(line, err=True))
@@ -181,7 +182,7 @@ def simulate(
         if trace_file is not None:
             _write(trace_file, "\n".join(trace) + "\n")
         sys.exit(1)
-    # Not a device or a link, such as /dev/stdout.
+    # Remove the empty trace file, unless it is a device or link such as /dev/stdout.
     if trace_file is not None and trace_file.is_file() and not trace_file.is_symlink():
         trace_file.unlink()
     if result.interrupted:
@@ -201,7 +202,7 @@ def _write(path: Path, text: str) -> None:
 
 
 def _allowed(chosen: dict[str, object]) -> tuple[str, ...]:
-    """Choose the faults that may be drawn, in the order of their table."""
+    """Return the simulator's faults that ``--only`` and ``--without`` leave enabled."""
     only = cast("tuple[str, ...]", chosen["only"]) or tuple(FAULTS)
     without = cast("tuple[str, ...]", chosen["without"])
     if chosen["no_faults"]:

@@ -1,4 +1,4 @@
-"""The command that follows a prefix."""
+"""``kvs watch``: prints the change feed of the keys with a prefix."""
 
 from __future__ import annotations
 
@@ -62,7 +62,11 @@ def watch(client: Client, prefix: str, since: str | None, as_json: bool) -> None
 
 
 def is_abandoned(output: IO[str]) -> bool:
-    """Whether this is a pipe that is not read any more: ``kvs watch | head``."""
+    """
+    Whether ``output`` is a pipe whose reader has gone, as in ``kvs watch
+
+    head``.
+    """
     try:
         ready = select.poll()
         ready.register(output, 0)

@@ -1,4 +1,4 @@
-"""Nodes that run as child processes of a command."""
+"""The child processes in which ``kvs demo`` runs its nodes."""
 
 from __future__ import annotations
 
@@ -25,37 +25,38 @@ _OURS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodePlan:
-    """How one node is started."""
+    """The name, ports, settings and log file with which the demo starts one node."""
 
     number: int
-    """Its ``node_id`` in answers."""
+    """The number of the demo node, which is its ``node_id`` in HTTP answers."""
     name: str
     port: int
     redis_port: int
     settings: Mapping[str, str]
-    """Its part of the environment."""
+    """The environment variables that the demo sets for this node."""
     log: Path
 
 
 class Spawn(Protocol):
-    """Starts the process of a node; ``spawn_with`` makes one."""
+    """A function that starts the process of a demo node; ``spawn_with`` makes one."""
 
     def __call__(self, protocol: ProcessProtocol, node: NodePlan) -> IProcessTransport:
-        """Start it, its output in the node's log."""
+        """Start the process of a demo node, with its output in the node's log file."""
 
 
 def spawn_with(reactor: object, environ: Mapping[str, str]) -> Spawn:
     """
-    Start processes by a reactor.
+    Return a function that starts the processes of demo nodes with a reactor.
 
-    :param environ: what nodes inherit, save what the demo itself sets.
+    :param environ: the environment that nodes inherit, except what the demo itself
+        sets.
     """
     inherited = {key: value for key, value in environ.items() if key not in _OURS}
     arguments = [sys.executable, "-m", "twisted_kvs.cli.demo.node"]
 
     def spawn(protocol: ProcessProtocol, node: NodePlan) -> IProcessTransport:
         with open(node.log, "ab") as log:
-            # Straight into the file: a node must not die of a demo that reads no more.
+            # A file, not a pipe: a node must not die because the demo stops reading.
             return reactor.spawnProcess(  # type: ignore[attr-defined, no-any-return] # IReactorProcess
                 protocol,
                 arguments[0],
@@ -68,16 +69,18 @@ def spawn_with(reactor: object, environ: Mapping[str, str]) -> Spawn:
 
 
 class Child(ProcessProtocol):
-    """The process of one node."""
+    """The child process of one demo node, which can be killed or partitioned."""
 
     def __init__(self, node: NodePlan, ended: Callable[[Child], object]) -> None:
-        """:param ended: called once, when it has ended."""
+        """:param ended: called once, when the node's process has ended."""
         self.node = node
         self.alive = True
         self.condemned = False
-        """Whether an order has killed it, which reports its end, too."""
+        """
+        Whether the user's ``kill`` has ended the node; that reports the end itself.
+        """
         self.end = ""
-        """Says how it ended."""
+        """A message that says how the node's process has ended; empty until then."""
         self.gone: Deferred[None] = Deferred()
         """Fires when the process has ended."""
         self._ended = ended
@@ -99,13 +102,15 @@ class Child(ProcessProtocol):
                 self.transport.signalProcess(name)
 
     def kill(self) -> None:
-        """End it at once, by order."""
+        """
+        Kill the node's process with SIGKILL, because the demo's user asked for it.
+        """
         self.condemned = True
         self.signal("KILL")
 
     def cut_off(self, peers: Iterable[str]) -> None:
-        """Cut the node off from these peers, and from no others."""
+        """Partition the node from exactly these peers; an empty list heals it."""
         if self.transport is not None:
-            # Its input may be closed a moment before its end is known.
+            # The node's standard input may be closed a moment before its end is known.
             with suppress(KeyError):
                 self.transport.writeToChild(0, f"{' '.join(peers)}\n".encode())

@@ -1,10 +1,11 @@
 """
 ``kvs demo``: a cluster of processes on loopback, in one terminal.
 
-It takes orders: cut the network between the nodes, kill a node, start it again.
+The user gives orders, typed or from the web page: partition the network, heal it, kill
+a node, start it again.
 
-Invariants: no node outlives the demo, however it ends; a node that dies ends neither
-the others nor the demo; what the demo made for itself it removes.
+Invariants: no node outlives the demo, however it ends.  A node that dies ends neither
+the other nodes nor the demo.  The demo removes its temporary directory.
 """
 
 from __future__ import annotations
@@ -42,19 +43,22 @@ from .plan import HOST, DemoPlan, can_listen, find_ports, is_asked, node_plans
 from .welcome import things_to_try, welcome
 
 READY_S = 60.0
-"""For a busy machine; a node that ends is noticed at once."""
+"""
+How long the demo waits for its nodes to answer; generous, for a busy machine.  A node
+that exits is noticed at once.
+"""
 POLL_S = 0.1
 STOP_S = 4.8
 LOG_LINES_SHOWN = 5
 
 Echo = Callable[[str], object]
 Ask = Callable[[str], Deferred[object]]
-"""Asks the node at an address whatever; fails with a ``KVSError``."""
+"""Probes whether the node at an address answers; fails with a ``KVSError``."""
 
 
 @dataclass(eq=False, repr=False)
 class Demo:
-    """A cluster that runs until it is stopped, and takes orders meanwhile."""
+    """The running cluster of ``kvs demo``, whose nodes a user can kill or partition."""
 
     nodes: Sequence[NodePlan]
     _: KW_ONLY
@@ -62,21 +66,21 @@ class Demo:
     spawn: Spawn
     ask: Ask
     echo: Echo
-    """Prints one line, or several."""
+    """Prints one or several lines to the demo's terminal."""
     welcome: str
-    """Printed when all nodes answer."""
+    """The instructions that the demo prints once all nodes answer."""
 
     def __post_init__(self) -> None:
         self._children: list[Child] = []
         self._cut: frozenset[int] = frozenset()
-        """The numbers of the nodes on one side of the cut; empty: there is none."""
+        """The numbers of the nodes on one side of the partition; empty: none."""
         self._up = self._failed = self._stopping = False
         self._over: Deferred[None] = Deferred()
         self._orders = DeferredLock()
 
     async def run(self) -> int:
         """
-        Start all nodes, say what can be done, and wait until all are stopped.
+        Start all nodes, print the instructions, and wait until all nodes are stopped.
 
         :returns: an exit status: 1 if the cluster did not come up.
         """
@@ -92,16 +96,18 @@ class Demo:
 
     @property
     def state(self) -> dict[str, list[int]]:
-        """The numbers of the nodes that are cut off, and of those that run."""
+        """The numbers of the nodes that are partitioned off, and of those that run."""
         running = [child.node.number for child in self._children if child.alive]
         return {"cut": sorted(self._cut), "running": running}
 
     def order(self, text: str) -> Deferred[str]:
         """
-        Carry out an order when those before it are done, and print what it did.
+        Carry out a user's order (cut, heal, kill, start), and print what it did.
 
-        :returns: fires with the line that was printed; fails with ``BadRequest`` if
-            the order is wrong.
+        Orders run one at a time, in the order of their arrival.
+
+        :returns: fires with the line that was printed; fails with ``BadRequest`` if the
+            order is wrong.
         """
 
         async def obey() -> str:
@@ -112,7 +118,7 @@ class Demo:
         return self._orders.run(lambda: ensureDeferred(obey()))
 
     def order_typed(self, text: str) -> None:
-        """Carry out an order that was typed, and print what is wrong with it."""
+        """Carry out an order from the terminal; print the error if it is invalid."""
 
         def refused(failure: Failure) -> None:
             failure.trap(BadRequest)
@@ -169,7 +175,7 @@ class Demo:
         child.cut_off(n.name for n in self.nodes if (n.number in self._cut) != side)
 
     def stop(self) -> Deferred[None]:
-        """End all nodes, in order if they let us; fires when none is left."""
+        """Stop all nodes: SIGTERM, then SIGKILL after ``STOP_S``; fires when gone."""
         if self._stopping:
             return succeed(None)
         self._stopping = True
@@ -190,7 +196,7 @@ class Demo:
             child.signal(name)
 
     async def _all_answer(self) -> bool:
-        """Ask until all nodes have answered; False if one ended or it takes long."""
+        """Poll until all nodes answer; return False if one exits, or on a timeout."""
         deadline = self.reactor.seconds() + READY_S
         waiting = list(self._children)
         while waiting:
@@ -214,7 +220,8 @@ class Demo:
         if self._up:
             self.echo(f"{child.end}; start it again with: start {child.node.number}")
         else:
-            # The others would only say the same.
+            # Report only the first node that fails; the others would show the same
+            # error.
             self._failed = True
             self.echo(f"{child.end}\n{_last_lines(child.node.log)}")
 
@@ -258,7 +265,7 @@ def run_demo(
 
 
 def _stop_on_signals(reactor: Any) -> None:
-    """Stop at Ctrl-C, SIGTERM or a closed terminal, however often they come."""
+    """Stop the reactor at SIGINT, SIGTERM or SIGHUP, however often they arrive."""
 
     def stop() -> None:
         with suppress(ReactorNotRunning):

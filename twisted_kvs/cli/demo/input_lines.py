@@ -1,4 +1,4 @@
-"""Lines of standard input, read beside a running reactor."""
+"""Reads lines of standard input in a thread, while the reactor runs."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
 """
-A node of ``kvs demo``: the one of ``twistd kvs``, with a network that can be cut.
+A node of ``kvs demo``: a normal node whose network the demo can partition.
 
 ``python -m twisted_kvs.cli.demo.node`` reads its configuration from the environment.
-Each line of its standard input names the nodes that it cannot reach from then on, with
-spaces between them.  It starts after the first line, and stops when the input ends: so
-it does not outlive the demo, even if that is killed.
+Each line of its standard input names the peers that the node cannot reach from then on,
+separated by spaces.  The node starts after the first line, and stops when the input
+ends.  So it does not outlive the demo, even if the demo is killed.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from .input_lines import follow_lines, read_lines
 
 class CuttableTransport:
     """
-    Loses what is sent to some peers, as a network does that drops packets.
+    A peer transport that simulates a partition: it drops messages to some peers.
 
-    Peers must be cut off on both sides, since each side loses only what it sends.
+    Peers must be cut off on both sides, since each side drops only what it sends.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class CuttableTransport:
         self._under_way: dict[Deferred[Reply], Name] = {}
 
     def lose(self, peers: Collection[str]) -> None:
-        """Lose all messages to these peers, also those under way, and no others."""
+        """Drop messages to exactly these peers from now on, also those in flight."""
         self._lost = frozenset(peers)
         for asked, peer in list(self._under_way.items()):
             if peer in self._lost:
@@ -61,7 +61,7 @@ class CuttableTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """Send a request, unless it gets lost; see ``PeerTransport``."""
+        """Send a request to a peer; if that is cut off, fail after the timeout."""
         if peer in self._lost:
             limit_s = min(connect_s, total_s)
             return self._silence(limit_s, PeerUnreachable("cut off by the demo"))
@@ -84,7 +84,7 @@ class CuttableTransport:
         return self._transport.close()
 
     def _silence(self, limit_s: float, error: PeerError) -> Deferred[Reply]:
-        """Return what no answer fires, but the end of the time limit."""
+        """Return a Deferred that fails with ``error`` after ``limit_s`` seconds."""
 
         def give_up(result: Any, _: float) -> Any:
             return Failure(error)

@@ -1,4 +1,4 @@
-"""The nodes of ``kvs demo``, and their ports."""
+"""Chooses the ports and settings of the nodes of ``kvs demo``."""
 
 from __future__ import annotations
 
@@ -15,33 +15,33 @@ from .children import NodePlan
 
 HOST = "127.0.0.1"
 MOVE_MAX = 1000
-"""How far from the usual ports free ones are looked for."""
+"""How many ports away from the usual ones the demo looks for free ports."""
 PORT_MAX = 65535
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DemoPlan:
-    """What the demo is to run."""
+    """The options of ``kvs demo``: numbers of nodes and replicas, ports, directory."""
 
     nodes: int
     replicas: int
     port: int
-    """Of the first node; the others take the next ones, then the page."""
+    """The HTTP port of the first node; the other nodes and the web page follow."""
     may_move: bool = False
-    """Whether it takes the next free ports if one of these is in use."""
+    """Whether the demo may take the next free ports if one of its ports is in use."""
     directory: Path | None
-    """Of data and logs; None: one that is removed at the end."""
+    """The directory for data and logs; None: a temporary one."""
     redis_ports: tuple[int, ...] = ()
-    """One for each node; ``find_ports`` chooses them."""
+    """The Redis port of each node; ``find_ports`` chooses them."""
 
     @property
     def page_port(self) -> int:
-        """Serves the page, and takes orders."""
+        """The port of the demo's web page, which also accepts orders such as kill."""
         return self.port + self.nodes
 
 
 def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
-    """Say how each node is started; data and logs are in ``directory``."""
+    """Return the settings of each demo node; data and logs are in ``directory``."""
     ports = range(plan.port, plan.port + plan.nodes)
     view = ",".join(f"{HOST}:{port}" for port in ports)
     return [
@@ -67,17 +67,17 @@ def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
 
 
 def taken_port(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> int | None:
-    """Return the first port of a node or the page that is in use, or None."""
+    """Return the first port of the demo's nodes or web page that is in use, or None."""
     ports = range(plan.port, plan.page_port + 1)
     return next((port for port in ports if not is_free(port)), None)
 
 
 def find_ports(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> DemoPlan:
     """
-    Return the plan, with the next free ports if it may move and needs to.
+    Return the demo's plan with free ports, shifted if that is needed and allowed.
 
-    Redis clients always get the next free ports after the page.  These never move the
-    nodes, whose addresses scripts and data directories rely on.
+    The Redis ports are always the next free ones after the web page's.  They never
+    shift the nodes, on whose addresses scripts and data directories rely.
 
     :raises BadConfiguration: if a port is in use.
     """
@@ -101,7 +101,7 @@ def find_ports(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> DemoPlan:
 
 
 def is_asked(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> bool:
-    """Whether ``kvs`` will ask this demo if no node is named."""
+    """Whether ``kvs`` commands without ``--node`` will reach this demo."""
     ports = [int(name.rpartition(":")[2]) for name in NODES_DEFAULT.split(",")]
     before = takewhile(lambda port: port != plan.port, ports)
     return plan.port in ports and all(map(is_free, before))

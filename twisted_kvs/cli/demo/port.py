@@ -1,8 +1,8 @@
 """
-The port of ``kvs demo``: the page that shows all nodes, orders, and requests to nodes.
+The web server of ``kvs demo``: its page, the user's orders, and a proxy to the nodes.
 
-A browser lets the page ask only the port that it came from.  So this port passes
-requests for ``/nodes/N/PATH`` on to node N.
+A browser lets the page send requests only to the port that it came from.  So this
+server forwards requests for ``/nodes/N/PATH`` to node N.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ from twisted_kvs.web.page import CONTENT_TYPE, make_page
 HOSTS = (b"127.0.0.1", b"localhost")
 CONNECT_S = 1.0
 ANSWER_S = 60.0
-"""Until an answer begins: that to a bulk load comes after its last write."""
+"""
+How long the demo's proxy waits for a node's response to begin.  A bulk load is answered
+only after its last write.
+"""
 ORDER_BYTES_MAX = 1000
 _NODE_PATH = re.compile(rb"/nodes/([0-9]{1,3})(/.*)")
 _OF_ONE_CONNECTION = (
@@ -43,28 +46,28 @@ _OF_ONE_CONNECTION = (
     "transfer-encoding",
     "upgrade",
 )
-"""Headers that are not passed on; the connection to the node has its own."""
+"""The hop-by-hop headers, which the demo's proxy does not forward to a node."""
 
 
 class Orders(Protocol):
-    """The methods of ``Demo`` that this port calls."""
+    """The interface by which the demo's web server controls the ``Demo`` cluster."""
 
     @property
     def state(self) -> dict[str, list[int]]:
-        """Which nodes are cut off, and which run."""
+        """The numbers of the demo nodes that are partitioned off, and that run."""
 
     def order(self, text: str) -> Deferred[str]:
-        """Carry out an order; fails with ``BadRequest``."""
+        """Carry out a user's order, such as ``kill 1``; fails with ``BadRequest``."""
 
 
 def make_site(
     nodes: Sequence[str], orders: Orders, *, reactor: Any, ca: str | None
 ) -> Site:
     """
-    Return what serves the port.
+    Return the demo's web site: its page, ``/order``, and the proxy ``/nodes``.
 
     :param nodes: the address of each node, by its number.
-    :param ca: file that certifies the nodes, if they use TLS.
+    :param ca: the CA file for the nodes' certificates, if they use TLS.
     """
     root = Resource()
     root.putChild(b"", _PageResource(tuple(nodes)))
@@ -75,10 +78,10 @@ def make_site(
 
 class _LocalSite(Site):
     """
-    Answers only requests that name this machine.
+    A web site that answers only requests whose Host is localhost or 127.0.0.1.
 
-    The name of a web site can be made to lead here (DNS rebinding).  Then the browser
-    lets that site's scripts ask this port, and read the answers.
+    This prevents DNS rebinding, by which the name of a foreign site leads here, so that
+    the browser lets that site's scripts use this port.
     """
 
     def getResourceFor(self, request: Request) -> IResource:
@@ -108,7 +111,11 @@ class _PageResource(Resource):
 
 
 class _OrderResource(Resource):
-    """Orders come by PUT: a page of another site cannot send that."""
+    """
+    ``/order``: GET returns the demo's state, and PUT runs an order such as kill.
+
+    Orders use PUT because a page of another site cannot send that.
+    """
 
     def __init__(self, orders: Orders) -> None:
         super().__init__()
@@ -131,7 +138,7 @@ class _OrderResource(Resource):
 
 
 class _NodesResource(Resource):
-    """Passes requests on to the nodes."""
+    """The demo's reverse proxy: forwards ``/nodes/N/PATH`` to node N."""
 
     isLeaf = True
 
@@ -143,7 +150,7 @@ class _NodesResource(Resource):
         self._agent = Agent.usingEndpointFactory(reactor, _Endpoints(reactor, ca))
 
     def render(self, request: Request) -> int:
-        """Ask the node; the path is passed on as it came, with all that is escaped."""
+        """Forward a request to its node; the path keeps its percent-encoding."""
         found = _NODE_PATH.fullmatch(request.uri)
         if found is None or int(found[1]) >= len(self._urls):
             error = "there is no such node; expected /nodes/N/PATH"
@@ -164,13 +171,13 @@ class _NodesResource(Resource):
 
 
 class _Answer(Receiver):
-    """Passes the answer of a node on to the browser, as fast as that takes it."""
+    """Streams a node's response to the browser, with backpressure."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
 
     def follow(self, asked: Deferred[IResponse]) -> None:
-        """Wait for the answer; if the browser leaves, end the request to the node."""
+        """Wait for the node's response; cancel the request if the browser leaves."""
         self._request.notifyFinish().addErrback(lambda _: asked.cancel())
         asked.addCallbacks(self._begin, self._fail)
 
@@ -202,7 +209,11 @@ class _Answer(Receiver):
 
 @implementer(IAgentEndpointFactory)
 class _Endpoints:
-    """Connects at once; the default waits for other addresses of a host name."""
+    """
+    Makes direct TCP or TLS endpoints for the demo's proxy to the nodes.
+
+    Twisted's default endpoint would wait for other addresses of a host name.
+    """
 
     def __init__(self, reactor: Any, ca: str | None) -> None:
         self._reactor = reactor

@@ -11,10 +11,10 @@ from .plan import HOST
 
 def things_to_try(nodes: Sequence[NodePlan], kvs: str, ca: str | None = None) -> str:
     """
-    Return commands to paste: write at one node, read at others, count at two.
+    Return example shell commands for the demo's user: write, read and increment.
 
     :param kvs: how a shell starts the ``kvs`` command.
-    :param ca: file that certifies the nodes, if they use TLS.
+    :param ca: the CA file for the nodes' certificates, if they use TLS.
     """
     first, second, last = nodes[0], nodes[min(1, len(nodes) - 1)], nodes[-1]
     scheme, option, secured = "http", "", ""
@@ -43,7 +43,7 @@ def welcome(
     is_found: bool = True,
 ) -> str:
     """
-    Say where everything is and what can be done with it.
+    Return the demo's instructions: its addresses, and what the user can try.
 
     :param is_found: whether ``kvs`` asks these nodes if none is named.
     """

@@ -1,9 +1,9 @@
 """
 Reads the files of ``kvs export``, also after gzip, an editor or a shell has saved them.
 
-A backup ends with a checkpoint that says ``live``.  One that was made with ``--since``
-has only what has changed, and begins with the checkpoint of the backup before it.  So
-``choose`` notices if a file is missing.
+A backup ends with a checkpoint that says ``live``.  An incremental backup, made with
+``--since``, has only the changes, and begins with the checkpoint of the backup before
+it.  So ``choose`` notices if a file is missing.
 """
 
 from __future__ import annotations
@@ -36,31 +36,37 @@ _ENCODINGS = (
     (rb"\{\0", "utf-16-le"),
     (rb"\0\{", "utf-16-be"),
 )
-"""By the first bytes.  Windows PowerShell saves the output of a command as UTF-16."""
+"""
+The text encoding of a backup file, by its first bytes.  Windows PowerShell saves the
+output of a command as UTF-16.
+"""
 
 
 class Backup(NamedTuple):
-    """A complete file."""
+    """What ``read_backup`` has found out about a complete file of ``kvs export``."""
 
     path: str
     lines_before: int
-    """The number of its last reset; 0 if it has none."""
+    """
+    The line number of the last ``reset``, after which all keys follow; 0 if the file
+    has none, and so is an incremental backup.
+    """
     lines: int
-    """All of them."""
+    """The total number of lines in the backup file."""
     follows: str
-    """The checkpoint in its first line; empty if it begins otherwise."""
+    """For an incremental backup, the checkpoint at which it begins; else empty."""
     checkpoint: str
-    """The one in its last line."""
+    """The checkpoint (position in the change feed) at which the backup ends."""
 
     @property
     def prefix(self) -> str:
-        """All of its keys begin with this."""
+        """The key prefix that was exported into this backup."""
         return prefix_of(self.checkpoint)
 
 
 def read_backup(path: str) -> Backup:
     """
-    Examine a file.
+    Check that a file is a complete backup, and return its checkpoints and length.
 
     :raises BadRequest: if it is no complete backup; the message says what it is.
     """
@@ -76,13 +82,13 @@ def begins_backup(head: bytes) -> bool:
 
 
 def has_live_checkpoint(text: bytes) -> bool:
-    """Return whether a part of a backup has the line that makes it complete."""
+    """Return whether a text has the live checkpoint that completes a backup."""
     lines = text.splitlines() if _LOOKS_LIVE.search(text) else []
     return any(_checkpoint(line)[1] for line in lines)
 
 
 def content_of(path: str) -> Iterator[bytes]:
-    """Yield the bytes of any file, unpacked; raise ``BadRequest`` if that fails."""
+    """Yield a file's bytes, unpacked if gzipped; raise ``BadRequest`` if that fails."""
     with _unpacking(path), _open(path) as file:
         while piece := file.read(PIECE_BYTES):
             yield piece
@@ -137,7 +143,11 @@ def _fault(path: str, first: bytes, last: bytes, *, has_reset: bool) -> str:
 
 
 class _Unreadable(Exception):
-    """A file is no text with lines of a usual length; the message follows its name."""
+    """
+    A backup file is no valid text, or has an overlong line.
+
+    The message is a predicate that is printed after the file's name.
+    """
 
 
 def _lines(path: str) -> Iterator[bytes]:
@@ -164,19 +174,19 @@ def _lines(path: str) -> Iterator[bytes]:
 
 
 def head_of(path: str) -> bytes:
-    """Return the beginning of a file; text is in UTF-8."""
+    """Return the first bytes of a file, unpacked and as UTF-8, to detect its format."""
     with _unpacking(path), _open(path) as file:
         return in_utf_8(file.read(HEAD_BYTES))
 
 
 def in_utf_8(head: bytes) -> bytes:
-    """Return the beginning of a text in UTF-8."""
+    """Convert the first bytes of a text file from its detected encoding to UTF-8."""
     encoding = encoding_of(head)
     return head if encoding == "utf-8" else head.decode(encoding, "replace").encode()
 
 
 def encoding_of(head: bytes) -> str:
-    """Return the encoding of a text that begins so."""
+    """Detect UTF-8, UTF-16 or UTF-32 from the first bytes of a JSON file."""
     return next((name for mark, name in _ENCODINGS if re.match(mark, head)), "utf-8")
 
 
@@ -201,10 +211,10 @@ def _checkpoint(line: bytes) -> tuple[str, bool]:
 
 def choose(backups: Sequence[Backup]) -> Sequence[Backup]:
     """
-    Return the backups that are needed: the last one with all keys, and later ones.
+    Return the backups to restore: the last full one, and the incremental ones after it.
 
-    :raises BadRequest: if one of them does not continue the one before it, or changes
-        that belong to them would be left out.
+    :raises BadRequest: if their prefixes differ, or they are out of order or have a
+        gap.
     """
     for one in backups:
         if one.prefix != backups[0].prefix:
@@ -231,7 +241,9 @@ def choose(backups: Sequence[Backup]) -> Sequence[Backup]:
 
 
 def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
-    """Yield the lines of backups from their last reset on, many at a time."""
+    """
+    Yield the lines to restore in chunks: of each backup, those after its last reset.
+    """
     for one in backups:
         piece = bytearray()
         for line in islice(_lines(one.path), one.lines_before, None):
@@ -243,7 +255,7 @@ def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
 
 
 def place_of(backups: Sequence[Backup], at: int) -> tuple[str, int]:
-    """Return the file and the line in it of a line that was sent."""
+    """Map line ``at`` of a restore's bulk load to its backup file and line number."""
     if not backups:
         return "standard input", at
     for one in backups:

@@ -17,16 +17,16 @@ from types import FrameType
 from twisted_kvs.core.errors import BadRequest
 
 _MODE = 0o600
-"""A backup has all values, and is not encrypted."""
+"""The permissions of a backup file: private, as it has all values unencrypted."""
 _ENDING = signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT
 _OPEN_FILES = "/proc/self/fd"
 
 
 def replace_file(path: str, pieces: Iterable[bytes]) -> None:
     """
-    Write a file, which replaces an existing one only after the last piece.
+    Write a file atomically: it replaces an existing one only after the last chunk.
 
-    :raises BadRequest: before the first piece is taken, if no file can be made there.
+    :raises BadRequest: before the first chunk is read, if no file can be made there.
     :raises OSError: if writing fails.
     """
     # A rename would replace a symbolic link, or a device such as /dev/null.
@@ -62,7 +62,7 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
 
 
 def _create(name: str, directory: int) -> int:
-    """Open a new file; where that is possible, it has no name yet."""
+    """Open the temporary file for a backup; without a name (O_TMPFILE), if possible."""
     if hasattr(os, "O_TMPFILE") and os.path.isdir(_OPEN_FILES):
         # Even SIGKILL leaves nothing of such a file.  NFS, for one, has none.
         with suppress(OSError):
@@ -77,7 +77,7 @@ def _exiting_on_signals() -> Iterator[None]:
     def leave(number: int, _frame: FrameType | None) -> None:
         raise SystemExit(128 + number)
 
-    # Not those that nohup or a shell has set to be ignored.
+    # Leave alone the signals that nohup or a shell has set to be ignored.
     caught = [one for one in _ENDING if signal.getsignal(one) == signal.SIG_DFL]
     for one in caught:
         signal.signal(one, leave)

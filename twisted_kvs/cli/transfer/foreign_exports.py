@@ -17,7 +17,7 @@ from .foreign_files import EXPECTED
 from .migration import LeftOut, Moved, Outcome
 
 FILE_BYTES_MAX = 2**30
-"""Such a file is one JSON value, which is read as a whole."""
+"""Limit for an export of Consul or etcd, which is parsed in memory as a whole."""
 
 _T = TypeVar("_T")
 
@@ -31,7 +31,7 @@ class _ConsulKey(msgspec.Struct):
 
 
 class _ConsulAnswer(_ConsulKey, rename="pascal"):
-    """The same as ``GET /v1/kv/?recurse`` of Consul has it."""
+    """A key as Consul's ``GET /v1/kv/?recurse`` returns it, with capitalized fields."""
 
     key: str
     value: str | None = None
@@ -41,9 +41,12 @@ class _ConsulAnswer(_ConsulKey, rename="pascal"):
 class _EtcdKey(msgspec.Struct):
     key: bytes
     value: bytes | None = None
-    """Missing if it is empty."""
+    """The value of the etcd key; etcd omits it if it is empty."""
     lease: int | float | str = 0
-    """jq may make a float of it, and etcd's gateway sends a string."""
+    """
+    The id of the key's etcd lease, or 0. jq may turn it into a float, and etcd's
+    gateway sends a string.
+    """
 
 
 class _EtcdAnswer(msgspec.Struct):
@@ -56,9 +59,9 @@ def read_export(
     name: str, pieces: Iterable[bytes], warn: Callable[[str], object]
 ) -> Iterator[Outcome]:
     """
-    Check a whole export, and return an iterator over its keys.
+    Parse and check a whole export of Consul or etcd; return an iterator of its keys.
 
-    :param name: of the file, for messages.
+    :param name: the file's name, for messages.
     :raises BadRequest: if it is damaged or incomplete.
     """
     content = bytearray()

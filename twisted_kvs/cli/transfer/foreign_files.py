@@ -1,4 +1,6 @@
-"""Names the files that people give to ``kvs import`` in place of a backup."""
+"""
+Recognizes files that ``kvs import`` gets in place of a backup, for error messages.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +8,7 @@ import re
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 
 HEAD_BYTES = 4096
-"""So much of its beginning tells what a file is."""
+"""How many bytes at the start of a file are examined to recognize its format."""
 EXPECTED = (
     "expected a file of kvs export, consul kv export or etcdctl get -w json. To load "
     "other data, convert it to "
@@ -61,9 +63,11 @@ def is_export(head: bytes) -> bool:
 
 def describe(head: bytes) -> str:
     """
-    Return what a file is and what is expected, to follow its name; empty if unknown.
+    Return the error text for a file in a wrong format; empty if the format is unknown.
 
-    :param head: its first ``HEAD_BYTES``.
+    The text follows the file's name, as in "is packed by xz; unpack it".
+
+    :param head: the file's first ``HEAD_BYTES``.
     """
     if head.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return "is UTF-16; convert it to UTF-8: iconv -f UTF-16 -t UTF-8"

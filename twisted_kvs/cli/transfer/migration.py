@@ -1,5 +1,5 @@
 """
-Writes the keys of another store as bulk loads, and names what it leaves out.
+Imports the keys of Redis, Consul or etcd as bulk loads, and reports skipped data.
 
 Invariant: a key is one line, so it is written completely or not at all.
 """
@@ -22,29 +22,34 @@ from twisted_kvs.web.bodies import KeyLine, state_of, to_json
 from .backup_files import PIECE_BYTES
 
 NAMED_MAX = 5
-"""So many things are named that are left out for one reason; the rest is counted."""
+"""How many skipped keys an import names for each reason; it only counts the rest."""
 _SHOWN_BYTES = 200
-"""Of a name that is too long."""
+"""How many bytes of an overlong key name a warning shows."""
 _OUTCOMES_MAX = 500
-"""A piece ends after so many, since a node gives up a load that sends nothing."""
+"""
+The most keys, imported or skipped, for one chunk of a bulk load.  A node aborts a load
+that sends nothing, so skipped keys must end a chunk, too.
+"""
 _PIECES_MAX = 6
-"""Of one load.  Socket buffers would hold seconds of work for the node, and a failure
-of the source would show only after that."""
+"""
+The most chunks in one bulk load.  With more, socket buffers would hold seconds of work
+for the node, and a failure of the source would show only after that.
+"""
 
 
 class Moved(NamedTuple):
-    """A key of another store."""
+    """A key that was read from another store, such as Redis, ready to be imported."""
 
     database: int
     name: bytes
     value: bytes
-    """As it is stored here."""
+    """The imported value, in this store's encoding."""
     expires: int = 0
-    """Microseconds since the epoch; 0: never."""
+    """When the imported key expires, in microseconds since the epoch; 0: never."""
 
 
 class LeftOut(NamedTuple):
-    """What cannot be stored here."""
+    """Data of another store that an import skips, with the reason."""
 
     what: str
     why: str
@@ -52,7 +57,7 @@ class LeftOut(NamedTuple):
 
     @classmethod
     def key(cls, database: int, name: bytes, why: str) -> LeftOut:
-        """Return it for one key."""
+        """Return the record for one key that an import skips."""
         if len(name) > NAME_BYTES_MAX:
             name = name[:_SHOWN_BYTES] + b"..."
         return cls(in_words(marked_key(database, name)), why)
@@ -62,31 +67,38 @@ Outcome: TypeAlias = Moved | LeftOut
 
 
 class Move:
-    """One import; its attributes are complete when ``loads`` has ended."""
+    """
+    One import from another store: builds its bulk loads, and counts skipped keys.
+
+    The attributes are final when ``loads`` is exhausted.
+    """
 
     def __init__(
         self, warn: Callable[[str], object], *, names_all: bool = False
     ) -> None:
-        """:param names_all: whether more than ``NAMED_MAX`` are named for a reason."""
+        """
+        :param names_all: whether to name all skipped keys, not only ``NAMED_MAX`` for
+            each reason.
+        """
         self._warn = warn
         self._names_all = names_all
         self._reasons: Counter[str] = Counter()
         self._has_found = False
         self.left_out = 0
-        """Keys."""
+        """The number of keys that the import has skipped."""
         self.error: KVSError | None = None
-        """Why the source has ended early."""
+        """The error with which reading the source store has ended early, if any."""
 
     @property
     def complete(self) -> bool:
-        """Whether nothing was left out."""
+        """Whether the import has skipped nothing."""
         return not self._reasons
 
     def sum_up(self, database: int | None = None) -> None:
         """
-        Say how much was left out for each reason, if not all of it was named.
+        Print how much the import has skipped, for each reason that occurred often.
 
-        :param database: the only one that was read; None: all were.
+        :param database: the only database that was read; None: all were.
         """
         for why, count in self._reasons.most_common():
             if count > NAMED_MAX:
@@ -98,9 +110,10 @@ class Move:
 
     def loads(self, outcomes: Iterable[Outcome]) -> Iterator[Iterable[bytes]]:
         """
-        Yield the pieces of each load; they must be used up before the next one.
+        Yield the body of each bulk load, as chunks; consume each before the next.
 
-        A piece is whole lines.  They end in good order also if the source fails.
+        A chunk has whole lines.  If the source fails, the last load still ends cleanly,
+        and ``error`` is set.
         """
         pieces = self._pieces(outcomes)
         for first in pieces:

@@ -14,13 +14,13 @@ from twisted_kvs import clock
 from twisted_kvs.cli.terminal import echo
 
 FIRST_S = 1.0
-"""A command that is faster shows nothing."""
+"""The delay before progress is shown, so that a quick command shows none."""
 EVERY_S = 0.25
 _ERASE = "\r\x1b[K"
 
 
 class Progress:
-    """Counts the lines that pass; ``close`` erases what it has shown."""
+    """The progress line of an export or import on a terminal; ``close`` erases it."""
 
     def __init__(
         self, verb: str, *, is_shown: bool, now: Callable[[], float] = clock.seconds
@@ -32,9 +32,9 @@ class Progress:
 
     def counted(self, pieces: Iterable[bytes], total: int = 0) -> Iterator[bytes]:
         """
-        Yield the same pieces.
+        Pass chunks through unchanged, and show how many lines and bytes have passed.
 
-        :param total: how many lines they have; 0 if that is unknown.
+        :param total: how many lines the chunks have; 0 if that is unknown.
         """
         due, lines, size = self._now() + FIRST_S, 0, 0
         for piece in pieces:

@@ -1,5 +1,5 @@
 """
-A blocking connection to a Redis, to read from it: RESP2, with pipelining.
+A small blocking Redis client for ``kvs import``: RESP2, with pipelining.
 
 redis-py would be a dependency of every node, and holds replies of any size in memory.
 
@@ -24,25 +24,25 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 SILENT_S = 5.0
-"""Redis itself calls a script busy after this time."""
+"""The socket timeout for the source Redis, which calls a script busy after as long."""
 REPLY_BYTES_MAX = 32 * 2**20
-"""A larger reply is read, but not kept."""
+"""Limit for a reply of the source Redis; a larger one is read and discarded."""
 _ITEM_BYTES = 50
-"""About what an item of a reply takes in memory, beside its content."""
+"""The estimated memory overhead of one item of a Redis reply."""
 _LINE_BYTES_MAX = _PIECE_BYTES = 2**16
 _DEPTH_MAX = 4
-"""The reply to ``CLUSTER SLOTS`` is nested so deeply."""
+"""Limit for the nesting of a Redis reply; ``CLUSTER SLOTS`` needs this depth."""
 _FORM = "expected redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://"
 _TLS_ADVICE = {
     UNTRUSTED: "name its CA with --redis-ca",
     OTHER_NAME: "use a name in its certificate, or --redis-ca with --redis-any-name",
     "alert": "it needs a client certificate that it trusts: --redis-cert, --redis-key",
 }
-"""By a part of the message."""
+"""Advice for TLS errors with the source Redis, by a part of the error's message."""
 
 
 class Refusal(NamedTuple):
-    """An error reply."""
+    """An error reply of the Redis server from which keys are imported."""
 
     message: str
 
@@ -52,7 +52,7 @@ Words: TypeAlias = Sequence[bytes]
 
 
 class RedisUrl(NamedTuple):
-    """Where a Redis is, and how to log in."""
+    """A parsed ``redis://`` URL: address, TLS, credentials and database."""
 
     host: str
     port: int
@@ -80,7 +80,7 @@ def parse_url(text: str) -> RedisUrl:
         host = ""
     path = host and re.fullmatch("/?|/([0-9]{1,9})", url.path)
     if path and url.query:
-        # Not its text, which may be a part of the password.
+        # Do not quote the query, which may be a part of the password.
         raise BadRequest(
             "the URL has a query, which is not read; for TLS, see the options of: kvs "
             "import --help; in a password, write ? as %3F"
@@ -101,18 +101,22 @@ def parse_url(text: str) -> RedisUrl:
 
 
 class RedisTls(NamedTuple):
-    """The options for ``rediss://``."""
+    """The TLS options of ``kvs import`` for a ``rediss://`` source."""
 
     ca: str | None = None
     """A file with certificates to trust; None: those of the system."""
     cert: str | None = None
     key: str | None = None
-    """Files of the client; ``cert`` may have the key, too."""
+    """The file with the client certificate's key; None if it is in ``cert``."""
     any_name: bool = False
     """Whether the server's certificate need not name its host."""
 
     def context(self) -> SSLContext:
-        """:raises BadRequest: if a file cannot be used."""
+        """
+        Return the SSL context for the connection to the source Redis.
+
+        :raises BadRequest: if a certificate or key file cannot be used.
+        """
         from twisted_kvs.client.tls import trust
 
         try:
@@ -133,16 +137,20 @@ class RedisTls(NamedTuple):
 
 
 def encode_command(words: Words) -> bytes:
-    """Return a command as it is sent."""
+    """Encode a Redis command as a RESP array of bulk strings."""
     parts = [b"$%d\r\n%b\r\n" % (len(word), word) for word in words]
     return b"*%d\r\n%b" % (len(words), b"".join(parts))
 
 
 class RedisLink:
-    """All methods raise ``Unanswered`` if the server fails, or is no Redis."""
+    """
+    A blocking connection to the Redis server from which keys are imported.
+
+    Its methods raise ``Unanswered`` if the server fails, or is no Redis.
+    """
 
     def __init__(self, url: RedisUrl, tls: RedisTls) -> None:
-        """Connect; ``tls`` matters only for ``rediss://``."""
+        """Connect to the Redis server; ``tls`` matters only for ``rediss://``."""
         context = tls.context() if url.tls else None
         self.url = url
         self._answered = False
@@ -218,7 +226,7 @@ class RedisLink:
         return [item for item in items if self._room >= 0]
 
     def _line(self) -> bytes:
-        # At once: another kind of server may never end its line.
+        # Check the first byte at once: another kind of server may never end its line.
         if self._replies.peek(1)[:1] not in b"+-:$*":
             raise ValueError
         line = self._replies.readline(_LINE_BYTES_MAX)

@@ -17,7 +17,7 @@ from .redis_connection import Words, encode_command
 
 def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
     """
-    Yield the commands for each piece of a backup.
+    Convert each chunk of a backup to the RESP commands that recreate it in Redis.
 
     :raises Unanswered: if the backup begins anew: deleted keys would stay in Redis.
     """
@@ -37,7 +37,7 @@ def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _commands(name: bytes, write: Write) -> list[Words]:
-    """Return what replaces a key in one step."""
+    """Return the Redis commands that atomically replace or delete one key."""
     if write.value is None:
         return [[b"DEL", name]]
     content = content_of(write.value)

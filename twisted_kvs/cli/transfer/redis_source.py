@@ -1,8 +1,8 @@
 """
 Reads all keys of a running Redis, Valkey or KeyDB, or of all masters of a cluster.
 
-Invariants: nothing is written there.  The size of a value is asked first, so that a
-huge one does not block the server.  Only one value at a time is in memory.
+Invariants: nothing is written to the source.  The size of a value is asked first, so
+that a huge one does not block the server.  Only one value at a time is in memory.
 
 There is no ``MULTI``: a Redis at ``maxmemory`` refuses even reads in it, and a cluster
 refuses keys of several slots.
@@ -30,28 +30,34 @@ from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal, Words
 
 SCAN_COUNT = b"500"
 GROUP_BYTES = 2**20
-"""About what one pipeline reads; the server holds its replies in memory."""
+"""About how many bytes one pipeline reads; the source Redis buffers its replies."""
 _GONE = -2
 """The reply of ``PTTL`` for a key without a value."""
 _ITEM_BYTES = 100
-"""A guess for a field or member."""
+"""The assumed size of a field or member, to estimate a value's size from its count."""
 _DATABASE = re.compile(r"^db([0-9]+):keys=([0-9]+)(.*)", re.MULTILINE)
 _LOADING = re.compile("^(loading|master(_[0-9]+)?_sync_in_progress):1", re.MULTILINE)
-"""KeyDB numbers its masters, if it has several."""
+"""
+Matches an ``INFO`` of a server that is loading its data or syncing from a master.
+KeyDB numbers its masters, if it has several.
+"""
 _LINK_DOWN = re.compile("^master(?:_[0-9]+)?_link_down_since_seconds:(-?[0-9]+)", re.M)
 _NEVER_S = 10**9
-"""For a link that was never up, Redis reports -1; old versions count from 1970."""
+"""
+A replication link that is reported down for this long was never up: old versions of
+Redis count from 1970, and newer ones report -1.
+"""
 _OF_ONE_KEY = {
     "WRONGTYPE": "its type has changed meanwhile",
     "MOVED |ASK ": "it is moving to another node of the cluster",
     "NOPERM .*(?i:to access)": "this user may not read it",
 }
-"""Refusals after which the import goes on."""
+"""The Redis errors that concern only one key, with reasons; the import skips it."""
 _FIELDS_EXPIRE = re.compile("(?:subexpiry|keys_with_volatile_items)=([1-9][0-9]*)")
 
 
 class _Type(NamedTuple):
-    """How a type of value is read."""
+    """The Redis commands that measure and read one type of value, such as a hash."""
 
     kind: ValueKind
     measure: bytes
@@ -70,7 +76,7 @@ _TYPES = {
 
 def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
     """
-    Yield the keys of all databases, or of that of the URL.
+    Yield the keys of a Redis server or cluster: of all databases, or the URL's one.
 
     :raises KVSError: if a server fails or refuses, or may lack the data.
     """
@@ -126,7 +132,7 @@ def _slots(redis: RedisLink) -> list[tuple[int, int, RedisUrl]]:
 
 
 def _check_master(url: RedisUrl, info: str) -> Iterator[LeftOut]:
-    """Refuse a replica that never had the data; name what a cut-off one lacks."""
+    """Refuse a Redis replica that never synced; warn if one has lost its master."""
     for down_s in map(int, _LINK_DOWN.findall(info)):
         if not (0 <= down_s < _NEVER_S and _DATABASE.search(info)):
             raise BadRequest(
@@ -171,9 +177,9 @@ def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
 
 def _ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]:
     """
-    Yield replies; a refusal that concerns only its key has the reason in our words.
+    Pipeline commands and yield the replies; an error about one key is a ``Refusal``.
 
-    :raises BadRequest: for any other refusal.
+    :raises BadRequest: for any other error reply.
     """
     for words, reply in zip(commands, redis.pipeline(commands), strict=True):
         if isinstance(reply, Refusal):
@@ -212,9 +218,11 @@ def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outco
 
 
 def _estimate(of: _Type, count: int | Refusal) -> int:
-    """Return about how many bytes a value has; raise ``TooLarge`` for too many."""
+    """
+    Estimate a Redis value's bytes from its length; raise ``TooLarge`` if too long.
+    """
     if isinstance(count, Refusal):
-        return 0  # The next step reports it.
+        return 0  # Reading the value will report the error.
     limit, unit = (VALUE_BYTES_MAX, "bytes") if of is _STRING else (ITEMS_MAX, "items")
     if count > limit:
         raise TooLarge(f"the value has {count} {unit}; the limit is {limit}")
@@ -228,7 +236,7 @@ def _values(
     for name, of in group:
         # In this order, a key that expires in between is not kept for ever.
         commands += [of.read, name, *of.arguments], [b"PTTL", name]
-    # Before the server answers, so that no value lives longer than it would there.
+    # Take the time before the server answers, so that no TTL becomes longer here.
     now_us = time.time_ns() // 1000
     replies = _ask_about_keys(redis, commands)
     for (name, of), reply, ttl_ms in zip(group, replies, replies, strict=True):
@@ -243,7 +251,7 @@ def _values(
 
 
 def _stored(of: _Type, reply: Any) -> bytes:
-    """Return a value as it is stored; raise ``TooLarge`` if it cannot be."""
+    """Convert a Redis reply to this store's encoding; raise ``TooLarge`` if too big."""
     if isinstance(reply, TooLarge):
         raise reply
     if of is _STRING:
