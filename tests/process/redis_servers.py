@@ -65,7 +65,7 @@ class RedisServersCase(ProcessCase):
             node.discard()
 
     def prepare_nodes(
-        self, names: list[str], *, command: Sequence[str] = TWISTD, **settings: str
+        self, names: list[str], *, command: Sequence[str] = TWISTD, **settings: Any
     ) -> list[Address]:
         """Do that without starting the nodes."""
         ports = []

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.simulation.histories import Plan, run
@@ -10,14 +12,14 @@ from twisted_kvs.simulation.histories import Plan, run
 class FoundTests(SynchronousTestCase):
     """Each history keeps the seed and the cluster with which it was found."""
 
-    def assert_passes(self, history: str, **plan) -> None:
+    def assert_passes(self, history: str, **plan: Any) -> None:
         """Run operations such as ``"slow 0 900; kill 0"``; a checker may raise."""
         operations = tuple(
             (name, *map(int, numbers))
             for name, *numbers in map(str.split, history.split(";"))
         )
-        usual = {"keys": 1, "settings": "ordinary", "older": False, "faults": ()}
-        simulation = run(Plan(history=operations, **usual | plan))
+        plan = {"keys": 1, "settings": "ordinary", "older": False, "faults": (), **plan}
+        simulation = run(Plan(history=operations, **plan))
         self.assertGreaterEqual(simulation.operations, len(operations))
 
     def test_payload_with_a_forgotten_generation(self) -> None:

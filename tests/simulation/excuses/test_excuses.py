@@ -154,7 +154,7 @@ class TwoWinnersTests(ExcuseCase):
         self.simulation.injector.delay(150)
         self.simulation.injector.pause(2, 300)
         self.cluster.advance(1)
-        self.patch(PrimaryOrder, "leads", True)
+        self.patch(PrimaryOrder, "is_primary", True)
         with self.caught("conditions", "both won"):
             self.simulation.clients.race_compare_and_set(0, 0)
 
@@ -193,7 +193,7 @@ class TwoWinnersTests(ExcuseCase):
     def test_the_members_beside_it_are_not(self) -> None:
         """Here every replica decides."""
         self.start_beside_a_recruit()
-        self.patch(PrimaryOrder, "leads", True)
+        self.patch(PrimaryOrder, "is_primary", True)
         with self.caught("conditions", "both won"):
             self.simulation.clients.race_compare_and_set(0, 0)
 
