@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from .harness import NodeProcess, wait_serving
 from .redis_servers import Address, RedisServersCase
@@ -13,7 +14,7 @@ CUTTABLE = ("-m", "twisted_kvs.cli.demo.node")
 class CuttableCase(RedisServersCase):
     """Each node reads from its standard input whom it cannot reach."""
 
-    def start_cuttable(self, names: list[str], **settings: str) -> list[Address]:
+    def start_cuttable(self, names: list[str], **settings: Any) -> list[Address]:
         """Start a cluster, and return its ports for Redis clients."""
         self._orders: dict[NodeProcess, int] = {}
         self._alone: NodeProcess | None = None
