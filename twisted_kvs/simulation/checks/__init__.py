@@ -1,1 +1,1 @@
-"""The checkers of the guarantees; ``monitor.py`` lists them and calls them."""
+"""The simulator's checkers of the guarantees; ``monitor.py`` lists and calls them."""

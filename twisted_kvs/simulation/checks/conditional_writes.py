@@ -1,9 +1,9 @@
 """
-Checks that one replica decides about conditional writes (R23).
+Checks that one primary decides all conditional writes of a key (R23).
 
-Two conditional writes of a key come after each other, wherever clients send them.  Only
-``promises.TWO_WINNERS`` excuses two winners.  A node that is still to be added is a
-store of its own: its writes race with no others.
+Two conditional writes of a key are never concurrent, wherever clients send them.  Only
+the faults in ``promises.TWO_WINNERS`` excuse two winners.  A node that is still to be
+added is a store of its own: its writes race with no others.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _PART = "conditions: one winner"
 
 
 class ConditionalWriteChecks:
-    """Sees the conditional writes of one cluster."""
+    """Checks that no two successful conditional writes of a key are concurrent."""
 
     def __init__(self, facts: Facts, exists: Callable[[Dot], bool]) -> None:
         """
@@ -34,10 +34,13 @@ class ConditionalWriteChecks:
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._exists = exists
         self._granted: dict[str, list[tuple[float, Version]]] = {}
-        """By key, each with its time."""
+        """The successful conditional writes of each key, each with its time."""
 
     def minted(self, node: Node, version: Version) -> None:
-        """Check that a node which grants a write knows all that were granted before."""
+        """
+        Check that a node which accepts a conditional write has all earlier successful
+        conditional writes of the key.
+        """
         now, find = self._cluster.clock.seconds(), self._timeline.find
         if alone := find((Cause.NOT_ADDED,), since=now, node=node.me):
             self._verdicts.judges(_PART, alone)

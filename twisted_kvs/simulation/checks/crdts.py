@@ -1,10 +1,13 @@
 """
-Checks of values that merge (R32 to R34), against the specification in
-``model/crdt_spec.py``.
+Checks CRDTs against the specification in ``model/crdt_spec.py`` (R32 to R34).
 
-Whenever a node changes, each value must show exactly the effects of the writes that its
-VV covers, and have the TTL that ``model/crdt_ttl.py`` allows.  ``bounds`` has the
-exceptions, each for single effects; ``docs/guide/guarantees.md`` names each of them.
+Whenever a node changes, each CRDT must show exactly the effects (additions and
+increments) of the writes that the node's version vector covers, and have the TTL that
+``model/crdt_ttl.py`` allows.  ``CrdtChecks.bounds`` has the exceptions, each for single
+effects; ``docs/guide/guarantees.md`` names each of them.
+
+An *entry* is the ``ModelVersion`` that models one version.  A *seal* is the tombstone
+that compaction writes.  A *copy* repeats a write that was given up as lost (R28).
 """
 
 from __future__ import annotations
@@ -58,17 +61,17 @@ from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
 from twisted_kvs.simulation.world.redis_calls import renews
 
 KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
-"""The keys whose commands the ledger knows."""
+"""The CRDT keys, one of each type, whose values ``CrdtChecks`` compares with the
+model."""
 RACED_KEYS = "m.r0", "m.r1"
-"""
-Those that racing clients increment; ``model/linearizability.py`` knows their commands.
-"""
+"""The counter keys that racing Redis clients increment; ``model/linearizability.py``
+checks their replies."""
 RACED_SETS = "m.s0", "m.s1"
-"""The same for sets, which they also combine and move."""
+"""The set keys that racing Redis clients change, combine and move members between."""
 
 
 class CrdtChecks:
-    """Sees the commands that nodes execute, and judges what the nodes show."""
+    """Checks that each CRDT at each node shows what the executed commands add up to."""
 
     def __init__(
         self,
@@ -85,20 +88,30 @@ class CrdtChecks:
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._settled: set[ModelVersion] = set()
-        """The entries that have been stable at any node."""
+        """The modelled versions that have been stable (confirmed by all members) at any
+        node."""
         self._had: dict[Name, set[ModelVersion]] = {}
-        """The entries that any process of a node has covered, and may have reported."""
+        """For each node, the modelled versions that any of its processes has had, and
+        so may have confirmed to its peers."""
         self.outdated = OutdatedCopies(cluster)
         self._ahead: set[Actor] = set()
-        """Processes whose stamps a value may have raised to another clock (R34)."""
+        """The actors whose timestamps a CRDT may have raised to another node's clock
+        (R34)."""
         self._judged: set[tuple[object, ...]] = set()
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
-        """The versions that each command has gone into."""
+        """For each command, the versions that it went into, with the executing
+        process."""
 
     def made(
         self, process: Process, dot: Dot, siblings: Antichain, run: list[Words]
     ) -> None:
-        """Record a version that commands have made of a chain, and check its TTL."""
+        """
+        Add a version that commands have written to the CRDT model, and check its
+        timestamp and TTL.
+
+        :param siblings: the versions that the key had before.
+        :param run: the commands that were executed.
+        """
         write = self._oracle.writes[dot]
         now, stamps = self._cluster.wall_us(process.name), [old.ts for old in siblings]
         kept = any(map(renews, run)) and write.ts in stamps
@@ -127,7 +140,7 @@ class CrdtChecks:
             entry.run(words)
             self.executions.setdefault(words, []).append((process, write))
         if ends_whole(run):
-            # It also replaces what its client knows and its node lacks.
+            # SET and DEL also replace what the client knows and the node lacks.
             for other in self._known(write.key, write.past, but=write):
                 if other not in known:
                     entry.unsure |= self._excuse(other.added - had, Event.PARTITION)
@@ -142,7 +155,9 @@ class CrdtChecks:
         self._events["merged"] += len(siblings) > 1
 
     def _take_ttl(self, entry: ModelVersion, allowed: set[Ttl]) -> None:
-        """Check the TTL of a new version, and record it."""
+        """
+        Check that a new version has one of the ``allowed`` TTLs, and record which.
+        """
         write = entry.write
         if write.value is None or not numbers_of(write.value):
             return
@@ -156,7 +171,10 @@ class CrdtChecks:
     def _demand_ttl(
         self, siblings: Antichain, known: Sequence[ModelVersion], bounds: Bounds
     ) -> set[Ttl]:
-        """Check the TTL that a node shows; return the changes that it may stem from."""
+        """
+        Check the TTL that a node shows for a CRDT; return the TTL changes that explain
+        it.
+        """
         shown, allowed = visible(siblings), self._allowed_ttls(siblings, known, bounds)
         if shown is None:
             return {NO_TTL}
@@ -182,7 +200,10 @@ class CrdtChecks:
         return allowed_ttls([self._entry(v.dot) for v in siblings], bounds, ignored)
 
     def _excuse(self, effects: set[Effect], event: Event) -> set[Effect]:
-        """Note why effects may be missing or come back, and return them."""
+        """
+        Record the event for which effects may be missing or come back; return the
+        effects.
+        """
         for effect in effects:
             self._excused.setdefault(effect, event)
         return effects
@@ -193,7 +214,10 @@ class CrdtChecks:
         )
 
     def _has_many_writers(self, writes: Iterable[Write]) -> bool:
-        """Return whether a value with these writes does not keep all writers apart."""
+        """
+        Return whether these writes have more writers than a CRDT keeps separate history
+        for.
+        """
         writers: set[object] = set()
         for write in writes:
             if is_plain(write):
@@ -210,7 +234,10 @@ class CrdtChecks:
         self._entries[entry.write.dot] = entry
 
     def _entry(self, dot: Dot) -> ModelVersion:
-        """Return the entry of a version; no command has made a seal or a copy (R28)."""
+        """
+        Return the model of a version.  Create it for a version that no command has
+        made: a seal of compaction, or the copy of a lost write (R28).
+        """
         if dot not in self._entries:
             write = self._oracle.writes[dot]
             entry, writes = ModelVersion(write), self._oracle.by_key[write.key]
@@ -228,7 +255,9 @@ class CrdtChecks:
         return self._entries[dot]
 
     def _expired_under(self, seal: Write) -> set[Effect]:
-        """Return what a seal replaces because it has expired."""
+        """
+        Return the effects that a seal (compaction's tombstone) replaces as expired.
+        """
         oracle, found = self._oracle, set[Effect]()
         # The node of the seal may still count writes that others have given up.
         with_all = oracle.live_under(seal.key, seal.past, [{}])
@@ -256,7 +285,14 @@ class CrdtChecks:
         cuts: VersionVector,
         siblings: Sequence[Version | Write] = (),
     ) -> Bounds:
-        """Return what a node must and may show that covers these entries."""
+        """
+        Return the additions and increments that a CRDT must show, and those it may
+        show.
+
+        :param known: the versions of the key that the node's version vector covers.
+        :param cuts: for each actor, the counter above which the node has given up
+            writes.
+        """
         kept = [entry for entry in known if not above(entry.write.dot, cuts)]
         live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
         for entry in known:
@@ -287,7 +323,10 @@ class CrdtChecks:
         return Bounds(live - removed - unsure, live - removed)
 
     def _ended(self, siblings: Sequence[Version | Write]) -> set[Effect]:
-        """Return all of the siblings that had expired when another one was made."""
+        """
+        Return the effects of each sibling that had expired when another sibling was
+        made.
+        """
         entries = [self._entry(one.dot) for one in siblings]
         return {
             effect
@@ -299,7 +338,10 @@ class CrdtChecks:
     def _undone(
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
-        """Return what a sibling contains, and only a replaced version had removed."""
+        """
+        Return the effects that a sibling contains, and that only a version had removed
+        which was replaced without being seen.
+        """
         undone = {effect for entry in known for effect in entry.undone}
         if not undone:
             return undone
@@ -310,7 +352,10 @@ class CrdtChecks:
     def _outranked(
         self, known: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
-        """Return the plain values that timestamps may hide, and may show again (R5)."""
+        """
+        Return the plain values that last writer wins may hide, and those that it may
+        show again (R5).
+        """
         lost, back = set[Effect](), set[Effect]()
         plain = [entry for entry in known if is_plain(entry.write)]
         # A copy (R28) may be all that is left of a plain value.
@@ -332,10 +377,11 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], named: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        Return what may be ignored, and come back, when history was dropped (R34).
+        Return the effects that may be ignored, and those that may come back, because a
+        CRDT has dropped its history (R34).
 
-        :param named: these, those in their pasts, and what was given up; its writers
-            are in its copies (R28).
+        :param named: the versions in ``known``, those in their pasts, and those that
+            were given up as lost, whose writers live on in their copies (R28).
         """
         lost, back = set[Effect](), set[Effect]()
         # It takes a seal or another write to drop history.
@@ -355,7 +401,10 @@ class CrdtChecks:
     def _may_be_ignored(
         self, entry: ModelVersion, named: Sequence[ModelVersion]
     ) -> bool:
-        """Return whether a write may be behind the horizon of its value (R34)."""
+        """
+        Return whether a merge may ignore a write as older than the history that its
+        CRDT still keeps (R34).
+        """
         name, strayed = actor_name(entry.write.actor), self.outdated.has_strayed
         is_set_back = entry.is_behind and name in self._cluster.set_back
         if not (is_set_back or strayed(name)):
@@ -369,7 +418,7 @@ class CrdtChecks:
         )
 
     def look(self, changed: Iterable[Replica]) -> None:
-        """Check the replicas that have changed in this step."""
+        """Check the CRDTs of the replicas that have changed in this simulation step."""
         self.outdated.look()
         if not self._entries:
             return
@@ -387,7 +436,10 @@ class CrdtChecks:
                     self._judge(replica, key)
 
     def _settle(self, process: Process, stable: VersionVector) -> None:
-        """Note which writes a node lacks when it may drop the history of others."""
+        """
+        Record which versions have become stable at a node, and which others it lacks:
+        the node may now drop the history of the stable ones.
+        """
         state = process.node.replica.applied
         for key in KEYS if stable else ():
             settled = self._known(key, stable)
@@ -397,7 +449,7 @@ class CrdtChecks:
                     self._entry(write.dot).missed.update(settled)
 
     def _note_copies(self, process: Process) -> None:
-        """Note which writes a node lacks that the others may not wait for."""
+        """Tell ``OutdatedCopies`` which CRDT writes a possibly stale node lacks."""
         state = process.node.replica.applied
         # The report of an earlier process may still make a write stable.
         due = self._settled.union(self._had.get(process.name, ()))
@@ -428,7 +480,9 @@ class CrdtChecks:
     def hidden_by(
         self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
     ) -> list[Dot]:
-        """Return the writes that must still be shown, of those that a seal replaces."""
+        """
+        Return the CRDT writes that a seal (compaction's tombstone) would wrongly hide.
+        """
         if seal.key not in KEYS:
             return []
         known = self._known(seal.key, seal.past)

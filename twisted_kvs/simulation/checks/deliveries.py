@@ -1,8 +1,8 @@
 """
-Checks what subscribers get against ``docs/reference/pubsub.md`` (R36).
+Checks the delivery of pub/sub messages against ``docs/reference/pubsub.md`` (R36).
 
-Every message has another text.  No event excuses a message that comes twice, out of the
-order of its node, or although its command has failed.
+Every message has a unique text.  No event excuses a message that comes twice, out of
+the order of its node, or although its command has failed.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 @dataclass(slots=True)
 class Message:
-    """One message, and the call that publishes it."""
+    """One pub/sub message of a simulated client, and the call that publishes it."""
 
     text: str
     call: RaceCall
@@ -25,27 +25,28 @@ class Message:
     """The boot id of the process at which it is published."""
     client: int
     place: int
-    """Among the messages of its client."""
+    """The position of the message among all that its client publishes."""
     note: str | None = None
-    """A key to which its client has written the text before."""
+    """The key to which the client wrote the message's text before publishing, if
+    any."""
     is_awaited: bool = False
-    """Whether its reply promises that all subscribers have it."""
+    """Whether the reply to PUBLISH promises that all subscribers have the message."""
 
     @property
     def has_failed(self) -> bool:
-        """Whether its call has got an error, or its transaction nil."""
+        """Whether the publishing call got an error, or its transaction was aborted."""
         reply = self.call.reply
         is_nil = reply is None and self.call.answered < float("inf")
         return is_nil or isinstance(reply, RefusedCommand)
 
     @property
     def count(self) -> object:
-        """The reply to its PUBLISH, which is the last command of the call."""
+        """The reply to the message's PUBLISH, which is the last command of its call."""
         reply = self.call.reply
         return reply[-1] if isinstance(reply, list) else reply
 
     def is_before(self, other: Message) -> bool:
-        """Return whether no subscriber may get the other one first."""
+        """Return whether every subscriber must get this message before ``other``."""
         if self.client == other.client:
             return self.place < other.place
         is_ordered = self.is_awaited or self.origin == other.origin
@@ -56,7 +57,7 @@ def demand_once_in_order(
     messages: Mapping[str, Message], heard: Iterable[Sequence[str]]
 ) -> None:
     """
-    Check all that the subscribers have got.
+    Check that subscribers got only published messages, at most once and in order.
 
     :param heard: the texts that each subscription has got.
     :raises AssertionError: if one is wrong, repeated, or out of order.

@@ -1,4 +1,7 @@
-"""Tells the checkers which commands have made a version; it does not name them."""
+"""
+Tells the CRDT and TTL checkers which commands made a version, which the version itself
+does not record.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ from .renewals import RenewalChecks
 
 
 class Executions:
-    """Sees each batch that a node mints."""
+    """
+    Passes each batch of writes of a node, with its commands, to the CRDT and TTL
+    checkers.
+    """
 
     def __init__(
         self,
@@ -28,14 +34,18 @@ class Executions:
         merges: CrdtChecks,
         renewals: RenewalChecks,
     ) -> None:
-        """:param mint: tells the oracle of a version."""
+        """:param mint: records a new version in the oracle, the model of all writes."""
         self._cluster, self._mint = cluster, mint
         self._merges, self._renewals = merges, renewals
 
     def minted(
         self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
     ) -> None:
-        """:param before: the versions that the keys of the batch had."""
+        """
+        Check the versions that a node has just written for a batch of requests.
+
+        :param before: the versions that the keys of the batch had before.
+        """
         written = [
             (key, one)
             for one in batch.accepted
@@ -68,7 +78,9 @@ class Executions:
 
 
 def _commands(accepted: Accepted, key: str) -> list[Words]:
-    """Return the commands that have run and name a key; an HTTP write counts as one."""
+    """
+    Return the executed commands that name a key; an HTTP write counts as SET or DEL.
+    """
     request = accepted.request
     if accepted.replies is None:
         value = next(write.value for write in request.writes if write.key == key)

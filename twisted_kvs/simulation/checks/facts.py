@@ -1,4 +1,4 @@
-"""What the checkers of one cluster share."""
+"""The state that all checkers of one simulated cluster share."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """A cluster, its writes, what was done to it, and what was judged."""
+    """
+    The input of checkers: a simulated cluster, its writes and faults, and the counts of
+    events and judged cases.
+    """
 
     cluster: SimulatedCluster
     oracle: Oracle

@@ -1,9 +1,10 @@
 """
-Checks that groups stay apart (G5, G8).
+Checks that groups (shards) stay separate during and after a split (G5, G8).
 
-* A store that was split has no version and no grave of another group's key.
-* A store that is still to be split names no write of a finer group.  The other groups
-  that are cut from it would wait for that write.
+* A store that was split has no version of another group's key, and no grave (the record
+  of a compacted delete).
+* A store that is still to be split names no write that was made after a split.  The
+  other groups that will be split from it would wait for that write.
 """
 
 from __future__ import annotations
@@ -15,17 +16,23 @@ from twisted_kvs.simulation.world.cluster import Process
 
 
 class GroupChecks:
-    """Knows with how many groups each actor has written."""
+    """
+    Checks that no process stores keys of another group (shard), or names writes of a
+    split that it has not made yet.
+    """
 
     def __init__(self) -> None:
         self._groups: dict[Actor, int] = {}
 
     def check(self, process: Process) -> None:
-        """Check a process; call this in each step in which it has changed."""
+        """
+        Check that a process keeps to its group (shard); call this whenever it has
+        changed.
+        """
         state, groups = process.node.replica.applied, process.slot_range.groups
         with checking("groups"):
             for actor in (*state.vv, *state.clock):
-                # No process hears of an actor before its own one has changed.
+                # An actor is first seen at its own process, so this records its groups.
                 finer = self._groups.setdefault(actor, groups) > groups
                 assert not finer, f"{process.name} has not split, and names {actor}"
             if groups > 1:

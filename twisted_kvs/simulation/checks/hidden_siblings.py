@@ -1,5 +1,5 @@
 """
-Checks of the hidden versions that a load restores (R21).
+Checks the hidden versions, the losing siblings, that a bulk load restores (R21).
 
 * Each is concurrent with its winner, and they rank in the order of the backup.
 * Each has a later dot of the winner's actor, so no vector covers it without the winner.
@@ -18,7 +18,10 @@ from .sessions import Asking
 
 
 def is_hidden(oracle: Oracle, version: Version) -> bool:
-    """Return whether a version is 1 µs below a sibling that its actor has made."""
+    """
+    Return whether a version is a restored losing sibling: its timestamp is 1 µs below
+    that of a concurrent write of the same actor.
+    """
     return any(
         (write.actor, write.ts - 1) == (version.actor, version.ts)
         and not covered(write, version.past)
@@ -27,7 +30,9 @@ def is_hidden(oracle: Oracle, version: Version) -> bool:
 
 
 def check_hidden(oracle: Oracle, asking: Asking, winners: Sequence[Dot]) -> list[Dot]:
-    """Check the hidden versions that a request has made, and return their dots."""
+    """
+    Check the losing siblings that a bulk load has restored, and return their dots.
+    """
     made: list[Dot] = []
     for won in map(oracle.writes.__getitem__, winners):
         siblings = [won]

@@ -1,11 +1,11 @@
 """
-Whether each request was executed once (R22): no node executes one that it has heard of.
+Checks idempotency: no node executes a request that it knows was executed (R22).
 
-A node has heard of a request if it has the request's versions, and got them before any
-node started with them on its disk: what a node knows of requests is not on its disk.
-VV also covers writes that were
-given up (R28), which the node may never have had.  All values that the clients of a
-storm send are different, so one that was written twice belongs to a repeated request.
+A node knows that if it has the request's versions, and got them before any node started
+with them on its disk: the ids of executed requests are not stored.  A version vector
+also covers writes that were given up as lost (R28), which the node may never have had.
+All values that simulated clients send are unique, so a value that was written twice
+belongs to a repeated request.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from twisted_kvs.simulation.world.cluster import Process
 from .facts import Facts
 
 BEAT_S = 1.0
-"""Requests are forgotten up to two rounds of gossip earlier or later."""
+"""Tolerance in seconds for when a node forgets a request id: two rounds of gossip."""
 
 
 class _Execution(NamedTuple):
@@ -36,11 +36,14 @@ class _Execution(NamedTuple):
 
 
 class IdempotencyChecks:
-    """Watches which requests the nodes of one cluster execute."""
+    """
+    Checks that nodes do not execute a retried request again while they remember it.
+    """
 
     def __init__(self, facts: Facts) -> None:
         self._renewals = facts.oracle.renewals
-        """These write a value again, but execute no request again."""
+        """The writes that only change a TTL: they repeat a value, but not its
+        request."""
         self._cluster, self._timeline = facts.cluster, facts.timeline
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
@@ -54,12 +57,16 @@ class IdempotencyChecks:
         self._minted: dict[int, list[Version]] = {}
         """What each process has written in this step, by boot id."""
         self._known: dict[int, VersionVector] = {}
-        """VV of each process at the end of the last step, by boot id."""
+        """The version vector of each process at the end of the last step, by boot
+        id."""
         self._grown: dict[int, list[tuple[float, VersionVector]]] = {}
-        """By boot id: each VV that the process has had, and from when on."""
+        """By boot id: each version vector that the process has had, and from when
+        on."""
 
     def sent(self, writes: tuple[Write, ...], name: str) -> None:
-        """Note that a client sends a request, maybe again."""
+        """
+        Record that a client sends or retries a write request, whose id is ``name``.
+        """
         for write in writes:
             if write.value is None:
                 continue
@@ -68,21 +75,26 @@ class IdempotencyChecks:
             self._ids[write.value] = name
 
     def sent_command(self, words: Sequence[str]) -> None:
-        """The same for a Redis client."""
+        """
+        Record that a Redis client sends or retries a SET or MSET, which has no id.
+        """
         if words[0] in {"SET", "MSET"}:
             texts = words[2::2] if words[0] == "MSET" else words[2:3]
             self.sent(tuple(Write("", f'"{text}"'.encode()) for text in texts), "")
 
     def minted(self, process: Process, version: Version) -> None:
-        """Note a new write; its commit may have begun before the step ends."""
+        """
+        Record a new write of a process, to be checked at the end of the simulation
+        step.
+        """
         self._minted.setdefault(process.boot_id, []).append(version)
 
     def known(self, process: Process) -> VersionVector:
-        """Return the VV that a process had at the end of the last step."""
+        """Return the version vector that a process had at the end of the last step."""
         return self._known.get(process.boot_id, EMPTY)
 
     def look(self, process: Process) -> None:
-        """Check what a process has executed in this step."""
+        """Check that a process has not executed a known request again in this step."""
         now, replica = self._cluster.clock.seconds(), process.node.replica
         versions = self._minted.pop(process.boot_id, ())
         grown = self._grown.setdefault(process.boot_id, [])
@@ -103,7 +115,7 @@ class IdempotencyChecks:
             execution = _Execution(version.dot, now)
             first = self._first.setdefault(value, execution)
             stamps = self._stamps.setdefault(value, set())
-            # With the same timestamp it is a copy (R28) or a renewal (R31).
+            # The same timestamp means a copy of a lost write (R28) or a new TTL (R31).
             renews = version.dot in self._renewals
             is_new = version.ts not in stamps and not renews
             if stamps and is_new:
@@ -148,7 +160,10 @@ class IdempotencyChecks:
         return got_at < math.inf and not forgetful and not given_up
 
     def not_executed_again(self, process: Process, name: str) -> None:
-        """Count a repeated request that got its first answer."""
+        """
+        Count a retried request that was answered with the result of its first
+        execution.
+        """
         if first := self._first.get(name):
             self._judges(
                 self._remembers(process, name, first) or self._all_remember(name, first)
@@ -163,7 +178,10 @@ class IdempotencyChecks:
         )
 
     def check_nothing_deleted(self, name: str) -> None:
-        """Check that a request to delete has not deleted, if its answer is 404."""
+        """
+        Check that the delete request with the id ``name``, answered with 404, has not
+        deleted anything in an earlier attempt.
+        """
         first = self._first.get(name)
         if first is None:
             return

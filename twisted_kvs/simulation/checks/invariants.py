@@ -1,5 +1,10 @@
 """
-What always holds at a replica and its storage (R3, R6); checked after every step.
+The invariants of a replica and its storage, checked after every step (R3, R6).
+
+VV is the replica's version vector, and the past of a write is all that it comes after.
+A live version is stored and not superseded.  A seal is the tombstone that compaction
+writes, and the floor is the vector below which history is forgotten.  A cut is the
+counter of an actor above which its writes were given up as lost.
 
 * Closed: a vector that covers a write covers its past.
 * Closure: a write that VV covers is live here, or dominated by a live version, or was
@@ -38,7 +43,7 @@ NO_KEYS = frozenset[str]()
 
 
 def minted(version: Version) -> Write:
-    """Return a version in the form of the oracle."""
+    """Convert a stored version into the ``Write`` that the oracle records."""
     return Write(
         actor=version.actor,
         counter=version.counter,
@@ -51,11 +56,13 @@ def minted(version: Version) -> Write:
 
 
 class Invariants:
-    """Checks the replicas of one cluster, which share a history."""
+    """
+    Checks the version vectors and siblings of each replica against all writes made.
+    """
 
     def __init__(self, oracle: Oracle) -> None:
         """
-        Check against the writes that ``oracle`` has seen.
+        Check replicas against the writes that ``oracle`` has recorded.
 
         :param oracle: must be told of every write in the step that mints it.
         """
@@ -67,16 +74,20 @@ class Invariants:
         ] = {}
         """The state in which each replica was last checked."""
         self._shown: dict[tuple[object, ...], frozenset[Dot]] = {}
-        """Results of checked keys: the live versions, by all that the check depends
-        on."""
+        """A cache of checked keys: the live versions, by all inputs of the check."""
         self._seen: dict[tuple[object, ...], frozenset[Dot]] = {}
-        """By VV, cuts and foreign keys: the live versions of a replica with these."""
+        """The live versions first seen with each version vector, cuts and foreign
+        keys."""
         self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
         self._forgotten_among: dict[Dot, set[Dot]] = {}
-        """For each version that has lost its past: the siblings at that moment."""
+        """For each version whose causal past was compacted: its siblings at that
+        moment."""
 
     def forgot_apart(self, siblings: Antichain) -> bool:
-        """Return whether each sibling lost its past before all of them had met."""
+        """
+        Return whether compaction dropped the causal past of each sibling before any
+        replica had all of them.
+        """
         dots = {version.dot for version in siblings}
         return not any(
             version.past
@@ -87,7 +98,8 @@ class Invariants:
 
     def check(self, replica: Replica, foreign: frozenset[str] = NO_KEYS) -> bool:
         """
-        Check one replica, if it has changed; return whether it has.
+        Check the invariants of a replica if it has changed; return whether it has
+        changed.
 
         :param foreign: the keys of other groups.
         :raises AssertionError: if an invariant does not hold.
@@ -124,7 +136,7 @@ class Invariants:
     def demand_closed(
         self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS
     ) -> None:
-        """Check that a vector which was handed out or stored is closed."""
+        """Check that a vector covers the causal past of every write that it covers."""
         frozen = frozenset(vector.items()), foreign
         if frozen not in self._closed:
             # No need to check it again later: it cannot cover a write that is minted
@@ -161,7 +173,7 @@ class Invariants:
     def _check_key(
         self, key: str, versions: Antichain, state: Frontier
     ) -> frozenset[Dot]:
-        """Check the live versions of a key, and return them without seals."""
+        """Check the siblings of a key, and return their dots, except those of seals."""
         vv, writes = state.vv, self.oracle.by_key[key]
         siblings = [self._as_minted(version, state.floor) for version in versions]
         for write in siblings:

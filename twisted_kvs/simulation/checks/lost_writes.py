@@ -1,5 +1,5 @@
 """
-Which writes nodes have given up, and which of these have returned (R28).
+Checks how nodes give up lost writes, and tracks those that return after all (R28).
 
 * No node gives up a write that a member had when it was last asked.  Later, only a
   node that was no member, or an old disk, can have brought it.
@@ -32,35 +32,46 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 from .facts import Facts
 
 KEPT_US = 90 * 86_400 * 1_000_000
-"""For so long a delete hides the missing writes that it has replaced."""
+"""Microseconds (90 days) for which a tombstone must hide the lost writes that it has
+replaced, in case they return."""
 
 
 class LostWriteChecks:
-    """Follows the cuts of all nodes of one cluster."""
+    """
+    Tracks the writes that nodes give up as lost, and checks that no member had them.
+
+    A node records what it has given up as *cuts*: for each actor, the counter above
+    which the writes are lost.
+    """
 
     def __init__(self, facts: Facts) -> None:
-        """Know all writes from the oracle, and tell it which ones count no longer."""
+        """Watch a cluster, and tell its oracle which writes are given up as lost."""
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._events, self._late = facts.events, facts.late
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._known: dict[int, tuple[VersionVector, VersionVector]] = {}
-        """By boot id: VV and cuts at the end of the last step."""
+        """By boot id: the version vector and the cuts at the end of the last step."""
         self._copied: dict[Dot, list[Dot]] = {}
-        """Writes that a node has made again, or had replaced, with the last write that
-        it made then.  A disk that has that one has the copies, too."""
+        """For each given-up write that a node has written again or had replaced: the
+        node's last write at that time.  A disk with that last write has the copies,
+        too."""
         self._cuts: dict[Dot, VersionVector] = {}
-        """What the node of each write knew; not of copies."""
+        """For each write except copies, the cuts that its node knew when it made the
+        write."""
         self._missing: dict[Dot, list[Write]] = {}
         """For each write, those that it replaces and that its node lacked."""
         self._cuts_seen: dict[frozenset[Dot], float] = {}
-        """When a process was last seen with these cuts."""
+        """For each set of cuts, when a process was last seen with it."""
         self._grown_at: dict[tuple[Name, Actor], float] = {}
-        """When a node's VV last grew for an actor."""
+        """When a node's version vector last grew for an actor."""
         self.last_at = -math.inf
-        """When a write was last given up that no node had given up before."""
+        """The last time at which a node gave up a write that no node had given up
+        before."""
 
     def minted(self, node: Node, version: Version) -> None:
-        """Record what the node of a new write knows."""
+        """
+        Record which writes the node of a new version has given up, and which it lacks.
+        """
         self._cuts[version.dot] = node.replica.cuts.known
         self._missing[version.dot] = [
             write
@@ -70,13 +81,19 @@ class LostWriteChecks:
         ]
 
     def cuts_at(self, process: Process) -> list[VersionVector]:
-        """Return the cuts of a process before this step, and now."""
+        """
+        Return a process's cuts (where it has given up lost writes) before this step and
+        now.
+        """
         cuts = process.node.replica.cuts.known
         knew = self._known.get(process.boot_id, (EMPTY, cuts))[1]
         return [cuts] if knew == cuts else [knew, cuts]
 
     def cuts_since(self, moment: float) -> list[VersionVector]:
-        """Return all cuts that the durable state of a process has had since then."""
+        """
+        Return all cuts (where lost writes were given up) that any process has had on
+        disk since ``moment``.
+        """
         self._see_cuts()
         return [dict(cuts) for cuts, at in self._cuts_seen.items() if at >= moment]
 
@@ -89,7 +106,7 @@ class LostWriteChecks:
         self, delete: Write, cuts: VersionVector, *, passed_us: int
     ) -> list[Write]:
         """
-        Return the writes above the cuts that a delete must hide if they return.
+        Return the given-up writes that a tombstone must still hide if they return.
 
         :param passed_us: a time that the wall clocks of all members have passed.
         """
@@ -98,7 +115,10 @@ class LostWriteChecks:
         return [w for w in self._missing.get(delete.dot, ()) if above(w.dot, cuts)]
 
     def is_copy(self, version: Version) -> bool:
-        """Return whether a node writes something again that was given up."""
+        """
+        Return whether a version repeats, under a new dot, a write that was given up as
+        lost.
+        """
         return bool(self._cuts.get(version.dot, True)) and any(
             (write.value, write.ts, write.expires)
             == (version.value, version.ts, version.expires)
@@ -108,7 +128,10 @@ class LostWriteChecks:
         )
 
     def look(self) -> None:
-        """Record what nodes have given up in this step, or have written again."""
+        """
+        Record and check the writes that nodes have given up as lost in this step, and
+        those that they have written again.
+        """
         self._see_cuts()
         covered_now = []
         for process in self._cluster.processes:
@@ -158,7 +181,10 @@ class LostWriteChecks:
             assert not holders, f"{node.me} gives up {dot}, which {holders} have"
 
     def _excuse(self, node: Node, member: Name, dot: Dot) -> Cause | Event | None:
-        """Return why a member may have a write that it lacked when it was asked."""
+        """
+        Return the excuse for a member having a given-up write that it lacked when
+        asked.
+        """
         asked = node.replica_set.of(member).stored.until(node.replica.durable.vv)
         asked_at = self._cluster.clock.seconds() - (node.runtime.now() - asked.steady_s)
         # The answer may have come from another disk under that name.
@@ -169,7 +195,11 @@ class LostWriteChecks:
         return self._late.outside.get(dot) if came_late else None
 
     def has(self, disk: SimulatedDisk, dot: Dot, *, itself: bool = False) -> bool:
-        """Return whether a write, or else one that has replaced it, is on a disk."""
+        """
+        Return whether a write, or one that has replaced it, is on a disk.
+
+        :param itself: count only the write and its copies, not later writes.
+        """
         state = disk._state
         if state is None or state.vv.get(dot[0], 0) < dot[1]:
             return False
@@ -186,11 +216,14 @@ class LostWriteChecks:
         )
 
     def lost(self, dots: Iterable[Dot]) -> None:
-        """Note that writes are on no disk any more, nor what became of them."""
+        """
+        Record that writes, and all their copies and replacements, are on no disk any
+        more.
+        """
         self._oracle.gone |= self._copied.keys() & set(dots)
 
     def settle(self, nodes: Iterable[Node]) -> None:
-        """Let writes count again if every node that had given them up is gone."""
+        """Let given-up writes count again if no remaining node treats them as lost."""
         states = [node.replica.durable for node in nodes]
         for dot in list(self._oracle.gone):
             # A write that no node has may still be given up again.

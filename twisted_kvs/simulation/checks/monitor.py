@@ -1,5 +1,5 @@
 """
-Checkers of everything that the store promises, by a witness that sees all nodes.
+The monitor of a simulated cluster: it sees all nodes, and runs every checker on them.
 
 A checker excuses only what ``excuses/events.py`` has recorded, and counts its cases
 there.  Each has a name, which a violation carries:
@@ -111,18 +111,17 @@ CHECKERS = (
 )
 ANSWER_S = 1.0
 SLACK_S = 0.002
-"""Time moves in steps of a millisecond."""
+"""Tolerance in seconds for deadlines: simulated time moves in steps of a
+millisecond."""
 PUSHES = 100
-"""With a lower limit a push queue may be dropped, and the second copy of a write with
-it."""
+"""The smallest limit of the push queue at which second copies of writes are checked. A
+smaller queue may overflow, and drop the push."""
 QUEUES_EVERY = 16
-"""Steps between two checks of all queues."""
+"""The number of simulation steps between two checks of all queue limits."""
 
 
 class Monitor:
-    """
-    Sees every write, every commit and every answer of one cluster, and checks them.
-    """
+    """Runs all checkers on every write, commit and answer of one simulated cluster."""
 
     def __init__(self, cluster: SimulatedCluster, events: Counter[str]) -> None:
         """
@@ -152,24 +151,27 @@ class Monitor:
             facts, self._exists, given_up=self.given_up, merges=self.merges
         )
         self.skewed: set[Name] = set()
-        """Nodes whose wall clock was set."""
+        """The nodes whose wall clock the simulator has changed."""
         self.slowest_s = 0.0
         self._versions: dict[Dot, Version] = {}
         self._stamps: dict[Actor, int] = {}
         self._retired = NOBODY
         self._could_read: dict[Dot, Retired] = {}
-        """Retired actors that the node of a write knew just before the write."""
+        """For each write, the retired actors that its node knew just before it
+        (R20)."""
         self._known_retired: dict[int, Retired] = {}
-        """By boot id, as of the end of the last step."""
+        """The retired actors that each process knew after the last step, by boot id."""
         self.renewals = RenewalChecks(self.oracle, events, self.verdicts)
         self.repeats = IdempotencyChecks(facts)
         self.unseen = UnseenChecks(self.oracle, events)
         self.reads = ReadChecks(facts, on_disk=self.on_disk, given_up=self.given_up)
         self.conditional_writes = ConditionalWriteChecks(facts, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
-        """Of conditional writes, by their values."""
+        """The ETags that each conditional write expects, by the value that it
+        writes."""
         self.beyond_return: set[Dot] = set()
-        """Writes whose last disk is gone, but not that of one which replaces them."""
+        """Writes whose last disk is gone, while a write that replaces them is still on
+        a disk."""
         self.seed_joins = SeedJoinChecks(cluster)
         self.separation = GroupChecks()
         self._looked_at = 0.0
@@ -239,7 +241,7 @@ class Monitor:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
             again = is_copy or version.dot in self.oracle.renewals
-            # Only its commands say whether a merging value is renewed: see ``crdts``.
+            # Only the commands tell whether a CRDT got a new TTL: see ``crdts``.
             old = version.is_seal or again or version.key in self.oracle.merging
             old = old or version.dot in self.renewals.raised
             if not (old or is_hidden(self.oracle, version)):
@@ -249,7 +251,7 @@ class Monitor:
                 self._check_condition(version)
 
     def _check_condition(self, version: Version) -> None:
-        """Check that a condition held at the node of its write (R23)."""
+        """Check that the condition of a write held at the node that made it (R23)."""
         assert version.value is not None
         expects = self.conditions[version.value]
         for process in self.cluster.processes:
@@ -265,7 +267,7 @@ class Monitor:
             ]
             states = [before]
             if len(news) > 1:
-                # The write replaces those of them that had come before it.
+                # The write replaces those new versions that had arrived before it.
                 own = {version.actor: version.counter - 1}
                 states.append(meet(now, {**version.past, **own}))
             cuts = self.given_up.cuts_at(process)
@@ -296,7 +298,9 @@ class Monitor:
         self._stamps[writer] = version.ts
 
     def note(self) -> None:
-        """Record all writes minted by now."""
+        """
+        Record the writes that nodes have made since the last call, committed or not.
+        """
         for process in self.cluster.processes:
             replica = process.node.replica
             for version in replica.uncommitted():
@@ -309,7 +313,7 @@ class Monitor:
         self._looked_at = self.cluster.clock.seconds()
 
     def look(self) -> None:
-        """Check everything that must hold after every step."""
+        """Run the checks that must hold after every simulation step."""
         self.timeline.stepped()
         self.note()
         self.seed_joins.look()
@@ -332,7 +336,9 @@ class Monitor:
                 check_queues(process.node, self.cluster.settings)
 
     def _reaches_older(self, link: Link, is_refused: bool) -> None:
-        """Check gossip for a node of the last release: it must understand it (R29)."""
+        """
+        Check that a node of the last release can read the gossip sent to it (R29).
+        """
         sender, receiver = link
         has_happened = self.timeline.has_happened
         # The others may have agreed on the new version before, or without this node.
@@ -345,7 +351,9 @@ class Monitor:
             self.cluster.deaths.append(Violation("versions", what))
 
     def check_waiting(self, asking: Asking) -> None:
-        """Check that a live node has not let a request wait for too long."""
+        """
+        Check that a live node has not left a request unanswered for over a second.
+        """
         waited = self.cluster.clock.seconds() - asking.since
         if waited > ANSWER_S + SLACK_S:
             raise Violation(
@@ -389,7 +397,7 @@ class Monitor:
 
     def answered(self, asking: Asking, answer: Answer) -> None:
         """
-        Check an answer, and let its client remember it.
+        Check the answer to an HTTP request, and update the client's session with it.
 
         :raises Violation: if the answer breaks a promise to this client.
         """
@@ -435,7 +443,8 @@ class Monitor:
 
     def _payload(self, payloads: PayloadCodec, token: str) -> Payload:
         """
-        Read a token, with all retired actors that any node knows.
+        Decode a causal payload, and expand it with all retired actors that any node
+        knows.
 
         The node that has forwarded the answer may not know all of them.
         """
@@ -447,7 +456,9 @@ class Monitor:
         return Payload(self._retired.unpack(payload.vector), payload.lamport)
 
     def _check_sure(self, node: Node) -> None:
-        """Check that a node flags its answers until it has heard of another node."""
+        """
+        Check that a node marks its answers as stale until it has heard of another node.
+        """
         process, members = self.cluster.process(node), node.members
         if (
             process is None
@@ -461,7 +472,8 @@ class Monitor:
 
     def _check_copies(self, asking: Asking, dot: Dot) -> None:
         """
-        Without faults a write is on two disks, or its node has waited for that (R3).
+        Check that, without faults, an acknowledged write is on two disks, or its node
+        has waited the full time for the second copy (R3).
         """
         members, settings = asking.node.members, self.cluster.settings
         others = [r for r in members.replicas() if r != actor_name(dot[0])]
@@ -480,7 +492,8 @@ class Monitor:
 
     def _is_unread(self, asking: Asking, write: Write) -> bool:
         """
-        Return whether the node of a write could not expand all of its payload then.
+        Return whether the node of a write could not expand the client's payload,
+        because it did not know the retired actors in it (R20).
         """
         given = asking.node.payloads.decode(asking.token).vector
         return has_marker(self._could_read[write.dot].unpack(given))
@@ -537,9 +550,10 @@ class Monitor:
         self, asking: Asking, dots: Sequence[Dot], payload: Payload, *, stale: bool
     ) -> None:
         """
-        Check the payload of a write that was executed for this answer.
+        Check the causal payload in the answer to a write that was not a repeated
+        request.
 
-        :param dots: that of the write, then those of hidden versions.
+        :param dots: the dot of the write, then those of its restored losing siblings.
         """
         dot = dots[0]
         write = self.oracle.writes[dot]
@@ -558,7 +572,9 @@ class Monitor:
 
 
 def _etags(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
-    """Return the condition that these live versions meet."""
+    """
+    Return the ETag of a key with these siblings as a tuple; empty without a value.
+    """
     won = shown_of(live)
     if won is None or 0 < won.expires <= wall_us:
         return ()
@@ -566,5 +582,7 @@ def _etags(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
 
 
 def _writes_as(node: Node, actor: Actor) -> bool:
-    """Return whether a process writes under an actor now."""
+    """
+    Return whether ``actor`` is one of the two identities that a node writes under now.
+    """
     return actor in both_actors(node.replica.actor)

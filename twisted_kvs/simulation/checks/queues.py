@@ -1,4 +1,4 @@
-"""The queues of a node, and their limits."""
+"""Checks that the queues of a node stay within their limits."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from twisted_kvs.requests.causal_fetch import LOST_ACTORS_MAX
 from twisted_kvs.simulation.violation import Violation
 
 MEMBERS_MAX = 16
-"""Members that a cluster is designed for."""
+"""The greatest number of members that a cluster is designed for."""
 
 
 @dataclass(frozen=True, slots=True)
 class Queue:
-    """A queue in a node, and its limit."""
+    """A bounded queue of a node: its name, and how to get its length and its limit."""
 
     name: str
     length: Callable[[Node], int]

@@ -1,7 +1,8 @@
 """
 Checks that a node refuses a request only for a reason that the guarantees name.
 
-Each error has its own causes.  Most of them must have touched the node that refuses.
+Each kind of error is excused by its own faults.  Most of these must have affected the
+node that refuses.
 """
 
 from __future__ import annotations
@@ -30,24 +31,30 @@ from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 
 class Requires(Flag):
-    """What a request needs besides a running member."""
+    """
+    What a request needs besides a running member; this decides which errors it may get.
+    """
 
     NOTHING = 0
     DISK = auto()
-    """It writes."""
+    """The request writes, so it needs a working disk."""
     ANSWER = auto()
-    """It must not run twice, so the replica that has got it must answer."""
+    """The request must not run twice, so the replica that has received it must
+    answer."""
     REPLICA = auto()
-    """It depends on a value, so a replica with all data must run it."""
+    """The request depends on a stored value, so a replica with all data must run it."""
     MORE_GROUPS = auto()
-    """It has the payload of a machine with more groups than that of its node."""
+    """The request has a causal payload from after a split that its node has not made
+    yet."""
     CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
 
 
 class ErrorKind(StrEnum):
-    """The kinds of errors, by their first words at the Redis port."""
+    """
+    The kinds of errors that refuse a request, named by their Redis error prefixes.
+    """
 
     REMOVED = "CLUSTERDOWN"
     FULL = "MISCONF"
@@ -72,7 +79,9 @@ def kind_of(error: BaseException) -> str:
 
 
 class RefusalChecks:
-    """Judges whether the nodes of one cluster serve the requests that they get."""
+    """
+    Checks that each error which a node gives a client is excused by an injected fault.
+    """
 
     def __init__(self, timeline: Timeline, verdicts: Verdicts) -> None:
         self._timeline, self._verdicts = timeline, verdicts
@@ -104,7 +113,10 @@ class RefusalChecks:
     def _allowed(
         self, node: Name, sent: float, needs: Requires
     ) -> dict[str, Cause | None]:
-        """Return what excuses each kind of error."""
+        """
+        Return, for each kind of error, the fault that excuses it for this request, or
+        None.
+        """
         find = self._timeline.find
         full = unknown = None
         again = find((Cause.STOP, Cause.JOINING), since=sent, node=node)

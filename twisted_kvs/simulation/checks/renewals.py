@@ -1,5 +1,6 @@
 """
-Checks that a change of the TTL takes effect, overwrites nothing, brings nothing back.
+Checks renewals: a change of the TTL takes effect, overwrites nothing, and brings no old
+value back.
 
 A renewal (R31) has the value and the timestamp of what its node showed, and the node
 then shows the new TTL.  All values and all TTLs that clients send are different, so a
@@ -38,36 +39,42 @@ _READS = frozenset({"GET", "MGET", "TTL", "EXISTS", "SMEMBERS"})
 
 
 class RenewalChecks:
-    """Sees the renewals of one cluster."""
+    """
+    Checks that commands such as EXPIRE and PERSIST change a key's TTL and nothing else.
+    """
 
     def __init__(
         self, oracle: Oracle, events: Counter[str], verdicts: Verdicts
     ) -> None:
         """
-        Know all writes from ``oracle``.
+        Check TTL changes against the writes that ``oracle`` has recorded.
 
         :param events: counts what has happened.
         """
         self._oracle = oracle
         self._events, self._verdicts = events, verdicts
         self.raised: set[Dot] = set()
-        """Writes that rank just after a version which they could not replace."""
+        """Writes whose timestamp was raised to just after a sibling that they could not
+        replace."""
         self._executed: set[Words] = set()
         """The commands that have gone into a version."""
         self._asked: set[tuple[str, int]] = set()
-        """The keys and times to live of the renewals that clients have sent."""
+        """The key and the TTL of each TTL change that clients have sent."""
 
     def sent(self, words: Words) -> None:
-        """Note that a client sends a renewal."""
+        """
+        Record that a client sends a command that changes a TTL, such as EXPIRE or
+        PERSIST.
+        """
         self._asked.add((words[1], FOREVER if "PERSIST" in words else int(words[-1])))
 
     def executed(
         self, write: Write, run: Sequence[Words], siblings: Antichain, *, wall_us: int
     ) -> None:
         """
-        Check that commands have taken effect at the node that has run them.
+        Check that the node which ran some commands now shows their value and TTL.
 
-        :param write: the version that they have made.
+        :param write: the version that the commands have made.
         :param siblings: the versions that its key has now.
         """
         self._executed.update(run)
@@ -87,7 +94,9 @@ class RenewalChecks:
             )
 
     def answered(self, commands: Sequence[Words], reply: object) -> None:
-        """Check that a command, or those of a transaction, did what the reply says."""
+        """
+        Check that each TTL change which got the reply 1 has really written a version.
+        """
         replies = reply if isinstance(reply, list) else [reply]
         for words, one in zip(commands, replies, strict=False):
             if renews(words) and one == 1 and words not in self._executed:
@@ -97,10 +106,12 @@ class RenewalChecks:
         self, write: Write, vv: VersionVector, cuts: Sequence[VersionVector]
     ) -> None:
         """
-        Check a write that the oracle does not have yet, if it is a renewal.
+        Check that a new write which only changes a TTL keeps the value that its node
+        showed, and replaces nothing that the node lacks.  Call this before the oracle
+        has the write.
 
-        :param vv: what its node has.
-        :param cuts: its node knows one of these.
+        :param vv: the version vector of the write's node.
+        :param cuts: the node has given up the lost writes above one of these vectors.
         """
         oracle = self._oracle
         writes = oracle.by_key.get(write.key, [])
@@ -133,7 +144,7 @@ class RenewalChecks:
         )
 
     def _demand_no_renewal(self, write: Write, earlier: Sequence[Write]) -> None:
-        """Check a write with a new timestamp."""
+        """Check that a write with a new timestamp is not a mere change of the TTL."""
         life = _life(write)
         lives = {_life(one) for one in earlier if one.value == write.value}
         if write.value is None or not lives or (write.key, life) not in self._asked:
@@ -144,7 +155,12 @@ class RenewalChecks:
     def demand_no_return(
         self, replicas: Iterable[Node], judges: Callable[[str], bool]
     ) -> None:
-        """Check that no replica shows a renewal instead of a later write or delete."""
+        """
+        Check that no replica shows a value with a changed TTL instead of a later write
+        or delete.
+
+        :param judges: returns whether a key is to be checked.
+        """
         oracle = self._oracle
         keys = sorted({oracle.writes[dot].key for dot in oracle.renewals})
         keys = list(filter(judges, keys))
@@ -166,14 +182,14 @@ def _must_outrank(write: Write, old: Write) -> bool:
 
 
 def _is_simple_renewal(words: Words) -> bool:
-    """Return whether a command renews without a condition, as simulated clients do."""
+    """Return whether a command changes a TTL without a condition such as NX or GT."""
     if words[0] == "GETEX":
         return words[2:3] in (("EX",), ("PERSIST",))
     return renews(words) and len(words) <= 3
 
 
 def _expiry(renewal: Words, wall_us: int) -> int:
-    """Return when a value expires after a renewal; 0: never."""
+    """Return when a value expires after a command that changes its TTL; 0: never."""
     if "PERSIST" in renewal:
         return 0
     return wall_us + int(renewal[-1]) * (1000 if renewal[0] == "PEXPIRE" else 10**6)

@@ -1,4 +1,6 @@
-"""Checks that a node with seeds is no store of its own before it has joined (R37)."""
+"""
+Checks that a node with seeds (``KVS_JOIN``) writes nothing before it has joined (R37).
+"""
 
 from __future__ import annotations
 
@@ -8,20 +10,22 @@ from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 
 class SeedJoinChecks:
-    """Knows which nodes with seeds were added."""
+    """
+    Checks that a node which joins through seeds writes only after a view has named it.
+    """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self._added: set[Name] = set()
 
     def look(self) -> None:
-        """Note the views of this moment."""
+        """Record which nodes with seeds are named in any view by now."""
         seeds = self._cluster.seeds
         for process in self._cluster.processes if seeds else ():
             self._added.update(filter(process.node.members.view.knows, seeds))
 
     def minted(self, name: Name) -> None:
-        """Check that a node which has made a write needs no member, or has one."""
+        """Check that a node which has just made a write has no seeds, or has joined."""
         self.look()
         with checking("membership"):
             waits = name in self._cluster.seeds and name not in self._added

@@ -1,4 +1,6 @@
-"""The sessions of clients, and the checks of what reads and lists show them."""
+"""
+Simulated client sessions, and the checks of causal consistency for reads and lists.
+"""
 
 from __future__ import annotations
 
@@ -28,33 +30,39 @@ from .facts import Facts
 from .lost_writes import LostWriteChecks
 
 Fields: TypeAlias = dict[str, msgspec.Raw]
-"""What an answer says of a key; empty if the key has no value."""
+"""The JSON fields that an answer has for one key; empty if the key has no value."""
 
 
 @dataclass(slots=True)
 class Session:
-    """A client, and what its answers must take into account."""
+    """
+    A simulated HTTP client's session: its causal payload, and all that it has seen.
+    """
 
     payload: Payload = EMPTY_PAYLOAD
     token: str = ""
-    """The payload as the client has received it, with markers of retired actors
-    (R20)."""
+    """The causal payload as the client has received it: encoded, and with retired
+    actors abbreviated (R20)."""
     groups: int = 1
-    """Of the machine that has issued it."""
+    """The number of groups (shards) of the machine that has issued the payload."""
     knows: VersionVector = field(default_factory=dict)
-    """All writes that it has made and been shown, with their pasts."""
+    """A vector of all writes that the client has made or read, with their causal
+    pasts."""
     etags: dict[str, str] = field(default_factory=dict)
-    """Of each key, as the client has last read it."""
+    """The ETag of each key, as the client has last read it."""
     asking: Asking | None = None
     repeatable: tuple[Operation, tuple[RequestedWrite, ...], RequestOptions] | None = (
         None
     )
-    """Its last request to write that has an id."""
+    """The client's last write request with a request id, which it may send again."""
 
 
 @dataclass(slots=True, eq=False)
 class Asking:
-    """A request that was not answered yet."""
+    """
+    An HTTP request of a simulated client that awaits its answer, with what checkers
+    need.
+    """
 
     session: Session
     process: Process
@@ -63,17 +71,19 @@ class Asking:
     options: RequestOptions
     sent: float
     since: float
-    """The same, but later by the time for which its node was suspended."""
+    """When the request was sent, plus the time for which its node was suspended
+    since."""
     given: Payload
     token: str
-    """The same, as the client sends it."""
+    """The causal payload of the request, encoded as the client sends it."""
     had: VersionVector
-    """The durable VV of the node when this request came."""
+    """The durable version vector of the node when the request arrived."""
     may_be_stale: Cause | Event | None
-    """What excuses a stale mark."""
+    """The fault that allows the answer to be marked as stale; None if it must be
+    fresh."""
     forwards: int | None
-    """How many requests the node had forwarded when this one came; None if it forwards
-    this one, too."""
+    """How many requests the node had forwarded when this request arrived; None if it
+    forwards this request, too."""
 
     @property
     def node(self) -> Node:
@@ -81,12 +91,16 @@ class Asking:
 
     @property
     def key(self) -> str:
-        """The key, or the first one of a batch; empty for a list."""
+        """
+        The key of the request, or the first key of a batch; empty for a list request.
+        """
         return self.writes[0].key if self.writes else ""
 
 
 class ReadChecks:
-    """Checks what answers show."""
+    """
+    Checks that reads and lists keep the session guarantees and their staleness limits.
+    """
 
     def __init__(
         self,
@@ -96,7 +110,7 @@ class ReadChecks:
         given_up: LostWriteChecks,
     ) -> None:
         """
-        Know all writes from the oracle.
+        Check reads against the writes that the oracle has recorded.
 
         :param on_disk: returns whether a write is durable.
         """
@@ -110,14 +124,17 @@ class ReadChecks:
         self.forgotten: set[Dot] = set()
         """Acknowledged writes that were once missing at the node that had made them."""
         self.values: dict[bytes, list[Dot]] = {}
-        """Writes by value: more than one if a client has retried."""
+        """The dots of the writes of each value: several if a client has retried."""
         self.tokens: dict[Dot, Payload] = {}
-        """The payloads that the clients of writes got."""
+        """For each acknowledged write, the causal payload that its client got."""
         self.acknowledged: dict[Dot, float] = {}
         """When each write was acknowledged."""
 
     def check(self, asking: Asking, answer: Answer, *, stale: bool) -> None:
-        """Check the answer to a read or a list; its client then knows what it shows."""
+        """
+        Check the answer to a read or a list, and add what it shows to the client's
+        session.
+        """
         session = asking.session
         found = self._found(asking, answer)
         merged = {key: found[key] for key in found if key in self._oracle.merging}
@@ -155,16 +172,24 @@ class ReadChecks:
         session.knows = knows
 
     def _is_one_write(self, dots: Sequence[Dot]) -> bool:
-        """Return whether an answer shows no value, or one write or its renewals."""
+        """
+        Return whether a shown value stems from at most one write, TTL changes aside.
+        """
         return len(set(dots) - self._oracle.renewals) < 2
 
     def _common_past(self, dots: Sequence[Dot]) -> VersionVector:
-        """Return what a client knows that was shown one of these writes."""
+        """
+        Return the vector that a client certainly knows if it was shown one of these
+        writes.
+        """
         pasts: list[VersionVector] = [self._oracle.upto([dot]) for dot in dots]
         return reduce(meet, pasts) if pasts else {}
 
     def _demand_one(self, key: str, knows: VersionVector, dots: Sequence[Dot]) -> None:
-        """Check that one of these writes may be shown; without any, no value."""
+        """
+        Check that a client which knows ``knows`` may be shown one of ``dots``, or no
+        value if there are none.
+        """
         for dot in dots[:-1]:
             with suppress(AssertionError):
                 self._oracle.demand_shown(key, knows, dot)
@@ -172,7 +197,9 @@ class ReadChecks:
         self._oracle.demand_shown(key, knows, dots[-1] if dots else None)
 
     def _answers_itself(self, asking: Asking) -> bool:
-        """Return whether the node has not forwarded a read; its role may change."""
+        """
+        Return whether the asked node has answered a read itself, without forwarding it.
+        """
         return asking.forwards == self._cluster.network.forwards[asking.node.me]
 
     def _check_nothing_left(self, asking: Asking) -> None:
@@ -187,9 +214,7 @@ class ReadChecks:
             )
 
     def _check_siblings(self, asking: Asking, keys: Mapping[str, object]) -> None:
-        """
-        Check that a read's payload names all siblings, not only the one shown (H3).
-        """
+        """Check that a read's payload covers all siblings, not only the winner (H3)."""
         known, payload = asking.node.replica.durable.vv, asking.session.payload
         with checking("sessions"):
             for write in (w for key in keys for w in self._oracle.live(key, known)):
@@ -203,7 +228,7 @@ class ReadChecks:
         self, asking: Asking, shown: Mapping[str, Sequence[Dot]], late_s: float
     ) -> None:
         """
-        Check that an answer is not more stale than it says (R25).
+        Check that an answer is not more stale than its ``KVS-Staleness`` says (R25).
 
         Only writes of members count, unless these have lost them with their disks.  Nor
         does any write count of two processes under one name: a node that asks one of
@@ -231,7 +256,10 @@ class ReadChecks:
                 self._demand_one(key, joined(*due), dots)
 
     def _unasked(self, dot: Dot, until: float) -> Cause | Event | None:
-        """Return why a node that has asked all members since then may lack a write."""
+        """
+        Return the excuse for a node lacking a write although it has asked all members
+        since ``until``.
+        """
         if dot in self.forgotten or not self._on_disk(dot):
             return Event.LOST_WRITE
         name = actor_name(dot[0])
@@ -243,7 +271,8 @@ class ReadChecks:
 
     def _earliest(self, asking: Asking, said: float) -> float:
         """
-        Return the earliest moment that the clocks behind an answer take for ``said``.
+        Return the earliest true time that the clocks behind an answer may take for
+        ``said``.
 
         These are the clocks of the asked node, and of one replica if it has forwarded.
         """
@@ -258,7 +287,7 @@ class ReadChecks:
 
     def _hidden_s(self, process: Process, since: float) -> float:
         """
-        Return how much time neither clock of a process shows (R25).
+        Return the seconds of a pause that neither clock of a process shows (R25).
 
         A wall clock that was set back hides as much of a pause of its machine.
         """
@@ -290,10 +319,11 @@ class ReadChecks:
         self, asking: Asking, key: str, fields: Fields, *, stale: bool
     ) -> VersionVector:
         """
-        Check a merging key, and return what its reader knows from now on.
+        Check what an answer shows of a CRDT, and return the writes its client knows
+        from it.
 
-        It must show the join of just the siblings that the payload names; so it has all
-        that the session knows.  ``crdts.py`` checks that a join is right.
+        The answer must show the merge of just the siblings that the payload covers; so
+        it has all that the session knows.  ``crdts.py`` checks that the merge is right.
         """
         named = asking.session.payload.vector
         if fields:
@@ -312,7 +342,10 @@ class ReadChecks:
         return reduce(meet, pasts) if fields else {}
 
     def _is_join(self, fields: Fields, live: Sequence[Write]) -> bool:
-        """Return whether siblings may show this, by the clock of any node."""
+        """
+        Return whether merging these siblings may give an answer's fields, by any node's
+        clock.
+        """
         siblings = tuple(
             Version(*w.dot, w.key, w.value, w.ts, dict(w.past), w.expires) for w in live
         )
@@ -333,7 +366,10 @@ class ReadChecks:
     def _check_named(
         self, writes: Iterable[Write], fields: Fields, payload: Payload
     ) -> list[Dot]:
-        """Return those with the timestamp that is shown; one must be on a disk."""
+        """
+        Return the dots of the writes that have the shown timestamp and that the payload
+        covers; check that one of them is on a disk, or lost.
+        """
         stamp = msgspec.json.decode(fields["timestamp"], type=str)
         dots = [write.dot for write in writes if stamp_of(write.ts) == stamp]
         with checking("sessions"):

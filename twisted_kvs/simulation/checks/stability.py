@@ -1,5 +1,8 @@
 """
-Checks of what is stable, sealed and served, with a view of all nodes (R9, R12, R15).
+Checks that compaction and catching up are safe (R9, R12, R15).
+
+A write is *stable* once every member has confirmed it.  A *seal* is the tombstone with
+which compaction replaces a deleted or expired key.
 
 * What is stable at a replica was made before every write of the same key that the
   replica lacks.  This is what makes it safe to forget history.  It is checked when it
@@ -32,15 +35,19 @@ from .facts import Facts
 from .lost_writes import LostWriteChecks
 
 _APART = (Cause.REMOVED, Cause.NOT_ADDED)
-"""A new replica is no member, so the others do not wait for it."""
+"""The faults in which a new replica is no member, so that the others do not wait for
+it."""
 _GONE = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.DOWN, Cause.REMOVED)
-"""The replicas that had a write may be gone."""
+"""The faults after which the replicas that had a write may be gone."""
 _UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.SPLIT)
-"""A new replica may not reach those that are left."""
+"""The faults in which a new replica may not reach the remaining replicas."""
 
 
 class StabilityChecks:
-    """Checks all processes of a cluster, after every step."""
+    """
+    Checks that compaction forgets nothing too early, and that a new replica serves only
+    after it has caught up.
+    """
 
     def __init__(
         self,
@@ -65,25 +72,30 @@ class StabilityChecks:
         self._given_up = given_up
         self._merges = merges
         self._stable_at: dict[int, VersionVector] = {}
-        """By boot id: what was stable there at the last check."""
+        """By boot id: the vector of the writes that were stable at the last check."""
         self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
-        """By boot id: the vectors at the last check.  They are replaced, never
-        modified."""
+        """By boot id: the version vector and the peers' reports at the last check.
+        These are replaced, never modified."""
         self._settled: VersionVector = {}
-        """What all serving replicas have had at the same moment."""
+        """The vector of the writes that all serving replicas have had at the same
+        moment."""
         self._owed: dict[int, VersionVector] = {}
-        """By boot id: ``_common`` when the process became a replica."""
+        """By boot id: the writes that a new replica must have before it serves."""
         self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
-        """The process under each name that became a replica, and what it owed then."""
+        """For each node, the boot id of the process that became a replica, and the
+        writes that it had to catch up with."""
         self._promoted_at: dict[int, float] = {}
         self._serving: set[int] = set()
         self._views: dict[int, View] = {}
-        """By boot id, at the last check."""
+        """The view of each process at the last check, by boot id."""
         self._owed_by: dict[View, VersionVector] = {}
-        """What all replicas had when a view was made."""
+        """For each view, the writes that all replicas had when it was made."""
 
     def sealed(self, name: Name, seal: Version) -> None:
-        """Check a seal that a node is about to store."""
+        """
+        Check that a seal (compaction's tombstone) that a node is about to store hides
+        no value.
+        """
         # A copy of a seal (R28) comes from another actor, with copies of its siblings.
         writers = [
             process
@@ -108,7 +120,10 @@ class StabilityChecks:
     def _objection(
         self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
     ) -> str:
-        """Return why these versions must not be sealed; empty if they may."""
+        """
+        Return why compaction must not replace these siblings with a seal; empty if it
+        may.
+        """
         won = shown_of(live)
         if seal.key in self._oracle.merging:
             if hides := self._merges.hidden_by(seal, live, cuts, passed_us):
@@ -121,7 +136,10 @@ class StabilityChecks:
         return ""
 
     def look(self) -> None:
-        """Check what has become stable at any replica."""
+        """
+        Check that no replica takes a write for stable (confirmed by all members) while
+        it lacks an earlier write of that key.
+        """
         for process in self._cluster.processes:
             if process.node.replica.holds_all:
                 self._look_at(process)
@@ -159,10 +177,11 @@ class StabilityChecks:
 
     def look_who_serves(self) -> None:
         """
-        Check that a node which begins to serve has all that it must have.
+        Check that a replica which begins to serve has caught up.
 
-        That is what all replicas had when it became one.  A change of the view makes a
-        replica at the moment at which it is made, even if that node hears of it later.
+        It must have all writes that all replicas had when it was promoted.  A view
+        change promotes a node at the moment of the change, even if the node hears of it
+        later.
         """
         low: VersionVector | None = None
         by_view, now = self._note_views(), self._cluster.clock.seconds()
@@ -170,8 +189,8 @@ class StabilityChecks:
         alone = self._timeline.touched(Cause.NOT_ADDED, since=now)
         for process in self._cluster.processes:
             node = process.node
-            # The role at the last beat: the present one changes with the members
-            # believed alive.
+            # Use the role at the last gossip round: the present one changes with the
+            # members believed alive.
             if not node.standing.was_replica:
                 self._owed.pop(process.boot_id, None)
                 self._first_owed.pop(process.name, None)
@@ -227,7 +246,7 @@ class StabilityChecks:
             self._owed = {one: meet(due, vv) for one, due in self._owed.items()}
 
     def _common(self) -> VersionVector:
-        """Return what every replica has, or must have before it serves."""
+        """Return the writes that every replica has, or must have before it serves."""
         # A new replica may catch up with one that has only just caught up itself.
         least = [
             joined(self._owed[one.boot_id], one.node.replica.durable.vv)
@@ -237,7 +256,10 @@ class StabilityChecks:
         return reduce(meet, least, self._settled)
 
     def _note_views(self) -> dict[int, VersionVector]:
-        """Return what each process owes whose view has just changed, by boot id."""
+        """
+        Return, by boot id, the writes that each process with a new view must catch up
+        with.
+        """
         owed = {}
         for process in self._cluster.processes:
             view = process.node.members.view

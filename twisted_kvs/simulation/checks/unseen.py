@@ -1,8 +1,8 @@
 """
-Checks of what a write replaces (R3, R13).
+Checks which versions a write replaces: all that were seen, no unseen ones (R3, R13).
 
-* It replaces everything that the node that was asked had of its key.
-* It replaces nothing that neither its client nor a node that took part could know.
+* A write replaces every version of its key that the asked node had.
+* A write replaces nothing that neither its client nor a node that took part could know.
 """
 
 from __future__ import annotations
@@ -19,22 +19,27 @@ from .sessions import Asking
 
 
 class UnseenChecks:
-    """Checks the writes of one cluster."""
+    """
+    Checks that a write replaces the versions that its node had, and no unseen ones.
+    """
 
     def __init__(self, oracle: Oracle, events: Counter[str]) -> None:
         """
-        Know all writes from ``oracle``.
+        Check writes against those that ``oracle`` has recorded.
 
         :param events: counts what has happened.
         """
         self._oracle = oracle
         self._events = events
         self._had: dict[Dot, VersionVector] = {}
-        """For each write what its node had at the end of that step, and what its second
-        actor had written before: later writes of that actor come after it, too."""
+        """For each write, what its node had at the end of that step, and what the
+        node's second actor had written before: later writes of that actor come after
+        that, too."""
 
     def minted(self, node: Node, version: Version) -> None:
-        """Record what the node of a new write has."""
+        """
+        Record which writes the node of a new version has, for the later ``check``.
+        """
         had = node.replica.applied.vv
         before = version.actor, version.counter - 1
         if version.actor == node.replica.writers.second.actor and before[1]:
@@ -42,13 +47,16 @@ class UnseenChecks:
         self._had[version.dot] = had
 
     def check(self, asking: Asking, dots: Sequence[Dot]) -> None:
-        """Check the writes that a request has made."""
+        """
+        Check that the writes of a request replace all seen versions, and no unseen
+        ones.
+        """
         # A process takes another incarnation if one of its commits fails.
         if dots[0] not in self._had:
             return
         vv = asking.node.replica.applied.vv
         seen = joined(self._had[dots[0]], vv)
-        # It may have dropped its data since.
+        # The node may have dropped its data since the request arrived.
         had = meet(asking.had, vv)
         writes = [self._oracle.writes[dot] for dot in dots]
         others = [

@@ -1,1 +1,1 @@
-"""The events that weaken a guarantee, and so excuse what a checker finds."""
+"""Excuses: the simulated faults after which a checker accepts a broken guarantee."""

@@ -1,6 +1,8 @@
 """
-What excuses a broken promise: the events of ``docs/guide/guarantees.md``, and their
-causes.
+The record of injected faults, by which checkers excuse a broken guarantee.
+
+``docs/guide/guarantees.md`` names the events that weaken a guarantee (``Event``). Each
+fault or operator action of the simulator (``Cause``) counts as one of them.
 
 ``Timeline`` records what the simulator has done to a cluster, to which node, and when.
 A checker asks it for a cause, and tells ``Verdicts`` the answer::
@@ -30,17 +32,18 @@ from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 STALL_S = 1.0
-"""A process or a message that stands still for longer counts as a partition."""
+"""A process pause or a message delay above this many seconds counts as a partition."""
 SLOW_S = 0.05
-"""A disk or a network is slow if a commit or a message may take longer."""
+"""A disk or a network counts as slow if a commit or a message may take more than this
+many seconds."""
 CATCH_UP_S = 1.0
-"""A new replica of a healthy cluster has all data after this."""
+"""Seconds that a new replica of a healthy cluster may need to get all data."""
 TAKEOVER_S = 5.0
-"""For so long after an act the primary may change."""
+"""Seconds after a fault or an operator action in which the primary may change."""
 
 
 class Event(StrEnum):
-    """The events that weaken a promise, by their names in the guarantees."""
+    """The kinds of events that weaken a guarantee, as ``guarantees.md`` names them."""
 
     PARTITION = "partition"
     MEMBERSHIP_CHANGE = "membership change"
@@ -52,7 +55,11 @@ class Event(StrEnum):
 
 
 class Cause(Enum):
-    """One thing that the simulator does, and the event that it counts as."""
+    """
+    A fault or operator action of the simulator that can excuse a broken guarantee.
+
+    The value of a member is the ``Event`` that it counts as, and a description.
+    """
 
     CUT = Event.PARTITION, "a link is cut"
     NEW_CUT = Event.PARTITION, "a link breaks or heals"
@@ -96,7 +103,7 @@ _CHANGES = (
     *(Cause.STOP, Cause.START, Cause.KILL, Cause.VIEW_CHANGE, Cause.FULL_DISK),
     *(Cause.CUT, Cause.LOST_MESSAGE, Cause.PAUSE, Cause.TWIN, Cause.SPLIT),
 )
-"""These can change the primary."""
+"""The causes that can lead to a failover or handover of the primary."""
 
 
 class Verdicts:
@@ -104,11 +111,12 @@ class Verdicts:
 
     def __init__(self) -> None:
         self.counts: Counter[tuple[str, Event | None]] = Counter()
-        """By checker and event; None: judged."""
+        """The number of cases by checker and excusing event; the event None means
+        judged."""
 
     def judges(self, checker: str, excuse: Cause | Event | None = None) -> bool:
         """
-        Count one case, and return whether the checker must judge it.
+        Count one case of a checker, and return True unless the case has an excuse.
 
         A case is excused if a wrong result would pass, also if the result is right.
 
@@ -119,13 +127,16 @@ class Verdicts:
 
 
 class Timeline:
-    """Knows when the simulator last did something to each node of one cluster."""
+    """
+    The record of when each fault or operator action last affected each simulated node.
+    """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         """Watch ``cluster`` from its beginning; call ``stepped`` after every step."""
         self._cluster = cluster
         self._last: dict[Cause, dict[Name | None, float]] = {c: {} for c in Cause}
-        """By cause and node; None: it has touched all nodes."""
+        """When each cause last affected each node; the node None stands for all
+        nodes."""
         self._disks: set[SimulatedDisk] = set()
         self._speaks: dict[Name, int] = {}
         """The protocol version of the last process under each name."""
@@ -133,15 +144,15 @@ class Timeline:
         """When the last pause of each node began."""
         self._down: set[Name] = set()
         self._killed: set[Name] = set()
-        """Those that are down since this step."""
+        """The nodes that were killed in the current simulation step."""
         self._stopping: set[Process] = set()
         self._new: set[Process] = set()
         """Processes that were started without a view, and have none yet."""
         self._removed: set[Name] = set()
         """Nodes whose removal an operator has ever asked for."""
         self._replica_since: dict[Process, float] = {}
-        """The running processes that all views name among the first K members, since
-        they have caught up."""
+        """The running processes that all views name among the first K members, each
+        with the time at which it had caught up."""
         self._cuts: set[tuple[Name, Name]] = set()
         self._lost = self._duplicated = 0
 
@@ -154,9 +165,10 @@ class Timeline:
         self, causes: Iterable[Cause], *, since: float, node: Name | None = None
     ) -> Cause | None:
         """
-        Return the first of these causes that has happened or lasted since a moment.
+        Return the first of ``causes`` that has happened or lasted since the time
+        ``since``; None if there is none.
 
-        :param node: only a cause that has touched this node; None: any node.
+        :param node: count only causes that have affected this node; None: any node.
         """
         self.look()
         for cause in causes:
@@ -170,29 +182,42 @@ class Timeline:
         return process in self._replica_since
 
     def last_at(self, cause: Cause, node: Name) -> float:
-        """Return when a cause has last touched a node; minus infinity if never."""
+        """Return when a fault last affected a node; minus infinity if it never has."""
         times = self._last[cause]
         return max(times.get(node, -math.inf), times.get(None, -math.inf))
 
     def has_happened(self, cause: Cause, node: Name) -> bool:
-        """Return whether a cause has ever touched a node."""
+        """Return whether a kind of fault has ever affected a node."""
         return self.last_at(cause, node) > -math.inf
 
     def touched(self, cause: Cause, *, since: float) -> list[Name]:
-        """Return the nodes that a cause has touched since then, by the last look."""
+        """
+        Return the nodes that a kind of fault has affected since the time ``since``.
+
+        Unlike ``find``, this uses only what has been recorded, and does not call
+        ``look``.
+        """
         return [name for name, at in self._last[cause].items() if name and at >= since]
 
     def awake_since(self, node: Name, since: float) -> float:
-        """Return a moment, moved back by the length of a node's pause since then."""
+        """
+        Return the time ``since``, moved back by the length of the node's last pause if
+        that pause ended at or after ``since``.
+        """
         ended = self.last_at(Cause.PAUSE, node)
         return since if ended < since else since - (ended - self._paused_at[node])
 
     def note(self, cause: Cause, node: Name | None = None) -> None:
-        """Record a cause at this moment, for one node or for all."""
+        """
+        Record that a fault affects one node now, or all nodes if ``node`` is None.
+        """
         self._last[cause][node] = self._cluster.clock.rightNow
 
     def change_view(self, at: Node, kind: str, name: Name) -> Deferred[ViewResult]:
-        """Let an operator add, remove or move a member, as ``Node.update_view``."""
+        """
+        Add, remove or move a member through the node ``at``, and record the view
+        change.
+        """
         self.view_changes(name)
         if kind == "remove":
             self._removed.add(name)
@@ -205,12 +230,14 @@ class Timeline:
             self.note(Cause.OLD_VIEW_CHANGE, name)
 
     def stops(self, process: Process) -> None:
-        """Record that a process is told to stop; its end is then no death."""
+        """Record that a process begins an orderly stop, so that its end is no crash."""
         self._stopping.add(process)
         self.look()
 
     def started(self, process: Process) -> None:
-        """Record a new process."""
+        """
+        Record a process start, and whether it is a restart, a rollback or a restore.
+        """
         name, speaks = process.name, process.node.runtime.speaks
         if process.disk not in self._disks and process.disk.serial:
             self.note(Cause.OLD_DISK, name)
@@ -224,7 +251,9 @@ class Timeline:
             self._new.add(process)
 
     def ends(self, process: Process, keep_disk: bool) -> None:
-        """Record that a process is about to end."""
+        """
+        Record that a process is about to end, and whether it crashes or loses its disk.
+        """
         self.look()
         if not keep_disk:
             self.note(Cause.LOST_DISK, process.name)
@@ -236,7 +265,10 @@ class Timeline:
         self._new.discard(process)
 
     def stepped(self) -> None:
-        """Record what has lasted through a step of time."""
+        """
+        Update the record of faults after a simulation step: nodes that are down, and
+        all other faults that still last.
+        """
         if self._down:
             self._down -= self._cluster.nodes.keys()
             for name in self._down:
@@ -248,7 +280,10 @@ class Timeline:
         self._look_at_replicas()
 
     def _look_at_replicas(self) -> None:
-        """Record whether acts of the simulator have left no replica with all data."""
+        """
+        Record a slow disk during a failover, and whether stops, crashes or view changes
+        have left no replica that has caught up.
+        """
         now, last = self._cluster.clock.rightNow, self._last
         if max(last[Cause.SLOW_DISK].values(), default=-1.0) == now:
             changed_at = [at for c in _CHANGES for at in last[c].values()]
@@ -275,7 +310,10 @@ class Timeline:
                 self.note(Cause.LAST_REPLICA_STOPS)
 
     def look(self) -> None:
-        """Record the causes that last at this moment."""
+        """
+        Inspect disks, processes, clocks, network and views, and record the active
+        faults.
+        """
         cluster, note = self._cluster, self.note
         for process in cluster.processes:
             disk = process.disk

@@ -1,5 +1,5 @@
 """
-Which writes may arrive after a concurrent delete was compacted (R9, R12).
+Excuses for late writes, which arrive after a concurrent delete was compacted (R9, R12).
 
 The guarantees allow that for a write that only one node had when that node lost its
 data, was rolled back, was removed for more than 30 s, or was stale.  And a wrong clock
@@ -20,7 +20,7 @@ from .events import Cause, Event, Timeline
 
 
 class LateWrites:
-    """Knows the writes of one cluster that compaction need not wait for."""
+    """Tracks the writes of a simulated cluster that compaction need not wait for."""
 
     def __init__(
         self, cluster: SimulatedCluster, oracle: Oracle, timeline: Timeline
@@ -28,18 +28,25 @@ class LateWrites:
         self._cluster, self._oracle, self._timeline = cluster, oracle, timeline
         self._late: dict[Dot, Event] = {}
         self.outside: dict[Dot, Event] = {}
-        """Writes that once no member had, for however short a time."""
+        """Writes that were at some time on no member of the cluster, each with the
+        reason."""
         self._removed_at: dict[Name, float] = {}
-        """Since when each removed node has been out."""
+        """For each node that is removed from the view, the time of its removal."""
 
     def excuse(self, dot: Dot) -> Event | None:
-        """Return why compaction need not have waited for a write."""
+        """
+        Return the event that excuses compaction for not waiting for a write, or None.
+        """
         if dot in self._oracle.given_up:
             return Event.LOST_WRITE
         return self._late.get(dot)
 
     def excuse_of_key(self, key: str, known: VersionVector) -> Event | None:
-        """Return why a seal may have changed what a key shows under a VV."""
+        """
+        Return the event that excuses it if compaction has changed the winner of a key.
+
+        :param known: the version vector of the replica that shows the key.
+        """
         live = self._oracle.live
         writes = (*live(key, known), *live(key, known, seals=False))
         return next(filter(None, (self.excuse(write.dot) for write in writes)), None)
@@ -52,9 +59,10 @@ class LateWrites:
 
     def minted(self, write: Write, *, is_copy: bool) -> None:
         """
-        Record a new write.
+        Record a new write, and whether a wrong clock ranks it before an earlier delete.
 
-        :param is_copy: whether it stands for one that was given up (R28).
+        :param is_copy: whether the write repeats, under a new dot, one that the cluster
+            had given up as lost (R28).
         """
         if is_copy:
             self._late[write.dot] = Event.LOST_WRITE
@@ -69,7 +77,10 @@ class LateWrites:
         return self._timeline.has_happened(Cause.WRONG_CLOCK, name)
 
     def look(self) -> None:
-        """Record the writes that only removed, new or doubled nodes have now."""
+        """
+        Record the writes that exist only on nodes which are removed, are not added yet,
+        or run twice under one name.
+        """
         cluster, timeline = self._cluster, self._timeline
         now = cluster.clock.seconds()
         removed = timeline.touched(Cause.REMOVED, since=now)
@@ -98,7 +109,7 @@ class LateWrites:
                     self._note(vv, self._had(view.members), Event.STALE_NODE, late=True)
 
     def _had(self, names: Iterable[Name]) -> VersionVector:
-        """Return what is on the disks of some nodes."""
+        """Return the joined version vector of the disks of the named nodes."""
         disks = self._cluster.disks
         states = (disks[name]._state for name in names if name in disks)
         return joined(*(state.vv for state in states if state is not None))
@@ -106,7 +117,9 @@ class LateWrites:
     def _note(
         self, vv: VersionVector, had: VersionVector, event: Event, *, late: bool
     ) -> None:
-        """Record the writes that a node has beyond those of others."""
+        """
+        Record the writes in ``vv`` that the members' version vector ``had`` lacks.
+        """
         for actor, counter in vv.items():
             for number in range(had.get(actor, 0) + 1, counter + 1):
                 self.outside.setdefault((actor, number), event)

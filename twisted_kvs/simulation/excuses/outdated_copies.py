@@ -1,9 +1,10 @@
 """
-Which copies of CRDTs may be outdated, by the event "stale node" of the guarantees.
+Excuses for outdated copies of CRDTs: the event "stale node" of the guarantees.
 
-A node is *astray* while the others may drop history without it.  Its copy of a value
-is outdated if it lacks a write that was made by then, and that has become stable or
-that the node has had before.
+A node is *astray* while the others may drop CRDT history without waiting for it: it
+runs from an old disk, runs twice, is not added yet, or was removed.  Its copy of a CRDT
+is outdated if it lacks a write that was made by then, and that has become stable
+(confirmed by all members) or that the node has had before.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 
 class OutdatedCopies:
-    """Follows the nodes that are astray, and what they have."""
+    """
+    Tracks the nodes whose copies of CRDTs may be outdated, and so may bring removed
+    elements back.
+    """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
@@ -27,23 +31,28 @@ class OutdatedCopies:
         self.started_at: dict[Process, float] = {}
         self._began_alone: set[Name] = set()
         self._removed_at: dict[Name, float] = {}
-        """Since when the view of any process says that a node is removed."""
+        """For each removed node, since when any process has seen it as removed."""
         self.last_removed: dict[Name, float] = {}
-        """The last moment at which one said so."""
+        """For each node, the last time at which any process saw it as removed."""
         self._told: set[Name] = set()
-        """Those of them that have learned it."""
+        """The removed nodes that have learned of their own removal."""
         self._astray_at: dict[Name, float] = {}
-        """The last moment at which a node was astray."""
+        """For each node, the last time at which others could drop history without
+        it."""
         self._left_at: dict[Name, float] = {}
-        """The last one at which it had been removed for 30 s."""
+        """For each node, the last time at which it had been removed for 30 s or
+        more."""
         self._kept_until: dict[Name, float] = {}
         """When the others could first drop any history that a node needs."""
         self.revivable: dict[Effect, float] = {}
-        """What an outdated copy contains, although it was removed; and from when on
-        the history of that removal may be dropped."""
+        """The removed additions and increments that an outdated copy still contains,
+        each with the time from which the history of its removal may be dropped."""
 
     def started(self, process: Process) -> None:
-        """Note whether a process runs from an old disk, or as a store of its own."""
+        """
+        Record a process start, and whether it uses an old disk or belongs to no
+        cluster.
+        """
         if process.disk not in self._disks and process.disk.serial:
             self._stray(process.name)
         self._disks.add(process.disk)
@@ -52,7 +61,10 @@ class OutdatedCopies:
             self._began_alone.add(process.name)
 
     def look(self) -> None:
-        """Note which nodes are astray in this step."""
+        """
+        Record the nodes that the others need not wait for now when they drop CRDT
+        history.
+        """
         cluster = self._cluster
         views = {process.node.members.view for process in cluster.processes}
         for name in cluster.twins:
@@ -81,27 +93,31 @@ class OutdatedCopies:
         self._kept_until[name] = min(kept_until, self._kept_until.get(name, math.inf))
 
     def has_strayed(self, name: Name, *, since: float = 0.0) -> bool:
-        """Return whether the others may have folded the writers of a node too early."""
+        """
+        Return whether the others may have dropped CRDT history without waiting for a
+        node, at or after the time ``since``.
+        """
         return self._astray_at.get(name, -1.0) >= since
 
     def concerns(self, name: Name) -> bool:
-        """Return whether any copy at a node may be outdated."""
+        """Return whether any copy of a CRDT at the named node may be outdated."""
         return name in self._astray_at or name in self._left_at
 
     def note(
         self, name: Name, held: Sequence[ModelVersion], missed: Collection[ModelVersion]
     ) -> None:
         """
-        Note the copy of a value at a node.
+        Record which removed elements a node's outdated copy of one CRDT may bring back.
 
-        :param held: the versions that the node covers.
-        :param missed: those that it does not, and that are stable or were here before.
+        :param held: the versions of the key that the node's version vector covers.
+        :param missed: the versions that the node lacks, although they are stable
+            (confirmed by all members) or it had them before.
         """
         copy = {effect for entry in held for effect in entry.live}
-        # For a removed node the others keep neither of these.
+        # Others keep neither a plain delete nor an expiry for a removed node.
         deleted = any(is_plain(e.write) and e.write.value is None for e in missed)
         latest_us = max(self._cluster.latest_us.values())
-        # A seal is unsure of what it has replaced because that had expired.
+        # The ``unsure`` effects of a seal are those that it replaced as expired.
         expired = any(
             e.unsure if e.write.ts < 0 else EMPTIED < e.write.expires <= latest_us
             for e in missed

@@ -1,8 +1,9 @@
 """
-Which causes weaken which promise of ``docs/guide/guarantees.md``, and for how long.
+Which faults weaken which guarantee of ``docs/guide/guarantees.md``, and for how long.
 
-This is the only place that lists excuses of one winner, one order, fresh answers and
-refusals.  Excuses that concern single writes are in ``late_writes.py``.
+This is the only place that lists the excuses for two winners of a conditional write,
+non-linearizable commands, stale answers and refused requests.  Excuses that concern
+single writes are in ``late_writes.py``.
 """
 
 from __future__ import annotations
@@ -10,18 +11,19 @@ from __future__ import annotations
 from .events import Cause
 
 SETTLED_S = 5.0
-"""For so long after an event two replicas may decide, or none: until dead members are
-noticed, and those that return are known."""
+"""Seconds after a fault in which there may be two primaries, or none: until dead
+members are noticed, and those that return are known."""
 CONVERGE_S = 10.0
-"""For so long after an event an answer may be marked as stale."""
+"""Seconds after a fault in which an answer may still be marked as stale."""
 SILENT_S = 3.0
-"""For so long after a replica has fallen silent, requests are still sent to it."""
+"""Seconds after a replica has fallen silent in which nodes still send requests to
+it."""
 WAITS_S = 7.0
 """A Redis write that has waited this long for a replica with all data gets ``UNKNOWN``
 instead of ``TRYAGAIN`` if one of its tries may have run."""
 DISK_RETRY_S = 1.5
-"""For so long after a disk was full or slow, writes may be refused: a full disk is
-tried once a second."""
+"""Seconds after a disk was full or slow in which writes may still be refused: a node
+retries a full disk once a second."""
 
 TWO_WINNERS = (
     Cause.CUT,
@@ -38,19 +40,21 @@ TWO_WINNERS = (
     Cause.OLD_VIEW_CHANGE,
     Cause.LAST_REPLICA_STOPS,
 )
-"""Two conditional writes that exclude each other may both succeed."""
+"""The faults after which two conditional writes that exclude each other may both
+succeed."""
 
 NO_ORDER = (
     *TWO_WINNERS,
     Cause.KILL,
     Cause.NEW_REPLICAS,
     Cause.FULL_DISK,
-    # Plain commands wait 0.6 s for a takeover, and 0.4 s for a silent primary.
+    # Commands that need no decision wait 0.6 s for a takeover, and 0.4 s for a silent
+    # primary.
     Cause.SLOW_TAKEOVER,
     Cause.SLOW_NETWORK,
     Cause.PAUSE,
 )
-"""Redis commands may have no single order."""
+"""The faults after which Redis commands need not be linearizable."""
 
 NO_ANSWER = (
     Cause.NEW_CUT,
@@ -63,13 +67,15 @@ NO_ANSWER = (
     Cause.OLD_STOP,
     Cause.LAST_REPLICA_STOPS,
 )
-"""A replica may get a request, and not answer in time: 504 or ``UNKNOWN``."""
+"""The faults after which a replica may get a request and not answer in time, so that
+the client gets 504 or ``UNKNOWN``."""
 
 NO_REPLICA = NO_ORDER
-"""A node may reach no primary in time: 503 or ``TRYAGAIN`` for a decision."""
+"""The faults after which a node may reach no primary in time, so that a request which
+needs the primary gets 503 or ``TRYAGAIN``."""
 
 STALE = (
-    # That one may last beyond convergence; the acts that bring it about are listed.
+    # NEW_REPLICAS may last beyond convergence, so its own causes are listed instead.
     *(cause for cause in NO_REPLICA if cause is not Cause.NEW_REPLICAS),
     Cause.DOWN,
     Cause.START,
@@ -79,12 +85,14 @@ STALE = (
     Cause.NOT_ADDED,
     Cause.SLOW_DISK,
 )
-"""An answer may have ``KVS-Stale``, and a Redis client may read an older value."""
+"""The faults after which an answer may have ``KVS-Stale``, and a Redis client may read
+an older value."""
 
 NO_COPY = tuple(
     c for c in STALE if c not in (Cause.DOWN, Cause.REMOVED, Cause.NOT_ADDED)
 )
-"""A node may acknowledge a write without waiting for a second copy."""
+"""The faults after which a node may acknowledge a write without waiting for a second
+copy."""
 
 BELIEVED_DEAD = (
     Cause.CUT,
@@ -100,7 +108,8 @@ BELIEVED_DEAD = (
     Cause.VIEW_CHANGE,
     Cause.REMOVED,
 )
-"""A node may believe a running member dead.  Load is no such cause."""
+"""The faults after which a node may believe a running member dead.  Load is not one."""
 
 NO_DELIVERY = (*BELIEVED_DEAD, Cause.KILL, Cause.NOT_ADDED, Cause.DUPLICATE)
-"""A subscriber may miss a message, and PUBLISH may not count it or wait for it."""
+"""The faults after which a subscriber may miss a pub/sub message, and PUBLISH may
+neither count that subscriber nor wait for it."""

@@ -5,11 +5,14 @@ from __future__ import annotations
 from .events import Cause, Timeline
 
 REPLY_S = 1.0
-"""In a healthy cluster; also for a plain command, unless a node is busy or behind."""
+"""Seconds within which a Redis command gets its reply in a healthy cluster.  Commands
+that need no primary keep this limit in faults, unless a node is busy or behind."""
 FAILOVER_S = 12.0
-"""For a decision or an increment while the primary changes, or cannot be reached."""
+"""Seconds within which a conditional write or an increment gets its reply while the
+primary changes or cannot be reached."""
 BUSY_S = 60.0
-"""For any command while a node works on it."""
+"""Seconds within which any Redis command gets its reply while a node is busy with
+it."""
 _RECENT_S = 5.0
 _BUSY = (Cause.SLOW_DISK, Cause.BUSY)
 _FAILOVER = tuple(
@@ -19,10 +22,11 @@ _FAILOVER = tuple(
 
 def reply_limit_s(timeline: Timeline, sent: float, *, plain: bool) -> float:
     """
-    Return the seconds within which a command must get its reply.
+    Return the seconds within which a Redis command must get its reply, given the faults
+    around the time at which it was sent.
 
-    :param plain: whether neither it nor a command that shares its request needs a
-        decision, or changes a merging value, and its node does not wait for the data.
+    :param plain: whether no command of the request needs a decision by the primary or
+        changes a CRDT, and its node is not waiting to catch up.
     """
     if timeline.find(_BUSY, since=sent - REPLY_S):
         return BUSY_S

@@ -1,11 +1,13 @@
 """
-What a value that merges must show, in terms of the commands that made it (R32).
+The specification of CRDTs: what a value must show, given the commands that ran (R32).
 
-An addition or increment counts unless a removal has seen it.  A command has seen those
-that made the versions of its key at its node, and all that these had seen.  Nothing
-here knows tags, shares or folding, and no code is shared with ``core/crdt``.
+An addition or increment counts unless a removal has seen it (observed-remove).  A
+command has seen the commands that made the versions of its key at its node, and all
+that these had seen.  Nothing here knows how CRDTs are stored, and no code is shared
+with ``core/crdt``.
 
-Each increment of a cell is another power of two, and each written number a multiple of
+A *cell* is a field of a hash, a member of a set or sorted set, or a whole string.  Each
+increment of a cell is another power of two, and each written number a multiple of
 ``WRITTEN``.  So a number says which commands are in it.
 """
 
@@ -24,72 +26,87 @@ from .linearizability import Words
 from .oracle import Write
 
 INCREMENTS_MAX = 40
-"""Of one cell; with the written numbers, they must fit into a score."""
+"""The most increments that clients send for one counter, field or member.  Each is
+another power of two, and their sum must fit into a score."""
 WRITTEN = 2**INCREMENTS_MAX
 TIE_US = 1000
-"""Of writes within this time, any may be taken for the later one."""
+"""Microseconds within which the model accepts either of two writes as the later one."""
 _WHOLE = frozenset({"SET", "DEL"})
 """The commands that replace a whole value."""
 _COUNTS = frozenset({"INCRBY", "HINCRBY", "ZINCRBY"})
 _REMOVES = frozenset({"HDEL", "SREM", "ZREM", "DEL"})
 
 Numbers: TypeAlias = Mapping[str, int]
-"""By field or member; that of a string has no name.  A member of a set has 0."""
+"""The content of a CRDT as numbers by field or member.  A string has the empty name,
+and a member of a set has the number 0."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Effect:
-    """One execution of a command that writes or increments a cell."""
+    """
+    One execution of a command that sets or increments a string, field or member of a
+    CRDT.
+    """
 
     cell: str
     number: int
     counts: bool
-    """Whether it is an increment."""
+    """Whether the command is an increment, rather than a write of a number."""
     origin: Write
     latest_us: int
-    """It ranks as if it was made between its timestamp and this time."""
+    """The latest timestamp that the effect may rank with; the earliest is that of its
+    write."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ttl:
-    """One change of the time to live; ``crdt_ttl.py`` says which one holds."""
+    """
+    One change of a key's TTL in the model; ``crdt_ttl.py`` says which change holds.
+    """
 
     expires: int
-    """0: never."""
+    """The wall-clock time of the expiry in microseconds; 0: never."""
     name: Dot | int | None = None
-    """The dot of its version, or the timestamp of a plain value."""
+    """What identifies the TTL change: the dot of its version, or a plain value's
+    timestamp."""
     origin: Write | None = field(default=None, compare=False, repr=False)
 
 
 NO_TTL = Ttl(0)
-"""That of a value which never got one."""
+"""The model's TTL of a value that has never been given one."""
 
 
 @dataclass(slots=True, eq=False)
 class ModelVersion:
-    """A version, with all effects that it has seen."""
+    """
+    The model of one version of a CRDT: all additions, increments and removals it has
+    seen.
+    """
 
     write: Write
     latest_us: int = 0
-    """For its effects."""
+    """The latest timestamp that the effects of this version may rank with."""
     made_at: float = 0.0
-    """In virtual time."""
+    """When the version was made, in virtual time."""
     started_at: float = 0.0
-    """When its process was started, in virtual time; 0 if no command has made it."""
+    """When the writing process was started, in virtual time; 0 if no command made the
+    version."""
     passed_us: int = 0
-    """The latest time that any wall clock had shown when it was made."""
+    """The latest time that any wall clock had shown when the version was made."""
     is_behind: bool = True
-    """Whether the wall clock of its node may have shown less."""
+    """Whether the wall clock of the writing node may have been behind ``passed_us``."""
     added: set[Effect] = field(default_factory=set)
     removed: set[Effect] = field(default_factory=set)
     unsure: set[Effect] = field(default_factory=set)
-    """These may be missing, even if they were not removed."""
+    """The effects that may be missing from the value although they were not removed."""
     undone: set[Effect] = field(default_factory=set)
-    """These were removed in versions that it has replaced without having them."""
+    """The effects that were removed in versions which this one replaced without having
+    them."""
     missed: set[ModelVersion] = field(default_factory=set)
-    """Entries that became stable at a node which lacked this one."""
+    """The versions that became stable (confirmed by all members) at a node that lacked
+    this one."""
     ttls: set[Ttl] = field(default_factory=lambda: {NO_TTL})
-    """It has one of these."""
+    """The TTLs that the version may have; it has one of them."""
     ttls_seen: set[Ttl] = field(default_factory=set)
 
     @property
@@ -97,18 +114,18 @@ class ModelVersion:
         return self.added - self.removed
 
     def take(self, other: ModelVersion) -> None:
-        """Learn all that another entry has seen."""
+        """Merge in all additions and removals that another version has seen."""
         self.added |= other.added
         self.removed |= other.removed
         self.unsure |= other.unsure
         self.undone |= other.undone
 
     def remove(self, cell: str | None = None) -> None:
-        """Remove all that this entry has of a cell, or of the value."""
+        """Remove the observed effects of one field or member, or of the whole value."""
         self.removed |= {e for e in self.added - self.unsure if cell in (None, e.cell)}
 
     def run(self, words: Words) -> None:
-        """Do what a command does."""
+        """Apply a Redis command to this model of a CRDT version."""
         name, cell = words[0], cell_of(words)
         if name == "PEXPIRE":
             return
@@ -121,14 +138,17 @@ class ModelVersion:
 
 
 class Bounds(NamedTuple):
-    """What a value must contain, and what it may contain."""
+    """
+    The additions and increments that a CRDT must contain, and those that it may
+    contain.
+    """
 
     must: set[Effect]
     may: set[Effect]
 
     def demand(self, shown: Numbers) -> None:
         """
-        Check what a value shows.
+        Check that the numbers which a CRDT shows lie within these bounds.
 
         :raises AssertionError: if no effects within the bounds add up to it.
         """
@@ -177,24 +197,30 @@ def cell_of(words: Words) -> str:
 
 
 def only_removes(words: Words) -> bool:
-    """Return whether a command removes a cell or the value, and adds nothing."""
+    """
+    Return whether a command removes a field, a member or the value, and adds nothing.
+    """
     return words[0] in _REMOVES
 
 
 def ends_whole(run: Sequence[Words]) -> bool:
-    """Return whether commands replace a whole value, and then add nothing to it."""
+    """
+    Return whether commands replace a whole value by SET or DEL, and then add nothing.
+    """
     idle = {"PEXPIRE", *_REMOVES} - _WHOLE
     names = [words[0] for words in run if words[0] not in idle]
     return bool(names) and names[-1] in _WHOLE
 
 
 def is_plain(write: Write) -> bool:
-    """Return whether a write is a plain value or delete, which has no history."""
+    """
+    Return whether a write is a plain value or a delete, rather than a CRDT or a seal.
+    """
     return write.ts >= 0 and not merges(write.value)
 
 
 def numbers_of(value: bytes | None) -> Numbers:
-    """Return what a stored value shows."""
+    """Decode a stored CRDT or plain value into its numbers by field or member."""
     if value is None:
         return {}
     items = msgspec.msgpack.decode(value[2:])[0] if merges(value) else {b"": value}
@@ -202,5 +228,5 @@ def numbers_of(value: bytes | None) -> Numbers:
 
 
 def number_of(text: bytes) -> int:
-    """Return the number in a cell."""
+    """Parse the number in a string, field or score; empty text counts as 0."""
     return int(text.strip(b'"') or 0)

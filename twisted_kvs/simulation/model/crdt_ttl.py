@@ -1,5 +1,5 @@
 """
-Which TTL a merging value must have, in terms of the commands that made it (R32).
+The specification of a CRDT's TTL, in terms of the commands that made the value (R32).
 
 A version has the TTL that its commands have set, else that of the versions before it.
 Of siblings, the longest TTL holds that no other one has seen and changed.  A sibling of
@@ -28,12 +28,16 @@ from .oracle import Write, covered, shown_of
 
 
 def plain_ttl(write: Write) -> Ttl:
-    """Return the TTL of a plain value; renewals with one expiry have the same (R31)."""
+    """
+    Return the TTL of a plain value; TTL changes to the same expiry compare equal (R31).
+    """
     return Ttl(write.expires, write.ts, write)
 
 
 def joined_siblings(siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
-    """Return the siblings that are joined: of the plain ones, only the winner."""
+    """
+    Return the siblings that merge into a CRDT: all CRDT versions, and the plain winner.
+    """
     won = shown_of([one.write for one in siblings if is_plain(one.write)])
     return [
         one
@@ -46,9 +50,10 @@ def allowed_ttls(
     siblings: Sequence[ModelVersion], bounds: Bounds, ignored: Collection[Write] = ()
 ) -> set[Ttl]:
     """
-    Return the TTLs that a key may have; only an excuse allows several.
+    Return the TTLs that a CRDT with these siblings may have; several only after a
+    fault.
 
-    :param ignored: writes that a join may ignore (R34).
+    :param ignored: writes that a merge may ignore as too old (R34).
     """
     joined = joined_siblings(siblings)
     if len(joined) < 2:
@@ -84,7 +89,7 @@ def _cells(sibling: ModelVersion) -> set[str]:
 
 
 def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
-    """Return whether the join certainly shows a part of a sibling."""
+    """Return whether the merged value certainly shows a part of a sibling."""
     # Of concurrent writes of a string, only the later one is shown.
     strings = [e for e in bounds.may if not (e.cell or e.counts)]
     return any(
@@ -133,7 +138,7 @@ def has_expired(ttls: Iterable[Ttl], wall_us: int) -> bool:
 
 
 class Before(NamedTuple):
-    """A value as commands find it."""
+    """The possible TTLs and contents of a CRDT before commands run on it."""
 
     ttls: set[Ttl]
     bounds: Bounds

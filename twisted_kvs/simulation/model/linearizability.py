@@ -1,5 +1,5 @@
 """
-Whether one Redis could have given the replies that racing clients got (R30).
+A linearizability checker: could a single Redis have given these replies? (R30)
 
 The search is that of Wing and Gong, "Testing and verifying concurrent objects" (1993);
 it visits each state once.  The model shares no code with the commands of a node, and a
@@ -14,15 +14,18 @@ from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 LIFE_S = 10_000_000
-"""Times to live are multiples of this, so that no clock changes a rounded reply."""
+"""The unit of simulated TTLs in seconds: so large that no clock changes a rounded
+reply."""
 FOREVER = -1
 QUERIES = frozenset({"GET", "TTL", "MGET", "EXISTS", "SMEMBERS"})
 STATES_MAX = 500_000
-"""Limit for a search; each call without a reply may double its states."""
+"""The most states that the linearizability search visits; each call without a reply may
+double their number."""
 NO_SUCH_KEY = "ERR no such key"
-"""The only error that the model gives."""
+"""The only error reply that the model of Redis gives."""
 SUMS_FROM = 1_000_000
-"""Values that scripts make or copy lie above those that are written only once."""
+"""The number from which Lua scripts count, so that values which scripts make or copy
+lie above those that are written only once."""
 LUA = {
     "release": (
         "if redis.call('GET', KEYS[1]) == ARGV[1] then "
@@ -42,7 +45,8 @@ LUA = {
         "return redis.call('PUBLISH', ARGV[2], ARGV[1])"
     ),
 }
-"""Calls have these names in place of the sources.  The model lacks ``announce``."""
+"""The Lua scripts of simulated clients, by the names that calls use in place of the
+source.  The model of Redis lacks ``announce``."""
 
 Words: TypeAlias = tuple[str, ...]
 Value: TypeAlias = bytes | frozenset[bytes]
@@ -50,15 +54,19 @@ Value: TypeAlias = bytes | frozenset[bytes]
 
 @dataclass(slots=True)
 class RaceCall:
-    """A command or a transaction, and what has become of it."""
+    """
+    A Redis command or transaction of a simulated client, with its reply and its times.
+    """
 
     commands: tuple[Words, ...]
     is_transaction: bool = False
     reply: object = None
     sent: float = math.inf
-    """Minus infinity for a read that may be stale; infinity if it has not run."""
+    """When the call was sent; minus infinity for a read that may be stale, infinity if
+    the call has not run."""
     answered: float = math.inf
-    """Infinity if no reply has come, so that it may or may not have run."""
+    """When the reply came; infinity without a reply, so that the call may or may not
+    have run."""
 
     def __str__(self) -> str:
         """Return a line for the report of a violation."""
@@ -79,14 +87,14 @@ class RaceCall:
 
 
 class RedisState(NamedTuple):
-    """All that decides the next reply of a Redis."""
+    """The state of the model of a single Redis: its keys, and what clients WATCH."""
 
     held: frozenset[tuple[str, tuple[Value, int]]] = frozenset()
     """Each key with its value and its time to live."""
     watches: frozenset[tuple[int, str]] = frozenset()
     """Clients, and the keys that they watch."""
     spoilt: frozenset[int] = frozenset()
-    """Clients of which a watched key has changed."""
+    """The clients whose next EXEC fails because a watched key has changed."""
 
 
 _STORES: dict[str, Callable[..., frozenset[bytes]]] = {
@@ -97,7 +105,9 @@ _STORES: dict[str, Callable[..., frozenset[bytes]]] = {
 
 
 class _Keys:
-    """Runs commands, and notes which keys they change."""
+    """
+    The keyspace of the model of Redis: runs commands, and notes which keys they change.
+    """
 
     def __init__(self, state: RedisState) -> None:
         self.held = dict(state.held)
@@ -176,7 +186,7 @@ class _Keys:
         return "OK" if name == "RENAME" else 1
 
     def _sets(self, words: Words) -> object:
-        """Run a command of sets, which have no time to live here."""
+        """Run a set command; sets have no TTL in this model."""
         name, key, *rest = words
         had = self._members(key)
         match name:
@@ -206,7 +216,7 @@ class _Keys:
         return members
 
     def _change(self, words: Words, value: Value | None, life: int) -> object:
-        """Run a command that does nothing to a key without a value."""
+        """Run GETDEL, GETEX, EXPIRE or PERSIST, which do nothing to a missing key."""
         name, key, *_ = words
         assert name in {"GETDEL", "GETEX", "EXPIRE", "PERSIST"}, f"no model of {words}"
         wanted = FOREVER if "PERSIST" in words else words[-1]
@@ -227,7 +237,7 @@ class _Keys:
 def execute(
     state: RedisState, client: int, call: RaceCall
 ) -> tuple[RedisState, object]:
-    """Return the state of a Redis after a call, and its reply."""
+    """Run a call on the model of a single Redis; return the new state and the reply."""
     keys, watches, spoilt = _Keys(state), state.watches, state.spoilt
     reply: object
     if call.is_transaction:
@@ -262,7 +272,7 @@ def _moves(
         is_open = call.answered == math.inf
         if is_open or reply == call.reply:
             if call.commands[0][0] in QUERIES and not call.is_transaction:
-                # It changes nothing, so any order is as good with this call first.
+                # A read changes nothing, so any order is as good with this call first.
                 return [(client, state)]
             moves += [(client, later), *[(client, state)] * is_open]
     return moves
@@ -272,7 +282,8 @@ def demand_order(
     clients: Sequence[Sequence[RaceCall]], *, may_abort: bool = False
 ) -> None:
     """
-    Check that calls are linearizable, from keys without values.
+    Check that the calls of Redis clients are linearizable, starting from an empty
+    store.
 
     Each call takes effect after the earlier ones of its client, and after all that were
     answered before it was sent.  One without a reply may take effect at any later time,

@@ -16,15 +16,16 @@ from twisted_kvs.core.values import merges
 
 @dataclass(frozen=True)
 class Write:
-    """One write, as it was minted."""
+    """The oracle's record of one write: dot, key, value, timestamp and causal past."""
 
     actor: Actor
     counter: int
     key: str
     value: bytes | None
-    """None: a tombstone."""
+    """The value that was written; None for a tombstone."""
     ts: int
-    """Below 0: a seal, a tombstone that never wins against a value."""
+    """The timestamp in microseconds; below 0 for a seal, a tombstone that never wins
+    against a value."""
     past: VersionVector = field(hash=False)
     expires: int = 0
     """When the value expires, by the wall clock of the node that is asked; 0: never."""
@@ -35,14 +36,19 @@ class Write:
 
     @property
     def rank(self) -> tuple[int, tuple[int, ...], str, int]:
-        """Order of concurrent writes: the greatest wins.  Only for IPv4 names."""
+        """
+        The sort key for last writer wins: the greatest wins.  Only for IPv4 names.
+        """
         host, port = self.actor.partition("#")[0].split(":")
         address = (*(int(part) for part in host.split(".")), int(port))
         return self.ts, address, self.actor, self.counter
 
 
 def reaped(write: Write, seals: Iterable[Write], floor: VersionVector) -> bool:
-    """Return whether the history of a write ended in a seal that was dropped (R9)."""
+    """
+    Return whether compaction may have removed a write: it is, or was replaced by, a
+    seal (compaction's tombstone) that ``floor`` covers (R9).
+    """
     return any(
         (seal is write or after(seal, write))
         and covered(seal, floor)
@@ -59,7 +65,10 @@ def after(later: Write, earlier: Write) -> bool:
 
 
 def twins(one: Write, other: Write) -> bool:
-    """Return whether both are the same write, or renewals of it (R31)."""
+    """
+    Return whether two writes have the same value and timestamp: they are one write, or
+    differ only by a change of the TTL (R31).
+    """
     return one.value is not None and (one.value, one.ts) == (other.value, other.ts)
 
 
@@ -69,12 +78,17 @@ def covered(write: Write, vector: VersionVector) -> bool:
 
 
 def above(dot: Dot, cuts: VersionVector) -> bool:
-    """Return whether a node that knows these cuts has given up a write (R28)."""
+    """
+    Return whether a write is given up as lost: its counter is above the one that
+    ``cuts`` has for its actor (R28).
+    """
     return dot[0] in cuts and dot[1] > cuts[dot[0]]
 
 
 def shown_of(live: Sequence[Write]) -> Write | None:
-    """Return the winner among plain versions; None if that is no value."""
+    """
+    Return the sibling that a read shows by last writer wins; None if it is a tombstone.
+    """
     won = max(live, key=lambda w: w.rank, default=None)
     if won is None or won.value is None:
         return None
@@ -92,7 +106,7 @@ def _not_replaced(writes: Sequence[Write]) -> list[Write]:
 
 
 def joined(*vectors: VersionVector) -> dict[Actor, int]:
-    """Return the pointwise maximum."""
+    """Return the join of version vectors: their pointwise maximum."""
     return {
         actor: max(vector.get(actor, 0) for vector in vectors)
         for actor in sorted({actor for vector in vectors for actor in vector})
@@ -100,30 +114,34 @@ def joined(*vectors: VersionVector) -> dict[Actor, int]:
 
 
 class Oracle:
-    """Every write that was ever minted, in the order of minting."""
+    """
+    The record of every write in a simulation, from which it derives what reads must
+    show.
+    """
 
     def __init__(self) -> None:
         self.writes: dict[Dot, Write] = {}
         self.by_key: dict[str, list[Write]] = {}
         self.unfinished: dict[Dot, Dot] = {}
-        """All writes of batches but the last ones, each with the last of its batch."""
+        """For each write of an atomic batch but the last, the dot of the batch's last
+        write."""
         self.given_up: set[Dot] = set()
-        """Writes that a node has ever given up (R28)."""
+        """The writes that any node has ever given up as lost (R28)."""
         self.gone: set[Dot] = set()
-        """Those that have not returned."""
+        """The writes that were given up as lost and have not returned."""
         self.renewals: set[Dot] = set()
         """Writes that change only the expiry of a value, as a client asked (R31)."""
         self.merging: set[str] = set()
-        """Keys that get merging values.  No winner says what these show, but the
-        commands that made them: see ``checks/crdts.py``."""
+        """The keys that hold CRDTs.  Their commands decide what they show, not last
+        writer wins: see ``checks/crdts.py``."""
         self.latest_us: Callable[[], int] = lambda: 0
         """Returns the latest time that the wall clock of any node has ever shown."""
 
     def mint(self, write: Write, foreign: Container[str] = ()) -> None:
         """
-        Record a write.
+        Record a new write in the oracle, and check its dot and its causal past.
 
-        :param foreign: as for ``demand_closed``.
+        :param foreign: the keys of other groups, whose pasts are not checked.
         :raises AssertionError: if its dot was used before (R1), or its past is not
             closed or names a write that was never made (R3).
         """
@@ -167,9 +185,9 @@ class Oracle:
         self, key: str, vector: VersionVector, *, seals: bool = True
     ) -> list[Write]:
         """
-        Return the live versions of a key if exactly the writes in ``vector`` are known.
+        Return the siblings of a key if exactly the writes in ``vector`` are known.
 
-        :param seals: False: as if no deletion had been sealed.
+        :param seals: False: as if compaction had replaced no tombstone with a seal.
         """
         known = [
             w
@@ -182,13 +200,14 @@ class Oracle:
         self, key: str, vector: VersionVector, cuts: Iterable[VersionVector]
     ) -> Iterator[list[Write]]:
         """
-        Yield the live versions that a node with this VV may have of a key (R28).
+        Yield each set of siblings that a node may have of a key, given its version
+        vector and the writes that it has given up as lost (R28).
 
-        Writes above its cuts do not count there; those that return have copies.  Only
-        a seal that was dropped has none.  Its effect comes with a full join, which the
-        node may have taken or not.
+        Given-up writes do not count at the node; those that return have copies.  Only a
+        dropped seal (compaction's tombstone) has none.  Its effect comes with a full
+        join, which the node may have taken or not.
 
-        :param cuts: the node knows one of these.
+        :param cuts: the node has given up the writes above one of these vectors.
         """
         known = [w for w in self.by_key.get(key, ()) if covered(w, vector)]
         for cut in cuts:
@@ -206,12 +225,12 @@ class Oracle:
         """
         Return what a read shows if exactly the writes in ``vector`` are known.
 
-        :param seals: False: as if no deletion had been sealed.
+        :param seals: False: as if compaction had replaced no tombstone with a seal.
         """
         return shown_of(self.live(key, vector, seals=seals))
 
     def beats(self, one: Write, other: Write) -> bool:
-        """Return whether a read may show a write while another one is its sibling."""
+        """Return whether a read may show ``one`` while ``other`` is its sibling."""
         if twins(one, other):
             return _lasting(one) > _lasting(other)
         same = [write for write in self.by_key[one.key] if twins(write, one)]
@@ -222,7 +241,9 @@ class Oracle:
         return write.value is None or 0 < write.expires <= self.latest_us()
 
     def upto(self, dots: Iterable[Dot]) -> dict[Actor, int]:
-        """Return the join of these writes and their pasts."""
+        """
+        Return the smallest vector that covers these writes and their causal pasts.
+        """
         writes = [self.writes[dot] for dot in dots]
         return joined({}, *(w.past for w in writes), *(dict([w.dot]) for w in writes))
 
