@@ -1,1 +1,4 @@
-"""Whole clusters of real nodes on one virtual clock and one simulated network."""
+"""
+The deterministic simulator: clusters of real nodes on a virtual clock and a simulated
+network, with injected faults.
+"""

@@ -1,5 +1,6 @@
 """
-The faults of a storm: how each is drawn, and the event that shows it has happened.
+The kinds of faults that the simulator injects: the operations that cause each, and the
+event that shows it has happened.
 
 If a planned fault does not happen by itself, operations that are certain to cause it
 are added at the end of the run.  If it has still not happened, the run is an error.
@@ -13,17 +14,18 @@ from types import MappingProxyType
 
 Op = tuple[object, ...]
 Ops = Mapping[str, tuple[Sequence[object], ...]]
-"""Names of operations, and the values that each argument is drawn from; simplest
-first."""
+"""A table of simulator operations: each name with the values that its arguments are
+drawn from, simplest first."""
 
 NODE = range(5)
 KEY = range(3)
 DRAW = range(1000)
 NEW_NODES_MAX = 2
-"""Nodes that operators add to those."""
+"""The most nodes that operators add to the initial nodes of a simulated cluster."""
 YES_NO = (True, False)
 MESSAGES = (
-    *["Exchange"] * 5,  # Its delta relies on what the receiver has said before.
+    # The delta of an Exchange relies on what the receiver said before.
+    *["Exchange"] * 5,
     "ExchangeAnswer",
     "HelloAnswer",
     "Pull",
@@ -34,7 +36,7 @@ MESSAGES = (
     "PushAnswer",
     "Forward",
     "ForwardGets",
-    *["Forwarded"] * 2,  # It answers both.
+    *["Forwarded"] * 2,  # Forwarded answers both Forward and ForwardGets.
 )
 """Kinds of messages during which a process can be killed."""
 _WELL: tuple[Op, ...] = (("repair_nodes",), ("heal",), ("end_noise",))
@@ -44,27 +46,34 @@ _WRITES: tuple[Op, ...] = (("advance", 1600), ("write_at_all_nodes", 0))
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One kind of fault."""
+    """
+    One kind of fault that ``kvs simulate`` can inject, with the operations that cause
+    it.
+    """
 
     name: str
     says: str
     event: str
-    """Event that the storm counts if the fault has really had an effect."""
+    """The name of the event that the simulation counts when the fault has had an
+    effect."""
     ops: Ops
     """Operations to draw from.  The first one causes the fault, the others belong to
     it."""
     provoke: tuple[Op, ...]
-    """Operations that are certain to cause it."""
+    """The operations that are certain to cause the fault, if the history has not."""
     lasts: bool = False
-    """Whether it continues, and needs time to do harm."""
+    """Whether the fault continues after its operation, and needs time to do harm."""
     at_end: bool = False
-    """Whether it is done after everything else."""
+    """Whether the fault is injected only at the end of a run."""
     along: Mapping[str, Ops] = field(default_factory=dict)
-    """Operations that need another fault, too: drawn only if that one is allowed."""
+    """More operations, by the other fault that they need: drawn only if that one is
+    allowed."""
 
 
 def _of_all(*op: object) -> tuple[Op, ...]:
-    """Return an operation for each node, also for those that were recruited."""
+    """
+    Return one copy of an operation for each node, including nodes that are added later.
+    """
     name, *arguments = op
     return tuple((name, node, *arguments) for node in range(len(NODE) + NEW_NODES_MAX))
 
@@ -355,7 +364,7 @@ _ROWS = (
 )
 FAULTS: Mapping[str, Fault] = MappingProxyType({row.name: row for row in _ROWS})
 GAPS_MS = (0, 0, 5, 60, 400, 1500, 4000)
-"""Between the splits of two machines."""
+"""The possible gaps between the splits of two machines into groups, in milliseconds."""
 GROUP_FAULTS = (
     Fault(
         "split",
@@ -376,4 +385,5 @@ GROUP_FAULTS = (
         (),
     ),
 )
-"""Only the histories of ``group_histories.py`` have these; they are never provoked."""
+"""The faults of sharded clusters: splits and moves.  Only ``group_histories.py`` draws
+them, and they are never forced at the end of a run."""

@@ -1,7 +1,7 @@
 """
 Short histories in which machines split into groups (G8), and replicas move (R16).
 
-Each is a history of plain or of merging values with a few faults.  Splits and moves are
+Each is a history of plain values or of CRDTs with a few faults.  Splits and moves are
 put between its operations.  A fault that has no effect by itself is not provoked.
 """
 
@@ -55,7 +55,8 @@ LEADS_TO: Mapping[str, tuple[str, ...]] = {
         "readd_on_both_sides",
     ),
 }
-"""For each of ``group_splits.MOMENTS``: operations that often bring it about."""
+"""For each state in ``group_splits.MOMENTS``, the operations that often bring it
+about."""
 _SPLITS, _MOVES = (fault.ops for fault in GROUP_FAULTS)
 _STRAY: Ops = {"use_any_group": (CLIENT, NODE, DRAW)}
 
@@ -64,9 +65,10 @@ def draw_groups(
     seed: int, allowed: Collection[str] = tuple(FAULTS), *, merging: bool = False
 ) -> Plan:
     """
-    Return the run that belongs to a seed.
+    Return the plan that a seed gives for a run with splits into groups and moves of
+    replicas.
 
-    :param merging: whether it is one of merging values; else three of five are.
+    :param merging: whether the run uses CRDTs; else three of five runs do.
     """
     rng = Random(f"groups {seed}")
     merges = merging or rng.random() < 0.6
@@ -77,7 +79,7 @@ def draw_groups(
     def drawn(name: str) -> Op:
         return name, *map(rng.choice, able[name])
 
-    # Each of these stays together.
+    # The operations of each inner list stay together.
     runs = [[op] for op in plan.history]
     extra = rng.choices(
         ("use_any_group", "batch", "write_in_one_turn"), (4, 2, 1), k=rng.randint(1, 4)

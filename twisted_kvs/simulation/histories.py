@@ -1,5 +1,6 @@
 """
-Histories: drawn from a seed, run, and shrunk to what breaks a promise.
+Histories, the random sequences of operations and faults that the simulator runs: how
+they are drawn from a seed, run, and shrunk to what breaks a guarantee.
 
 A run draws from a random subset of the faults: if all were mixed evenly, the rare
 sequences that matter would become even rarer (Groce et al., "Swarm testing", 2012).
@@ -33,7 +34,7 @@ MERGING: Ops = {
     "move_crdt_session": (NODE, NODE, DRAW),
     "overwrite_crdt": (NODE, KEY),
 }
-"""What the clients of values that merge do."""
+"""The operations of clients that change CRDTs, with their possible arguments."""
 CLIENTS: Ops = {
     **MERGING,
     "put": (CLIENT, NODE, KEY),
@@ -68,7 +69,8 @@ AGAIN = {*CLIENTS, "list_crdts", "busy", "use_any_group"} - {
     "reconnect_and_read",
     "watch",
 }
-"""Clients repeat these at the end.  The others take long, or have few excuses."""
+"""The client operations that are repeated in the healed cluster at the end of a run.
+The others take long, or have few excuses."""
 ALWAYS_AGAIN: tuple[Op, ...] = (
     ("get", 1, 0, 0),
     ("put", 1, 0, 0),
@@ -79,7 +81,8 @@ ALWAYS_AGAIN: tuple[Op, ...] = (
     ("concurrent_requests", 0, 1, 0),
     ("write_at_same_time", 0, 0, 0),
 )
-"""Stories have clients of their own; these operations stand for them."""
+"""The client operations at the end of every run with faults.  They stand in for the
+requests of scenarios, which are not repeated."""
 ORDINARY = Settings(lost_after_s=3.0)
 SMALL = Settings(
     delta_part_versions_max=1,
@@ -99,11 +102,13 @@ SMALL = Settings(
     graves_min=1,
     writers_kept=1,
 )
-"""Limits so small that runs reach them: deltas in many parts, dropped queues."""
+"""Node settings with limits so small that runs reach them: deltas in many parts,
+dropped queues."""
 SPREAD = Settings(spread=True, lost_after_s=3.0)
-"""Replicas forward requests, too."""
+"""Node settings with ``--spread``: replicas forward requests, too."""
 LOCAL = Settings(redis_local=True, lost_after_s=3.0)
-"""Redis clients stay at their replica."""
+"""Node settings with ``KVS_REDIS_LOCAL``: each replica runs its own Redis clients'
+commands."""
 BRISK = Settings(
     demotion_s=3.5,
     compact_interval_s=0.4,
@@ -112,7 +117,7 @@ BRISK = Settings(
     retire_interval_s=0.5,
     writers_kept=1,
 )
-"""Nodes drop history as soon as they can."""
+"""Node settings with which compaction drops history as soon as it can."""
 SETTINGS = {
     "ordinary": ORDINARY,
     "small limits": SMALL,
@@ -122,12 +127,14 @@ SETTINGS = {
     "brisk and local": replace(BRISK, redis_local=True),
 }
 FAILED_RUNS_MAX = 400
-"""Limit for the runs that shrink one history."""
+"""The most runs that are spent on shrinking one failing history."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """Everything that is decided about a run before it begins."""
+    """
+    The plan of one simulation run: seed, cluster size, settings, faults and operations.
+    """
 
     seed: int
     nodes: int
@@ -135,17 +142,18 @@ class Plan:
     keys: int
     settings: str
     older: bool
-    """Whether all nodes begin with the program of the last release."""
+    """Whether all nodes start with the last release instead of the current code."""
     faults: tuple[str, ...]
-    """Faults that must happen."""
+    """The names of the faults that must happen in the run."""
     history: tuple[Op, ...]
     brief: bool = False
-    """See ``Simulation.run``."""
+    """Whether the run leaves out the extra reads and writes of plain values after the
+    faults."""
 
     @property
     def afterwards(self) -> list[Op]:
         """
-        What the clients do at the end: the same as during the faults, without waits.
+        The client operations to repeat, without waits, after all faults have ended.
 
         So a checker gets at least about as many cases without an excuse as with one.
         """
@@ -155,7 +163,10 @@ class Plan:
         return [*again, *ALWAYS_AGAIN]
 
     def lines(self) -> list[str]:
-        """Return the plan as lines for people."""
+        """
+        Return the plan as readable lines: the cluster, then one line for each
+        operation.
+        """
         head = (
             f"{self.nodes} nodes, K={self.k}, {self.keys} keys, {self.settings}, "
             f"{'of the last release, ' if self.older else ''}seed {self.seed}"
@@ -174,7 +185,7 @@ class Plan:
 
 def draw(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     """
-    Return the run that belongs to a seed.
+    Return the plan of a random simulation run, as decided by a seed.
 
     :param seed: decides everything, together with ``allowed``.
     :param allowed: names of faults.
@@ -214,7 +225,7 @@ def draw(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
 
 def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     """
-    Return a short run of values that merge, with up to four kinds of faults.
+    Return the plan of a short random run with CRDTs and up to four kinds of faults.
 
     A fault that has no effect by itself is not provoked.
     """
@@ -224,7 +235,7 @@ def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     faults = draw_faults(rng, sorted(allowed), k=k, spare=nodes - k)
     faults = tuple(rng.sample(faults, min(len(faults), 4)))
     able = operations_of(faults, allowed)
-    # Stories about plain values take long.
+    # Scenarios about plain values take long.
     names = [
         name
         for name in in_draw_order(able)
@@ -263,7 +274,10 @@ def _is_of(operation: str, *parts: str) -> bool:
 def operations_of(
     faults: Sequence[str], allowed: Collection[str]
 ) -> dict[str, tuple[Sequence[object], ...]]:
-    """Return the operations of these faults that need no forbidden one."""
+    """
+    Return the operations of ``faults``, except those that need a fault which is not
+    allowed.
+    """
     able: dict[str, tuple[Sequence[object], ...]] = {}
     for fault in faults:
         able |= FAULTS[fault].ops
@@ -313,7 +327,7 @@ def _draw_history(
 
 def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
     """
-    Run a plan.
+    Run the simulation that a plan describes, and return it.
 
     :param observe: called with a line of text for everything that happens.
     :raises Violation: if a promise was broken.
@@ -378,7 +392,10 @@ def _no_failures() -> Iterator[None]:
 
 
 def checker_of(plan: Plan) -> str | None:
-    """Return the name of the checker that a run violates; None if it ends well."""
+    """
+    Run a plan, and return the name of the checker or exception that fails it; None if
+    it passes.
+    """
     try:
         run(plan)
     except Violation as violation:
@@ -389,7 +406,7 @@ def checker_of(plan: Plan) -> str | None:
 
 
 def shrunk(history: list[Op], fails: Callable[[list[Op]], bool]) -> list[Op]:
-    """Return a history without the operations that it does not need to fail."""
+    """Shrink a failing history: remove the operations that it does not need to fail."""
     size = max(1, len(history) // 2)
     while True:
         start = 0

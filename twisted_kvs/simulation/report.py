@@ -1,4 +1,4 @@
-"""Texts about simulated runs: the summary, and the report of a broken promise."""
+"""The output of ``kvs simulate``: the summary, and the report of a broken guarantee."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from .fault_kinds import FAULTS, GROUP_FAULTS
 from .runner import Broken, Order, Result, Totals
 
 TRACE_SHOWN = 40
-"""Last lines of a trace that are printed."""
+"""The number of last lines of a trace that the report of a violation prints."""
 CASES_MIN = 20
-"""The share of fewer cases says nothing about a checker."""
+"""The fewest cases from which a checker's share of judged cases is meaningful."""
 
 
 def fault_lines() -> list[str]:
-    """Return all faults with a description."""
+    """Return one line for each kind of fault, with its name and its description."""
     width = max(map(len, FAULTS))
     return [f"{fault.name:<{width}}  {fault.says}" for fault in FAULTS.values()]
 
@@ -55,7 +55,10 @@ def summary(result: Result) -> list[str]:
 
 
 def too_lenient(totals: Totals, percent: float) -> list[str]:
-    """Return a line for each checker that has judged less than so many of its cases."""
+    """
+    Return a line for each checker that has judged less than ``percent`` of its cases,
+    and excused the rest.
+    """
     cases = _cases(totals)
     return [
         f"{checker} has judged only {int(share)} % of its {cases[checker]:,} cases, "

@@ -34,20 +34,23 @@ from .simulation import Simulation
 from .violation import Violation
 
 BATCH = 5
-"""Runs that a process does before it reports their results."""
+"""The number of runs that a worker process does before it reports their results."""
 TELL_S = 5.0
-"""Time between two lines of progress."""
+"""Seconds between two progress lines of ``kvs simulate``."""
 TRACE_LINES_MAX = 100_000
 INTERRUPTED = 128 + signal.SIGINT
 """Exit status after Ctrl-C."""
 
 Longest: TypeAlias = tuple[float, int]
-"""Seconds, and the seed of the run that took them."""
+"""The longest time measured in any run, in seconds, and the seed of that run."""
 
 
 @dataclass(slots=True)
 class Totals:
-    """Sums over many runs."""
+    """
+    Statistics summed over many simulation runs: operations, messages, faults and
+    verdicts.
+    """
 
     histories: int = 0
     operations: int = 0
@@ -57,10 +60,12 @@ class Totals:
     converged: Longest = (0.0, 0)
     """Longest time until a cluster had converged."""
     planned: Counter[str] = field(default_factory=Counter)
-    """Runs in which each fault has happened; if a run plans faults, only these."""
+    """For each fault, the number of runs in which it happened; if a run plans faults,
+    only these count."""
     events: Counter[str] = field(default_factory=Counter)
     verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
-    """As ``Verdicts.counts``."""
+    """The number of cases by checker and excusing event; the event None means
+    judged."""
     trace: int = 0
     """Hash of all messages of all runs."""
 
@@ -82,7 +87,7 @@ class Totals:
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
     def join(self, other: Totals) -> None:
-        """Add the sums of other runs."""
+        """Add the statistics of other runs to these."""
         self.histories += other.histories
         self.operations += other.operations
         self.messages += other.messages
@@ -97,7 +102,9 @@ class Totals:
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """A run that failed."""
+    """
+    A failed simulation run: its plan, the checker that failed, and the error message.
+    """
 
     plan: Plan
     checker: str
@@ -106,21 +113,24 @@ class Broken:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
-    """What to run."""
+    """
+    The options of ``kvs simulate``: which histories to run, how many, in how many
+    processes.
+    """
 
     seed: int
     runs: int | None
-    """None: run until the time is up."""
+    """The number of histories to run; None: run until the time is up."""
     seconds: float | None = None
     jobs: int = 1
     faults: tuple[str, ...] = tuple(FAULTS)
     merging: bool = False
-    """Whether the histories are short ones of values that merge."""
+    """Whether the histories are short ones that change CRDTs."""
     groups: bool = False
-    """Whether they have splits and moves."""
+    """Whether the histories have splits into groups (shards) and moves of replicas."""
 
     def plan(self, seed: int) -> Plan:
-        """Return the run that belongs to a seed."""
+        """Return the plan of the run with this seed, under these options."""
         if self.groups:
             return draw_groups(seed, self.faults, merging=self.merging)
         return (draw_merging if self.merging else draw)(seed, self.faults)
@@ -128,7 +138,7 @@ class Order:
 
 @dataclass(slots=True)
 class Result:
-    """The outcome of an order."""
+    """The outcome of ``kvs simulate``: statistics, failed runs, and the time taken."""
 
     totals: Totals = field(default_factory=Totals)
     broken: list[Broken] = field(default_factory=list)
@@ -138,7 +148,7 @@ class Result:
 
 def run_all(order: Order, tell: Callable[[str], None]) -> Result:
     """
-    Run until everything was run, the time is up, or a promise is broken.
+    Run histories until all were run, the time is up, or a guarantee is broken.
 
     Ctrl-C ends it after the histories under way; a second Ctrl-C ends it at once.
 
@@ -227,7 +237,7 @@ def _outcomes(order: Order) -> Iterator[tuple[Totals, list[Broken]]]:
 
 
 def begin() -> None:
-    """Prepare a process of a pool.  It ends when the process that started it ends."""
+    """Initialize a worker process: it ignores Ctrl-C, and ends when its parent ends."""
     # Ctrl-C reaches all processes of the terminal; the first one decides when to stop.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     _settle()
@@ -249,7 +259,10 @@ def _settle() -> None:
 
 
 def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]:
-    """Run histories up to the first one that fails."""
+    """
+    Run the histories of some seeds up to the first that fails; return statistics and
+    that failure.
+    """
     totals = Totals()
     for seed in seeds:
         plan = order.plan(seed)
@@ -273,7 +286,7 @@ def _words(error: Exception) -> str:
 
 def explain(broken: Broken) -> tuple[Broken, list[str]]:
     """
-    Find a short history that breaks the same promise, and trace it.
+    Shrink a failed run to a short history that fails the same checker, and trace it.
 
     :returns: the run that was found, and a line for everything that happens in it.
     """
@@ -301,8 +314,11 @@ def first_caught(
     """
     Return the number of runs up to the first violation, and the checker that found it.
 
+    Without a violation, the result has only the number of runs.
+
     :param history: what every run does, instead of a drawn history.
-    :param merging: as in ``Order``; so is ``groups``.
+    :param merging: draw short histories of CRDTs.
+    :param groups: draw histories with splits and moves.
     """
     _settle()
     number, order = 0, Order(seed=0, runs=None, merging=merging, groups=groups)

@@ -1,9 +1,9 @@
 """
-A storm: a cluster of real nodes with clients and every fault, and its checks.
+One simulation run: a cluster of real nodes with clients, faults and checkers.
 
-A run has two phases.  During the *storm* only safety is checked, and that every live
-node answers.  Then comes the *calm*: all faults end, the cluster must converge within
-ten seconds, and after that no answer may be flagged stale.
+A run has two phases.  While faults are injected, only safety is checked, and that every
+live node answers.  Then all faults end, the cluster must converge within ten seconds,
+and after that no answer may be marked as stale.
 
 A history is a list of small tuples, so that it shrinks well.  The numbers in it are
 taken modulo what exists.
@@ -54,16 +54,17 @@ from .world.cluster import Died
 from .world.inspection import is_idle, still_kept
 
 PROVOKE_MS = 100
-"""Interval for checking whether a provoked fault has happened."""
+"""Milliseconds between two checks whether a forced fault has happened."""
 START_S = 0.4
-"""A healthy cluster serves after this."""
+"""Seconds after its start by which a healthy cluster serves."""
 PAST_US = 1_000_000
-"""An answer is at most so old."""
+"""The greatest age of an answer in microseconds, as tolerance for checks of expiry."""
 TIDY_LOOKS = 8
 LOOK_S = 0.25
-"""Interval for checking whether the cluster has converged."""
+"""Seconds between two checks whether the cluster has converged."""
 REST_BEATS = 12
-"""Passes of compaction for reports, a seal, dropping it, and retiring actors."""
+"""The most waits for compaction at the end of a run: enough to confirm a delete, seal
+it, drop the seal, and retire actors."""
 
 
 class FaultMissing(AssertionError):
@@ -71,7 +72,10 @@ class FaultMissing(AssertionError):
 
 
 class Simulation:
-    """One cluster, its clients and its faults."""
+    """
+    One simulation run: executes a history of client requests and faults on a cluster,
+    and checks the guarantees.
+    """
 
     def __init__(
         self,
@@ -139,7 +143,8 @@ class Simulation:
         Run a history, then end all faults and check that the cluster converges.
 
         :param planned: names of faults that must happen at least once.
-        :param brief: leave out the clients of plain values after the calm.
+        :param brief: leave out the extra reads and writes of plain values after the
+            faults.
         :param afterwards: what clients do at the end, when no fault excuses anything.
         :raises Violation: if a promise was broken.
         :raises FaultMissing: if a planned fault did not happen.
@@ -243,7 +248,7 @@ class Simulation:
                 self.clients.try_again(asking)
         self.group_splits.look()
 
-    # The calm.
+    # After the faults.
 
     def end_faults(self) -> None:
         """End all faults, and check that the cluster converges within ten seconds."""
@@ -439,7 +444,10 @@ class Simulation:
                 ), f"{name} answers {told}, wanted {right}"
 
     def _go_on(self) -> None:
-        """Let the clients of the storm go on: no answer may be flagged now."""
+        """
+        Let the clients continue their sessions after the faults: no answer may be stale
+        now.
+        """
         self.cluster.advance(0.01)
         for client in range(len(self.clients.sessions)):
             for offset in range(2):

@@ -1,5 +1,6 @@
 """
-What the parts of a storm share: the cluster, and what has happened to it.
+What the parts of a simulation share: the cluster, its monitor, and the table of
+operations.
 
 An operation is a method with small numbers as arguments.  They are taken modulo what
 exists, so that any history can be run and shrunk.
@@ -27,13 +28,16 @@ from .world.disk import SimulatedDisk
 DISK_S = (0.0002, 0.003)
 """Shortest and longest time of a commit in a healthy cluster."""
 OPERATIONS: dict[str, Callable[..., Any]] = {}
-"""The methods that histories call, by name."""
+"""All operations that a history can contain: the methods marked ``@operation``, by
+name."""
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 
 
 def operation(method: _Method) -> _Method:
-    """Let histories call a method by its name, with drawn arguments."""
+    """
+    Register a method as an operation that histories call by name, with drawn arguments.
+    """
     assert method.__name__ not in OPERATIONS, f"two operations {method.__name__}"
     OPERATIONS[method.__name__] = method
     return method
@@ -49,7 +53,9 @@ def spell(op: Op) -> str:
 
 
 class Testbed:
-    """A cluster, and what its clients, its faults and its checks need to know."""
+    """
+    A simulated cluster with its monitor and node names, shared by workloads and faults.
+    """
 
     def __init__(
         self, settings: Settings | None, *, seed: int, nodes: int, k: int
@@ -63,7 +69,7 @@ class Testbed:
         self.timeline, self.verdicts = self.monitor.timeline, self.monitor.verdicts
         self.names = [parse_name(f"10.0.0.{i + 9}:8080") for i in range(nodes)]
         self.new_nodes: list[Name] = []
-        """Nodes that were added later."""
+        """The nodes that were added after the start of the cluster."""
         self.pauses: dict[int, int] = {}
         """How often each process was suspended, by boot id."""
 
@@ -71,7 +77,10 @@ class Testbed:
         return self.names[index % len(self.names)]
 
     def main(self, name: Name) -> Process | None:
-        """Return the process of a node that is not a twin; None if it does not run."""
+        """
+        Return a node's process, not a second one under its name; None if it does not
+        run.
+        """
         node = self.cluster.nodes.get(name)
         return None if node is None else self.cluster.process(node)
 
@@ -81,12 +90,15 @@ class Testbed:
         return not members.is_replica and not members.removed
 
     def known(self) -> VersionVector:
-        """Return the join of the durable VVs of all running nodes."""
+        """Return the join of the durable version vectors of all running nodes."""
         nodes = self.cluster.nodes.values()
         return joined(*(node.replica.durable.vv for node in nodes))
 
     def disks(self, name: Name) -> list[SimulatedDisk]:
-        """Return the disks under a name: a twin has its own."""
+        """
+        Return the disks under a node's name: a second process under that name has its
+        own.
+        """
         disks = [self.cluster.disks[name]] if name in self.cluster.disks else []
         twin = self.cluster.twins.get(name)
         return disks if twin is None else [*disks, twin.disk]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Violation(AssertionError):
-    """A promise was broken."""
+    """A checker of the simulator has found that the cluster broke a guarantee."""
 
     def __init__(self, checker: str, what: str) -> None:
         """

@@ -5,8 +5,9 @@ from __future__ import annotations
 from .events import Cause, Timeline
 
 REPLY_S = 1.0
-"""Seconds within which a Redis command gets its reply in a healthy cluster.  Commands
-that need no primary keep this limit in faults, unless a node is busy or behind."""
+"""Seconds within which a Redis command gets its reply in a healthy cluster.  Reads and
+unconditional writes of plain values keep this limit during faults, unless a node is
+busy or behind."""
 FAILOVER_S = 12.0
 """Seconds within which a conditional write or an increment gets its reply while the
 primary changes or cannot be reached."""

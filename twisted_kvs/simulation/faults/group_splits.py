@@ -1,8 +1,9 @@
 """
-The split as a fault (G8): machines are started again with more groups.
+Splits as a fault: machines are restarted with more groups (shards) (G8).
 
-A machine that has split has other keys, so it reaches only those with as many groups.
-Most splits go on beside the history: they hit the machines in the middle of stories.
+A machine that has split signs its messages with other keys, so it reaches only machines
+with as many groups.  Most splits run alongside the other operations, and hit the
+machines in the middle of scenarios.
 """
 
 from __future__ import annotations
@@ -33,9 +34,11 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
     "demoted": lambda p: p.node.replica.holds_all and not p.node.members.is_replica,
     "removed": lambda p: p.node.members.removed,
 }
-"""States of a machine in which a split is worth trying."""
+"""Named tests for the states of a machine in which a split into groups is risky, such
+as during a commit."""
 UNDISTURBED = frozenset({"reconnect_and_read", "race", "script", "stop"})
-"""Operations whose clients do not expect a node to end; splits wait for them."""
+"""The operations whose clients do not expect a node to restart; splits wait for their
+end."""
 UNDIVIDED = frozenset(
     {
         "remove_during_write",
@@ -44,7 +47,8 @@ UNDIVIDED = frozenset(
         "remove_all_replicas",
     }
 )
-"""Stories that check what follows when a partition has healed."""
+"""The scenarios that check the state after a healed partition, and so need all machines
+to have the same number of groups."""
 
 
 class _Due(NamedTuple):
@@ -54,7 +58,9 @@ class _Due(NamedTuple):
 
 
 class GroupSplits:
-    """Splits the machines of a storm."""
+    """
+    The operations that restart the machines of a simulation with more groups (shards).
+    """
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
@@ -70,7 +76,10 @@ class GroupSplits:
 
     @operation
     def split_one(self, node: int, groups: int) -> None:
-        """One machine splits; if it is down, it does so at its next start."""
+        """
+        Restart one machine with more groups; if it is down, it splits at its next
+        start.
+        """
         cluster, name = self._cluster, self._testbed.at(node)
         self._wanted = max(self._wanted, groups)
         if cluster.groups.get(name, 1) >= groups:
@@ -86,7 +95,10 @@ class GroupSplits:
 
     @operation
     def split_all(self, node: int, groups: int, gap_ms: int) -> None:
-        """All machines split, each after a gap, while the history goes on."""
+        """
+        Restart all machines with more groups, ``gap_ms`` apart, while other operations
+        go on.
+        """
         self._wanted, now = max(self._wanted, groups), self._cluster.clock.seconds()
         for offset in range(len(self._testbed.names)):
             at = now + offset * gap_ms / 1000
@@ -96,12 +108,17 @@ class GroupSplits:
 
     @operation
     def split_at_state(self, moment: str, groups: int, gap_ms: int) -> None:
-        """The same, from the first machine on that gets into one of ``MOMENTS``."""
+        """
+        Split all machines, beginning with the first one that reaches the state
+        ``moment`` of ``MOMENTS``.
+        """
         self._wanted = max(self._wanted, groups)
         self._awaited.append((moment, groups, gap_ms))
 
     def look(self) -> None:
-        """Split the machines whose time has come."""
+        """
+        Carry out the scheduled splits that are due; called after every simulation step.
+        """
         if self._held:
             return
         names = self._testbed.names
@@ -119,7 +136,10 @@ class GroupSplits:
 
     @contextmanager
     def beside(self, operation: str) -> Iterator[None]:
-        """Let splits go on during an operation, if that can bear them."""
+        """
+        Let scheduled splits happen during an operation, or hold them if it cannot bear
+        them.
+        """
         if operation in UNDIVIDED:
             self._level(max(self._cluster.groups.values(), default=1))
         self._held = operation in UNDISTURBED or operation in UNDIVIDED

@@ -1,5 +1,6 @@
 """
-The weather: every fault as an operation on a simulated cluster.
+The fault injector: faults of links, messages, processes, clocks, disks and membership,
+as operations on a simulated cluster.
 
 ``events`` counts faults that have really had an effect.
 """
@@ -28,20 +29,24 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 DELAY_S = (0.0002, 0.002)
 """Shortest and longest time of a message in a healthy cluster."""
 AMBUSH_S = 2.5
-"""Limit for waiting for a message: some rounds of gossip."""
+"""The most seconds to wait for a certain message or state: some rounds of gossip."""
 RELIEVED_S = 3.6
-"""After this a silent replica is believed dead."""
+"""Seconds after which a silent replica is believed dead, and a proxy replaces it."""
 DEMOTED_S = 5.0
-"""After this the node that has replaced it may have dropped its data again, with
-``histories.SMALL``."""
+"""Seconds after a replica's return by which its substitute may have dropped its data
+again, with ``histories.SMALL``."""
 READD_TRIES = 60
-"""Number of tries, each half a second, until all nodes must be members again."""
+"""The number of tries, one each half second, to make all removed nodes members
+again."""
 ONE_VIEW_S = 20.0
-"""Within this time all nodes that can reach each other must have the same view."""
+"""Seconds within which all nodes that can reach each other must have the same view."""
 
 
 class FaultInjector:
-    """Every fault that can happen to a cluster."""
+    """
+    Injects faults into a simulated cluster: partitions, message loss, crashes, disk and
+    clock errors, and membership changes.
+    """
 
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
         self.testbed = testbed
@@ -50,8 +55,8 @@ class FaultInjector:
         self.events, self.monitor = testbed.events, testbed.monitor
         self.rots = False
         self.rotten: set[Name] = set()
-        """Nodes whose disks will be damaged at the end, if they are replicas then; else
-        another replica's is."""
+        """The nodes whose disks will be corrupted at the end of the run, if they are
+        replicas then; else another replica's disk is."""
         self._backups: dict[Name, SimulatedDisk] = {}
 
     # Links.
@@ -87,7 +92,7 @@ class FaultInjector:
 
     @operation
     def isolate(self, node: int) -> None:
-        """A proxy loses all its links."""
+        """Cut one proxy off from all other nodes."""
         nodes = self.cluster.nodes
         proxies = [n for n in self.names if n in nodes and self.testbed.is_proxy(n)]
         if proxies:
@@ -127,7 +132,7 @@ class FaultInjector:
 
     @operation
     def delay(self, milliseconds: int) -> None:
-        """Messages take up to this long."""
+        """Delay each message by up to ``milliseconds``."""
         self.cluster.network.faults.delay_s = (DELAY_S[0], milliseconds / 1000)
 
     @operation
@@ -137,7 +142,7 @@ class FaultInjector:
 
     @operation
     def end_noise(self) -> None:
-        """Messages are lost, repeated, delayed and damaged no more."""
+        """Stop losing, duplicating, delaying and damaging messages."""
         self.noise(0, 0, 2)
 
     # Processes.
@@ -148,7 +153,10 @@ class FaultInjector:
         self.end(node, keep_disk=keep_disk)
 
     def end(self, node: int, *, keep_disk: bool = True) -> None:
-        """End a process, whatever the reason."""
+        """
+        Kill a node's process and tell its clients; crashes, restarts and stops end in
+        this.
+        """
         process = self.testbed.main(self.at(node))
         if process is None:
             return
@@ -167,24 +175,30 @@ class FaultInjector:
 
     @operation
     def wipe(self, node: int) -> None:
-        """A machine is lost."""
+        """Kill a node and lose its disk."""
         self.end(node, keep_disk=False)
 
     @operation
     def replace(self, node: int) -> None:
-        """A machine is lost, and a new one takes its place at once."""
+        """Kill a node, lose its disk, and start it again at once with an empty one."""
         self.end(node, keep_disk=False)
         self.start(node)
 
     @operation
     def replace_at_message(self, node: int, other: int, kind: str) -> None:
-        """A machine is replaced just as it and a peer send something (H5)."""
+        """
+        Replace a node with an empty one while a message of some kind is in flight
+        between it and a peer (H5).
+        """
         if self._until_sent(node, other, kind):
             self.replace(node)
 
     @operation
     def restart_at_message(self, node: int, other: int, kind: str) -> None:
-        """A process is killed and started again just as something is sent."""
+        """
+        Kill and restart a node while a message of some kind is in flight between it and
+        a peer.
+        """
         if self._until_sent(node, other, kind):
             self.restart(node)
 
@@ -222,21 +236,26 @@ class FaultInjector:
 
     @operation
     def update(self, node: int) -> None:
-        """A node of the last release is started again with this one."""
+        """Upgrade a node: restart a node of the last release with the current one."""
         if self.cluster.speaks.pop(self.at(node), None) is not None:
             self.restart(node)
             self.events["updated"] += 1
 
     @operation
     def reinstall(self, node: int) -> None:
-        """All nodes but this one are updated, and the next one gets an empty disk."""
+        """
+        Upgrade all nodes except ``node``, and give the node after it an empty disk.
+        """
         for offset in range(1, len(self.names)):
             self.update(node + offset)
         self.replace(node + 1)
 
     @operation
     def return_after_failover(self, node: int) -> None:
-        """A process is down until a proxy has replaced it, and returns."""
+        """
+        Kill a node, and restart it after a proxy has had time to replace it as a
+        replica.
+        """
         self.end(node)
         self.cluster.advance(RELIEVED_S)
         self.start(node)
@@ -244,11 +263,16 @@ class FaultInjector:
 
     @operation
     def stop(self, node: int, drains: bool = False) -> None:
-        """A process is stopped in order: it answers all requests that it has taken."""
+        """
+        Stop a process gracefully, and check that it answers all requests that it has
+        taken.
+        """
         self.stop_during(node, lambda: None, drains=drains)
 
     def stop_during(self, node: int, work: Callable[[], None], *, drains: bool) -> None:
-        """Stop a process in order, and call ``work`` as soon as it was told to stop."""
+        """
+        Stop a process gracefully, and call ``work`` as soon as it was told to stop.
+        """
         process = self.testbed.main(self.at(node))
         if process is None or process.paused_at is not None:
             return
@@ -264,7 +288,9 @@ class FaultInjector:
 
     @operation
     def pause(self, node: int, milliseconds: int) -> None:
-        """A process is suspended for a while, or its whole machine."""
+        """
+        Suspend a process for ``milliseconds``, as by SIGSTOP; its clock keeps running.
+        """
         self.suspend(node, milliseconds, frozen=False)
 
     def suspend(self, node: int, milliseconds: int, *, frozen: bool) -> None:
@@ -327,7 +353,10 @@ class FaultInjector:
 
     @operation
     def twin(self, node: int, clone: bool) -> None:
-        """A second process is started under a name, on an empty disk or a copy."""
+        """
+        Start a second process under a node's name, on an empty disk or a copy of the
+        node's.
+        """
         name = self.at(node)
         if name in self.cluster.twins or name in self.testbed.new_nodes:
             return
@@ -340,7 +369,7 @@ class FaultInjector:
 
     @operation
     def stop_twin(self, node: int) -> None:
-        """The second process under a name ends, and its machine with it."""
+        """Kill the second process under a node's name, and lose its disk."""
         name = self.at(node)
         if name in self.cluster.twins:
             twin = self.cluster.twins[name]
@@ -352,7 +381,9 @@ class FaultInjector:
 
     @operation
     def skew(self, node: int, seconds: int) -> None:
-        """A wall clock is set, perhaps back."""
+        """
+        Set a node's wall clock to be wrong by ``seconds``, which may move it back.
+        """
         self.monitor.note()
         self.cluster.set_skew(self.at(node), seconds * 1_000_000)
         self.monitor.skewed.add(self.at(node))
@@ -389,19 +420,24 @@ class FaultInjector:
 
     @operation
     def slow(self, node: int, delay_ms: int) -> None:
-        """Commits of a node take up to this long."""
+        """Make a node's disk slow: each commit takes up to ``delay_ms``."""
         for disk in self.testbed.disks(self.at(node)):
             disk.delay_s = (DISK_S[0], 0.0003 + delay_ms / 1000)
 
     @operation
     def close_snapshots(self, node: int) -> None:
-        """A store closes its snapshots, which breaks off deltas in parts."""
+        """
+        Close the read snapshots of a node's store, which aborts its transfers of data
+        in parts.
+        """
         for disk in self.testbed.disks(self.at(node)):
             self.events["snapshot closed"] += disk.close_snapshots()
 
     @operation
     def corrupt_disk(self, node: int) -> None:
-        """Data on a disk is damaged silently; this is done at the end."""
+        """
+        Mark a node's disk for silent corruption, which happens at the end of the run.
+        """
         self.rots = True
         self.rotten.add(self.at(node))
 
@@ -409,7 +445,10 @@ class FaultInjector:
 
     @operation
     def view(self, at: int, target: int, *, add: bool = False) -> None:
-        """An operator removes a member (or adds it), at some node."""
+        """
+        Let an operator remove the member ``target``, or add it, through the node
+        ``at``.
+        """
         node = self.cluster.nodes.get(self.at(at))
         if node is None or not node.members.view.members or node.members.removed:
             return  # A node that was not added yet would start a cluster of its own.
@@ -435,7 +474,10 @@ class FaultInjector:
             self.join(at % (len(self.names) - 1), len(self.names) - 1)
 
     def new_name(self) -> Name | None:
-        """Return the name of one more recruit; None if there are enough."""
+        """
+        Register the name of an additional node, and return it; None if there are
+        enough.
+        """
         if len(self.testbed.new_nodes) >= NEW_NODES_MAX:
             return None
         name = parse_name(f"10.0.0.{100 - len(self.testbed.new_nodes)}:8080")
@@ -448,7 +490,7 @@ class FaultInjector:
 
     @operation
     def k(self, node: int, k: int) -> None:
-        """An operator starts a node again with another K."""
+        """Restart a node with another replication factor K."""
         name = self.at(node)
         if name in self.testbed.new_nodes or name not in self.cluster.nodes:
             return
@@ -460,7 +502,7 @@ class FaultInjector:
 
     def look_at_time(self, node: Node, asked: float) -> None:
         """
-        Check that an operator was answered within a second.
+        Check that an operator's view change was answered within a second.
 
         A node that was suspended is excused.
         """
@@ -479,15 +521,20 @@ class FaultInjector:
             raise Violation("answers", f"{alive} of {len(self.names)} nodes are alive")
 
     def refused(self, failure: Failure) -> None:
-        """Check the error that an operator has got."""
+        """
+        Check that a refused view change has one of the expected errors, and count it.
+        """
         failure.trap(BadRequest, Overloaded, DiskFull, Removed)
         self.events["view change refused"] += 1
 
-    # The end of a storm.
+    # The end of the faults.
 
     @operation
     def repair_nodes(self) -> None:
-        """All disks have room and are fast, and all nodes run, in this release."""
+        """
+        End all faults of nodes: repair disks, stop twins, and upgrade, start and resume
+        all nodes.
+        """
         for index in range(len(self.names)):
             self.stop_twin(index)
             self.full(index, False)
@@ -501,11 +548,12 @@ class FaultInjector:
     @operation
     def readd_removed(self) -> bool:
         """
-        Removed nodes are added again, once all nodes know of their removal.
+        End all faults, and add the removed nodes again once all nodes know of their
+        removal.
 
         :returns: whether any node had to be added.
         """
-        # A recruit was not added if the node to ask was down.
+        # A new node was not added if the node to ask was down.
         if not (self.events["view change asked"] or self.testbed.new_nodes):
             return False
         added = False

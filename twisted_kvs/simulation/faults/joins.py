@@ -1,4 +1,4 @@
-"""Nodes that join by themselves (R37): their operations, and one story."""
+"""Operations and a scenario for nodes that join by themselves through seeds (R37)."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ from twisted_kvs.simulation.workloads.clients import Clients
 from .injector import FaultInjector
 
 TRIES_S = 4.0
-"""Within this time a node has asked its seeds several times."""
+"""Seconds within which a joining node has asked its seeds several times."""
 
 
 class Joins:
-    """Nodes that are started with ``KVS_JOIN``."""
+    """
+    The operations that start nodes with ``KVS_JOIN``, so that they join by themselves.
+    """
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
@@ -25,7 +27,10 @@ class Joins:
 
     @operation
     def join_by_seeds(self, seed: int, key: int) -> None:
-        """A new node is told two of the first nodes, and a client writes there."""
+        """
+        Start a new node with two of the initial nodes as seeds, and let a client write
+        there.
+        """
         first = [name for name in self.names if name not in self.testbed.new_nodes]
         name = self.injector.new_name()
         if name is None:
@@ -37,7 +42,10 @@ class Joins:
 
     @operation
     def rejoin_with_empty_disk(self, seed: int, key: int) -> None:
-        """A node that has joined is removed, and starts again with an empty disk."""
+        """
+        Check that a removed node stays out when it starts again with seeds and an empty
+        disk.
+        """
         cluster, injector = self.cluster, self.injector
         self.join_by_seeds(seed, key)
         if not cluster.seeds:

@@ -19,7 +19,10 @@ from .injector import FaultInjector
 
 
 class Moves:
-    """An operator who moves members."""
+    """
+    The operations that move members to the end of the view, so that other nodes become
+    replicas.
+    """
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
@@ -27,11 +30,13 @@ class Moves:
         self._testbed, self._clients, self._injector = testbed, clients, injector
         self._cluster = testbed.cluster
         self._asked = 0
-        """Requests without an answer."""
+        """The number of requested moves that have no answer yet."""
 
     @operation
     def move(self, at: int, place: int) -> None:
-        """An operator moves the member at some place of a node's view to the end."""
+        """
+        Move the member at position ``place`` of a node's view to the end of the view.
+        """
         process = self._testbed.main(self._testbed.at(at))
         if process is None or process.paused_at is not None:
             return
@@ -56,7 +61,10 @@ class Moves:
 
     @operation
     def rotate(self, at: int, key: int, times: int) -> None:
-        """The first replica is moved again and again, while clients go on."""
+        """
+        Move the first replica to the end of the view ``times`` times, while clients go
+        on.
+        """
         for number in range(times):
             self._clients.write_at_same_time(number, at + number, key)
             self.move(at, 0)
@@ -66,7 +74,8 @@ class Moves:
     @operation
     def remove_and_move(self, alone: int, healed: bool) -> None:
         """
-        A member that is cut off removes another one, which the others then move.
+        Check that a move undoes no removal: a member that is cut off removes another
+        one, which the others then move.
 
         :param healed: whether the partition ends just before the moves.
         """
@@ -87,7 +96,9 @@ class Moves:
         injector.heal()
 
     def _move_twice(self, at: int, theirs: View) -> None:
-        """Move a node at its own request, with a greater n than that of one change."""
+        """
+        Move members twice at one node, so that its own entry outranks a single change.
+        """
         name, nodes = self._testbed.at(at), self._cluster.nodes
         for last in (False, True):
             if name in nodes and name in (order := nodes[name].members.view.order):

@@ -1,4 +1,4 @@
-"""The primary is restarted in order, removed or moved while clients race (R38)."""
+"""Operations that restart, remove or move the primary while clients race (R38)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from .quiet_periods import QuietPeriods
 
 
 class PrimaryChanges:
-    """An operator who changes the primary of a cluster that has had time to settle."""
+    """
+    The operations that hand the primary over in a settled cluster, while clients race.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Calm stretches of a history, in which the excuses of earlier faults run out."""
+"""Periods without new faults, in which the excuses of earlier faults run out."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ LOOK_S = 0.25
 
 
 class QuietPeriods:
-    """Lets a storm pause."""
+    """
+    Pauses the faults of a simulation, so that checkers can demand all guarantees again.
+    """
 
     def __init__(self, testbed: Testbed, injector: FaultInjector) -> None:
         self._testbed, self._injector = testbed, injector
@@ -28,7 +30,9 @@ class QuietPeriods:
         self.settle()
 
     def settle(self) -> None:
-        """Wait until one order is promised again, unless a cause lasts."""
+        """
+        Wait until Redis commands must be linearizable again; give up if a fault lasts.
+        """
         cluster, find = self._testbed.cluster, self._testbed.timeline.find
         for _ in range(round(2 * SETTLED_S / LOOK_S)):
             if not find(NO_ORDER, since=cluster.clock.seconds() - SETTLED_S):

@@ -1,7 +1,8 @@
 """
-Clients of a simulated cluster: they change nodes, keep their payload, and try again.
+The HTTP clients of a simulated cluster: they change nodes, keep their causal payload,
+and retry.
 
-The witness checks every answer.
+The ``Monitor`` checks every answer.
 """
 
 from __future__ import annotations
@@ -43,11 +44,14 @@ from .feed_readers import Readers
 
 ROAM_STEPS_MAX = 1000
 PATIENCE_S = 1.5
-"""Time after which a client without an answer tries the next node."""
+"""Seconds after which a client without an answer tries the next node."""
 
 
 class Clients:
-    """The clients of a cluster."""
+    """
+    The simulated HTTP clients: each operation sends requests, and has the answers
+    checked.
+    """
 
     def __init__(self, testbed: Testbed, *, keys: int, clients: int) -> None:
         """Create ``keys`` keys, and ``clients`` clients that have read nothing yet."""
@@ -67,7 +71,10 @@ class Clients:
         self._ids = 0
 
     def may_be_stale(self, since: float) -> Cause | None:
-        """Return what allows a stale answer to a request that was sent then."""
+        """
+        Return the fault that allows a stale answer to a request sent at ``since``, or
+        None.
+        """
         since = max(since - CONVERGE_S, math.nextafter(self.converged_at, math.inf))
         return self.testbed.timeline.find(STALE, since=since)
 
@@ -130,7 +137,9 @@ class Clients:
 
     @operation
     def delete_and_compact(self, client: int, key: int) -> None:
-        """A client reads and deletes a key; the nodes get time to compact it."""
+        """
+        A client reads and deletes a key; the nodes get time to compact the tombstone.
+        """
         self.get(client, client, key)
         self.advance(60)
         self.delete(client, client, key)
@@ -138,7 +147,10 @@ class Clients:
 
     @operation
     def batch(self, client: int, node: int, key: int) -> None:
-        """A client writes all keys together, and deletes one of them."""
+        """
+        A client writes all keys in one atomic batch, which sometimes deletes one of
+        them.
+        """
         names = [*self.keys, SPARE_KEYS[0]]
         writes = []
         for at, name in enumerate(names):
@@ -163,7 +175,9 @@ class Clients:
 
     @operation
     def use_any_group(self, client: int, node: int, draw: int) -> None:
-        """A client reads, writes or deletes a key that may leave with a split."""
+        """
+        A client reads, writes or deletes a key that a split may move to another group.
+        """
         rng = Random(draw)
         self.serial += 1
         key = rng.choice(("k1", "k2", *SPARE_KEYS[:2]))
@@ -175,7 +189,9 @@ class Clients:
 
     @operation
     def compare_and_set(self, client: int, node: int, key: int) -> None:
-        """A client writes only if a key is as this client has last read it."""
+        """
+        A client writes a key on the condition that it still has the ETag last read.
+        """
         session, name = self.sessions[client % len(self.sessions)], self.key(key)
         etag = session.etags.get(name)
         self.serial += 1
@@ -184,7 +200,10 @@ class Clients:
 
     @operation
     def race_compare_and_set(self, client: int, key: int) -> None:
-        """Clients at all nodes write a key at once, if it is as one node has it."""
+        """
+        Clients at all nodes send conditional writes of one key at once, with the same
+        ETag.
+        """
         node = self._serving(self.at(0))
         if node is None:
             return
@@ -217,7 +236,10 @@ class Clients:
 
     @operation
     def write_in_one_turn(self, client: int, node: int, draw: int) -> None:
-        """All clients write at one node in one turn, each in a way of its own (R3)."""
+        """
+        All clients write at one node in one reactor turn, with random kinds of writes
+        (R3).
+        """
         rng, names = Random(draw), [*self.keys, *SPARE_KEYS]
         if draw % 2:
             # In a partition, their payloads then name different missing writes.
@@ -260,28 +282,36 @@ class Clients:
 
     @operation
     def write_at_all_nodes(self, key: int) -> None:
-        """Clients without history write at every node."""
+        """
+        Clients with new sessions write one key at every node, to make concurrent
+        versions.
+        """
         for index in range(len(self.names)):
             self.forget(index)
             self.put(index, index, key)
 
     @operation
     def forget(self, client: int) -> None:
-        """A client without history takes the place of another."""
+        """Replace a client's session with a new one that has no causal payload."""
         index = client % len(self.sessions)
         if self.sessions[index].asking is None:
             self.sessions[index] = Session()
 
     @operation
     def watch(self, reader: int, node: int, waits: bool) -> None:
-        """A reader of the feed breaks off, and continues at a node if that serves."""
+        """
+        A reader of the change feed disconnects, and resumes at a node if that node
+        serves.
+        """
         self.readers.move(reader, self._serving(self.at(node)), waits=waits)
 
     def key(self, number: int) -> str:
         return self.keys[number % len(self.keys)]
 
     def narrow(self, foreign: Container[str]) -> None:
-        """Leave the keys of other groups to ``use_any_group``: a machine has split."""
+        """
+        After a split, stop using the keys of other groups, except in ``use_any_group``.
+        """
         self.keys[:] = [key for key in self.keys if key not in foreign]
 
     def _ask(
@@ -440,7 +470,7 @@ class Clients:
         return self.cluster.process(node) is not None
 
     def try_again(self, asking: Asking) -> None:
-        """Let a client that got no answer ask the next node the same."""
+        """Let a client that got no answer send its request again, to the next node."""
         asking.session.asking = None
         self.events["tried again"] += 1
         start = self.names.index(asking.node.me) + 1
@@ -457,7 +487,9 @@ class Clients:
                 return
 
     def lost_with(self, process: Process) -> None:
-        """Let clients notice that their process has ended."""
+        """
+        Let the clients that wait for a dead process give up, or retry at another node.
+        """
         for session in self.sessions:
             asking = session.asking
             if asking is not None and asking.node is process.node:

@@ -1,4 +1,4 @@
-"""Redis clients that send their pipelines side by side, until all are answered."""
+"""Simulated Redis clients that send pipelines concurrently, until all are answered."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from twisted_kvs.simulation.world.redis_client import (
 from .redis_races import RedisRaces
 
 LIMIT_S = 2 * BUSY_S
-"""For all calls of a crowd."""
+"""Seconds within which all calls of one set of concurrent clients must end."""
 _HARMLESS = frozenset({"GET", "PUBLISH", "READONLY"})
 """Commands that every running member must serve."""
 
@@ -34,7 +34,11 @@ class _Client(NamedTuple):
 
 
 class ConcurrentClients:
-    """Some clients of one storm.  What they send to a busy process waits for it."""
+    """
+    A set of Redis clients that run concurrently, each with its own pipelines.
+
+    What they send to a busy process waits until that process is free.
+    """
 
     def __init__(
         self,
@@ -43,7 +47,8 @@ class ConcurrentClients:
         tick: Callable[[], int] | None = None,
     ) -> None:
         """
-        :param tick: see ``RacingClient``; None: no call of another crowd is compared.
+        :param tick: the logical clock of ``RacingClient``; None: these calls are not
+            ordered against those of other clients.
         """
         self._testbed, self._redis_races = testbed, redis_races
         self._tick = tick or count().__next__
@@ -53,14 +58,19 @@ class ConcurrentClients:
         """The error of a command in MULTI, which says why EXEC will be aborted."""
 
     def awake(self) -> list[Process]:
-        """Return the processes that take a connection now; twins do not."""
+        """
+        Return the processes that run and are not suspended, without second ones under a
+        name.
+        """
         processes = map(self._testbed.main, self._testbed.names)
         return [one for one in processes if one is not None and one.paused_at is None]
 
     def add(
         self, process: Process, pipelines: Iterable[Sequence[RaceCall]]
     ) -> RacingClient:
-        """Connect a client; it may be given more pipelines while the crowd runs."""
+        """
+        Connect a client to a process; it may be given more pipelines during ``run``.
+        """
         racer = RacingClient(pipelines, self._tick)
         self._clients.append(_Client(process, self._redis_races.line(process), racer))
         return racer

@@ -1,5 +1,6 @@
 """
-Clients of counters, hashes, sets and sorted sets; faults hit their commands under way.
+Simulated clients of CRDTs (counters, hashes, sets, sorted sets); faults hit their
+commands in flight.
 
 ``checks/crdts.py`` judges what nodes make of the commands.  These clients check the
 rest:
@@ -58,7 +59,8 @@ FORMS = {
     SET: (*["SADD key name"] * 3, *["SREM key name"] * 2),
     ZSET: (*["ZINCRBY key power name"] * 3, "ZADD key number name", "ZREM key name"),
 }
-"""By key: the commands that are drawn; the first one adds something."""
+"""The templates of the write commands for each CRDT key; the first one adds
+something."""
 _READS = {
     COUNTER: "GET key",
     HASH: "HGETALL key",
@@ -77,20 +79,23 @@ class _Connection:
     """Each command that has no reply yet, with the commands that it runs."""
     since: float = 0.0
     pauses: int = 0
-    """How often its node had been suspended when it sent the commands."""
+    """How often the node had been suspended when the client sent its commands."""
     reply: object = None
     began: float = 0.0
     needs: Requires = Requires.NOTHING
-    """Of all its commands: they may run as one request."""
+    """What the pending commands require together, because they may run as one
+    request."""
 
 
 class CrdtClients:
-    """The clients of a storm that change values which merge."""
+    """The simulated Redis and HTTP clients that change CRDTs, and check the replies."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
     ) -> None:
-        """Use as many keys as ``clients``, and of other kinds for each seed."""
+        """
+        Use as many CRDT keys as ``clients`` has plain keys; the seed picks their types.
+        """
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
         self.keys = Random(testbed.seed).sample(KEYS, len(clients.keys[: len(KEYS)]))
@@ -98,13 +103,16 @@ class CrdtClients:
         self._busy: list[_Connection] = []
         self._powers: Counter[tuple[str, str]] = Counter()
         self._replies: dict[Words, object] = {}
-        """Of each increment; None while it has none."""
+        """The reply to each increment that was sent; None while it has none."""
         self._token = ""
         """The session that was last handed from one node to another."""
 
     @operation
     def change_crdt(self, node: int, draw: int) -> None:
-        """A client sends a command, a pipeline or a transaction, and does not wait."""
+        """
+        A client sends CRDT changes as a command, pipeline or transaction, and does not
+        wait.
+        """
         rng = Random(f"{node} {draw}")
         commands = []
         for key in rng.choices(self.keys, k=rng.choice((1, 1, 2, 3))):
@@ -114,14 +122,17 @@ class CrdtClients:
 
     @operation
     def change_crdts_at_all(self, draw: int) -> None:
-        """Clients at all nodes send commands at once, and wait for the replies."""
+        """Clients at all nodes change CRDTs at once, and wait for the replies."""
         for node in range(len(self._testbed.names)):
             self.change_crdt(node, draw)
         self.finish()
 
     @operation
     def move_crdt_session(self, node: int, other: int, draw: int) -> None:
-        """A client adds something, and takes its session to another node."""
+        """
+        A client adds to a CRDT, takes its session to another node, and changes CRDTs
+        there.
+        """
         self.add(node, draw)
         token = self.ask(node, "KVS.SESSION")
         if isinstance(token, bytes):
@@ -131,7 +142,10 @@ class CrdtClients:
 
     @operation
     def list_crdts(self, node: int, draw: int) -> None:
-        """An HTTP client lists the keys at one node after the other, after a change."""
+        """
+        A client changes a CRDT; then an HTTP client lists the keys at one node after
+        the other.
+        """
         clients = self._clients
         self.change_crdt(node, draw)
         self.finish()
@@ -141,7 +155,10 @@ class CrdtClients:
 
     @operation
     def overwrite_crdt(self, node: int, key: int) -> None:
-        """An HTTP client with that session replaces the counter, or deletes a key."""
+        """
+        An HTTP client overwrites the counter or deletes another CRDT, with the session
+        that was last moved between nodes.
+        """
         process, name = self._running(node), self.key(key)
         if process is None:
             return
@@ -159,7 +176,7 @@ class CrdtClients:
         return self.keys[number % len(self.keys)]
 
     def add(self, node: int, key: int, name: str = "x") -> object:
-        """Add to a value, and return the reply."""
+        """Increment a CRDT or add a member to it, and return the reply."""
         form = FORMS[self.key(key)][0].replace("name", name)
         return self.ask(node, form, self.key(key))
 
@@ -176,7 +193,9 @@ class CrdtClients:
             self._cluster.advance(2 * BUSY_S, until=lambda: not self._busy)
 
     def _fill(self, form: str, key: str, rng: Random | None = None) -> Words:
-        """Return a command in which no number is like that of another one."""
+        """
+        Return a command made from a template, with numbers that no other command has.
+        """
         self._clients.serial += 1
         name = rng.choice("xxy") if rng else form.partition("key ")[2].strip("power ")
         words = {"key": key, "name": name, "number": self._clients.serial * WRITTEN}
@@ -237,7 +256,7 @@ class CrdtClients:
         return Requires.CRDT | Requires.RENEWAL if renews(words) else Requires.CRDT
 
     def look(self) -> None:
-        """Take the replies of this step."""
+        """Receive and check the replies that have come in this simulation step."""
         if self._busy:
             self._busy = [one for one in self._busy if self._receive(one)]
 
@@ -284,9 +303,9 @@ class CrdtClients:
 
     def conclude(self) -> list[str]:
         """
-        Check a cluster that has converged, and delete all values.
+        Check the CRDTs of a cluster that has converged, and then delete them.
 
-        :returns: the keys that had any.
+        :returns: the CRDT keys that were ever written.
         """
         keys = [key for key in KEYS if key in self._monitor.oracle.by_key]
         with checking("merging"):
@@ -302,7 +321,7 @@ class CrdtClients:
         return keys
 
     def _check_count(self, words: Words, reply: object) -> None:
-        """Check how often an increment was executed, and kept."""
+        """Check that an increment counts as often as its reply allows."""
         monitor, known = self._monitor, self._testbed.known()
         made = monitor.merges.executions.get(words, [])
         kept = [w.dot for _, w in made if known.get(w.actor, 0) >= w.counter]
@@ -340,7 +359,7 @@ class CrdtClients:
 
 
 def _numbers(key: str, reply: object) -> Numbers:
-    """Return what the reply to a read shows."""
+    """Return the numbers by field or member in the reply to a read of a CRDT."""
     if isinstance(reply, bytes):
         return {"": number_of(reply)}
     assert isinstance(reply, list | None), f"{key}: {reply!r}"

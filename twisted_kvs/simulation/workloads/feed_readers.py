@@ -1,5 +1,6 @@
 """
-Readers of the feed (R26): they follow a node, break off, and continue at another one.
+Simulated readers of the change feed: they follow a node, disconnect, and resume at
+another one (R26).
 
 Each keeps a copy of the keys and its last checkpoint, and receives a page after every
 operation of a history.  It is away while its node is dead, suspended or not serving.
@@ -35,12 +36,14 @@ from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 PAGES_MAX = 1000
-"""Limit for the pages until a reader at a resting node is live."""
+"""The most pages that a reader may need to catch up with the feed of an idle node."""
 
 
 @dataclass(slots=True)
 class Reader:
-    """A reader, its copy, and how much its pages hold."""
+    """
+    A reader of the change feed: its copy of the keys, its checkpoint and its page size.
+    """
 
     number: int
     prefix: str = ""
@@ -49,17 +52,21 @@ class Reader:
     copy: dict[str, bytes | None] = field(default_factory=dict)
     checkpoint: Checkpoint | None = None
     groups: int = 1
-    """Of the machine that has made the checkpoint."""
+    """The number of groups (shards) of the machine that has made the reader's
+    checkpoint."""
     node: Node | None = None
-    """The node that it follows; None while it is away."""
+    """The node whose feed the reader follows; None while it is disconnected."""
     feed: Feed = field(default_factory=lambda: Feed(""))
-    """Its place at that node."""
+    """The reader's position in the feed of its node."""
     waits: bool = True
-    """Whether its node gets time to pull what the reader may have received."""
+    """Whether the reader waits until its node has all writes that it may have
+    received."""
 
 
 class Readers:
-    """All readers of one cluster."""
+    """
+    The readers of a simulated cluster's change feed, and the checks of what they get.
+    """
 
     def __init__(
         self,
@@ -88,10 +95,10 @@ class Readers:
 
     def move(self, number: int, node: Node | None, *, waits: bool) -> None:
         """
-        Let a reader continue at a node.
+        Let a reader of the change feed resume at another node.
 
-        :param node: None: it breaks off.
-        :param waits: False: it gets pages even if the node lacks writes.
+        :param node: None: the reader disconnects.
+        :param waits: False: the reader gets pages even if the node lacks writes.
         """
         reader = self._readers[number % len(self._readers)]
         if reader.checkpoint is not None:
@@ -117,7 +124,9 @@ class Readers:
         )
 
     def read(self) -> None:
-        """Give a page to every reader whose node can."""
+        """
+        Give one page of the feed to every reader whose node is running and serves.
+        """
         for reader in self._readers:
             if reader.node is None:
                 continue
@@ -128,7 +137,9 @@ class Readers:
                 self._read(reader, reader.node)
 
     def read_all(self) -> None:
-        """Let each reader continue at every replica, until it is live there."""
+        """
+        Let each reader resume at every replica, and check that it catches up there.
+        """
         nodes = [node for node in self._cluster.nodes.values() if serves(node)]
         for kept in (*self._readers, *self._away):
             for node in nodes:
@@ -140,7 +151,9 @@ class Readers:
                     )
 
     def _read(self, reader: Reader, node: Node) -> bool:
-        """Read a page; return whether the reader is live."""
+        """
+        Read and check one page of the feed; return whether the reader has caught up.
+        """
         replica = node.replica
         if reader.waits and reader.feed.lacks(replica.durable.vv):
             self._events["feed waited"] += 1
@@ -184,7 +197,10 @@ class Readers:
         return {key: version.value for key, version in found if version is not None}
 
     def _demand_need(self, since: Checkpoint, node: Node) -> None:
-        """Check that a reader could not continue at a node."""
+        """
+        Check that a reset of the feed was needed: the node cannot resume at the
+        checkpoint.
+        """
         writes, durable = self._oracle.writes.values(), node.replica.durable
         if any(covered(w, since.seen) and not covered(w, durable.vv) for w in writes):
             self._events["feed reset: write missing"] += 1
@@ -192,7 +208,7 @@ class Readers:
         if from_reader(since, durable) is None:
             self._events["feed reset: writes given up"] += 1
             return
-        # Only these remove keys without a grave.
+        # Only these remove keys without a grave, the feed's record of a delete.
         events, room = self._events, self._cluster.settings.graves_min
         assert events["full join"] or events["sealed"] > room, (
             f"{node.me} has a grave of each deletion and resets the feed"
@@ -208,5 +224,5 @@ def _copy(reader: Reader) -> Reader:
 
 
 def serves(node: Node) -> bool:
-    """Return whether a node is a replica that feeds readers."""
+    """Return whether a node is a caught-up replica, which can serve the change feed."""
     return node.standing.serves and node.replica.holds_all

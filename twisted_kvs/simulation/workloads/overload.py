@@ -1,8 +1,9 @@
 """
-Many clients with slow scripts, which hold their node for virtual time.
+The overload workload: many Redis clients run slow scripts that block their node.
 
-A busy node is slow, not wrong.  The order and one winner hold, no command is refused,
-the node answers between its scripts, and no node is believed dead because of them.
+A busy node is slow, not wrong.  Commands stay linearizable, a lock has one winner, no
+command is refused, the node answers between its scripts, and no node is believed dead
+because of them.
 """
 
 from __future__ import annotations
@@ -28,11 +29,14 @@ from .concurrent_clients import ConcurrentClients
 from .redis_races import RedisRaces
 
 RIVALS = 6
-"""Clients that share a key; each one that gets no result may double the search."""
+"""The number of clients that share a key.  Each one that gets no result may double the
+search for a linearizable order."""
 
 
 class Overload:
-    """The clients of a storm that keep a node busy."""
+    """
+    Redis clients that overload nodes with slow scripts, and the checks under that load.
+    """
 
     def __init__(
         self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
@@ -40,7 +44,8 @@ class Overload:
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._serial = count(1).__next__
         self._suspected: set[tuple[Name, Name]] = set()
-        """Each node that has believed a running one dead under this load, and that."""
+        """The pairs of a node and a running peer that it has believed dead under this
+        load."""
 
     @operation
     def busy(self, clients: int, ms: int, draw: int) -> None:

@@ -1,5 +1,5 @@
 """
-Redis clients that publish and subscribe at all nodes (R36).
+Simulated pub/sub: Redis clients that publish and subscribe at all nodes (R36).
 
 Subscribers stay for the rest of a history, so they also get what comes late.
 """
@@ -26,9 +26,11 @@ from .redis_races import RedisRaces
 CHANNEL, PATTERN = "news", "n*"
 SUBSCRIPTIONS = (("SUBSCRIBE", CHANNEL), ("PSUBSCRIBE", PATTERN))
 PUBLISHERS, PIPELINES = 3, 3
-"""In a round, and of each publisher."""
+"""The number of publishers in a round, and the number of pipelines of each
+publisher."""
 ARRIVAL_S = 0.5
-"""Limit for a message that its publisher does not wait for."""
+"""Seconds within which a message must arrive if its publisher does not wait for
+that."""
 _FORMS = ("alone", "alone", "row", "after a write", "transaction", "spoilt", "script")
 
 
@@ -40,16 +42,20 @@ class _Subscription:
 
 
 class PubSubClients:
-    """The publishers and subscribers of a storm."""
+    """
+    Simulated pub/sub publishers and subscribers, and the checks of their messages.
+    """
 
     def __init__(self, testbed: Testbed, redis_races: RedisRaces) -> None:
         self._testbed, self._redis_races = testbed, redis_races
         self._tick, self._serial = count().__next__, count(1).__next__
         self._subscriptions: dict[tuple[int, Words], _Subscription] = {}
-        """By boot id and command."""
+        """The open subscriptions, by the boot id of their process and the subscribing
+        command."""
         self._messages: dict[str, Message] = {}
         self._readers: dict[Process, RacingClient] = {}
-        """These read the key that a message tells of, at its subscriber's node."""
+        """For each process, the client that reads the key which a received message
+        announces."""
         self._reads: list[tuple[Message, RaceCall]] = []
 
     @operation
@@ -81,7 +87,10 @@ class PubSubClients:
         self.check()
 
     def check(self) -> None:
-        """Check what holds whatever has happened."""
+        """
+        Check what no fault excuses: subscribers get each message at most once, in
+        order.
+        """
         self._listen()
         with checking("messages"):
             heard = [one.heard for one in self._subscriptions.values()]
@@ -124,7 +133,9 @@ class PubSubClients:
         return [*(RaceCall((words,)) for words in before), call]
 
     def _listen(self) -> None:
-        """Take the messages of this step, and look up the keys that they tell of."""
+        """
+        Receive this step's pub/sub messages, and read the keys that they announce.
+        """
         for one in self._subscriptions.values():
             for reply in one.line.received():
                 if not isinstance(reply, list) or not reply[0].endswith(b"message"):
@@ -140,7 +151,10 @@ class PubSubClients:
                     reader.pipelines.append([self._reads[-1][1]])
 
     def _check_round(self, messages: list[Message], began: float) -> None:
-        """Check what holds while nothing has happened."""
+        """
+        Check what holds without faults: all messages arrive, after the writes before
+        them.
+        """
         testbed, since = self._testbed, began - SETTLED_S
         excuse = testbed.timeline.find(STALE, since=since)
         if testbed.verdicts.judges("messages: writes first", excuse):

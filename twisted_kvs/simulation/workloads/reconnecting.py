@@ -1,7 +1,7 @@
 """
-Redis clients, whose connection is their session: they reconnect to another node.
+Redis clients that write at one node, reconnect to another, and must read their write.
 
-A reply does not say that it may be stale.  So what it shows is only checked while
+A Redis reply does not say that it may be stale.  So what it shows is only checked while
 nothing is wrong with the cluster.
 """
 
@@ -30,12 +30,12 @@ from .redis_races import RedisRaces
 
 
 class ReconnectingClients:
-    """Redis clients of a storm."""
+    """Redis clients that check read-your-writes across reconnections to other nodes."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
     ) -> None:
-        """Use the same keys as ``clients``."""
+        """Use the same keys as the HTTP clients in ``clients``."""
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
 

@@ -1,9 +1,9 @@
 """
-Redis clients at all nodes that race for a key or two (R30, R31).
+Races: Redis clients at all nodes use a key or two concurrently (R30, R31).
 
-While ``docs/guide/guarantees.md`` promises one order, ``model/linearizability.py`` must
-find it.  With faults, each command is still answered within a second, and plain ones
-without an error.
+While ``docs/guide/guarantees.md`` promises linearizability,
+``model/linearizability.py`` must find an order of their commands.  With faults, each
+command is still answered in time, and plain ones without an error.
 """
 
 from __future__ import annotations
@@ -46,18 +46,20 @@ from twisted_kvs.simulation.world.redis_client import (
 from .clients import Clients
 
 PIPELINES, POLLS = 4, 20
-"""Of each client in a race, and of the one that only reads."""
+"""The pipelines that each client sends in a race, and the reads of the client that
+polls."""
 RACE_S = 600.0
-"""Limit for a race; each reply has a limit of its own."""
+"""Seconds within which a race of Redis clients must end; each reply has its own
+limit."""
 OWN_KEYS = ("r0", "r1")
-"""No HTTP client writes these."""
+"""The keys that only racing Redis clients write, and no HTTP client."""
 SCRIPTED_KEYS = ("x0", "x1")
-"""Their values are copied, so a value that is written again proves nothing."""
+"""The keys of races with scripts.  Commands copy their values, so a value that is
+written twice does not prove a repeated request."""
 _OUTSIDERS = Cause.REMOVED, Cause.NOT_ADDED, Cause.PAUSE
 _INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA, Cause.STOP, Cause.REMOVED)
-"""
-These may leave a client without a result; ``checks/refusals.py`` checks each error.
-"""
+"""The faults that may leave a Redis client without a result; ``checks/refusals.py``
+checks each error."""
 
 
 @dataclass(slots=True)
@@ -66,28 +68,37 @@ class _Connected:
     process: Process
     line: SimulatedRedisClient
     since: float
-    """When it last sent or received something."""
+    """When the client last sent or received something."""
     pauses: int
-    """How often its process had been suspended when it connected."""
+    """How often the client's process had been suspended when it connected."""
     sent: float = 0.0
-    """When it sent its last pipeline."""
+    """When the client sent its last pipeline."""
     lacked_at: float = -1.0
-    """When its node was last a proxy or a new replica, which may wait (R15)."""
+    """When the client's node was last a proxy or a new replica, which may wait for data
+    (R15)."""
 
 
 class RedisRaces:
-    """The racing Redis clients of a storm; one race at a time."""
+    """
+    Runs races of concurrent Redis clients, one at a time, and checks them for
+    linearizability.
+    """
 
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
-        """Use the keys of ``clients``, and some more."""
+        """
+        Use the keys of the HTTP clients in ``clients``, and some keys for Redis clients
+        only.
+        """
         self._testbed, self._clients = testbed, clients
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
         self._tick = count().__next__
         self._stages: deque[list[tuple[Name, RacingClient]]] = deque()
-        """Clients that begin when those before them are done, each with its node."""
+        """The coming phases of the race: clients, each with its node, that begin when
+        those before them are done."""
         self._connected: list[_Connected] = []
         self._calls: list[list[RaceCall]] = []
-        """Of each client of this race; empty if its order is not checked."""
+        """The calls of each client of this race; empty if linearizability is not
+        checked."""
         self._began = -ANSWER_S
 
     @operation
@@ -129,7 +140,11 @@ class RedisRaces:
     def _begin(
         self, rng: Random, scripts: CallGenerator, *, apart: bool, quiet: bool
     ) -> None:
-        """:param quiet: whether no HTTP client writes the keys meanwhile."""
+        """
+        Start a race of Redis clients at all nodes, with commands from ``scripts``.
+
+        :param quiet: whether no HTTP client writes the keys meanwhile.
+        """
         self._began, names = self._cluster.clock.seconds(), self._testbed.names
         members = self._members()
         checked = not self._cluster.settings.redis_local and bool(members)
@@ -158,7 +173,10 @@ class RedisRaces:
             self.ask(node, "EXPIRE key life", key)
 
     def ask(self, node: int, form: str, key: int) -> object:
-        """Let a new client send one command; return its reply, if there is one."""
+        """
+        Send one command, made from a template, over a new connection; return its reply
+        or None.
+        """
         self.finish()
         call = CallGenerator(Random(0), [self._clients.key(key)], self._serial).call(
             form
@@ -170,7 +188,7 @@ class RedisRaces:
         return call.reply
 
     def finish(self) -> None:
-        """Wait for the end of the race."""
+        """Let time pass until the current race of Redis clients has ended."""
         if self._connected:
             self._cluster.advance(RACE_S, until=lambda: not self._connected)
 
@@ -188,7 +206,10 @@ class RedisRaces:
         return at, RacingClient(pipelines, self._tick, readonly=readonly)
 
     def look(self) -> None:
-        """Take the replies of this step, and send what comes next."""
+        """
+        Advance the race after a simulation step: check replies, and send the next
+        commands.
+        """
         if not (self._connected or self._stages):
             return
         # All replies first: the next commands must see what these have shown.
@@ -203,7 +224,7 @@ class RedisRaces:
             self._check_order()
 
     def line(self, process: Process) -> SimulatedRedisClient:
-        """Return a new connection to a process."""
+        """Return a new Redis connection to a process."""
         return SimulatedRedisClient(self._cluster, process.ports.redis)
 
     def _connect(self, name: Name, racer: RacingClient) -> None:
@@ -287,7 +308,7 @@ class RedisRaces:
         ]
 
     def _excuse(self) -> Cause | None:
-        """Return what has ended the order since this race began, or shortly before."""
+        """Return the fault that excuses this race from being linearizable, or None."""
         return self._testbed.timeline.find(NO_ORDER, since=self._began - SETTLED_S)
 
     def _check_order(self) -> None:

@@ -1,1 +1,3 @@
-"""What real nodes run on in a simulation: cluster, clocks, network and disks."""
+"""
+The simulated environment that real nodes run in: cluster, clocks, network and disks.
+"""

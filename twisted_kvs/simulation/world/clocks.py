@@ -4,7 +4,8 @@ Virtual time, and the clock of a process, which can be suspended.
 Invariant: the clock of a process shows the common time.  Calls that became due while
 the process was suspended run when it is resumed: late, as after SIGSTOP and SIGCONT.
 Only after a pause of its virtual machine the clock is behind, and no call is late.
-Work takes a process ahead of the common time, and it is busy until that has caught up.
+Simulated CPU work moves a process ahead of the common time, and the process is busy
+until the common time has caught up.
 """
 
 from __future__ import annotations
@@ -18,14 +19,15 @@ from twisted.internet.base import DelayedCall
 from twisted.internet.task import Clock
 
 CALLS_MAX = 1000
-"""Limit for the calls that a dead process has left."""
+"""The most timers of a killed process that are still run, so that its operations
+end."""
 
 
 class SimulatedClock(Clock):
     """
-    A faster clock for many calls, which cannot be moved once they are scheduled.
+    A virtual clock that is fast with many timers, but cannot reschedule them.
 
-    Twisted's own sorts all calls whenever one is added and whenever one runs.
+    Twisted's own ``Clock`` sorts all calls whenever one is added and whenever one runs.
     """
 
     def callLater(
@@ -61,28 +63,35 @@ def _stays(call: DelayedCall) -> None:
 
 
 class ProcessClock(SimulatedClock):
-    """The clock of one process: its calls run only in ``run_due``."""
+    """
+    The clock of one simulated process; its timers fire only in ``run_due``, so that the
+    process can be suspended.
+    """
 
     behind_s = 0.0
-    """How long it has stood still."""
+    """The seconds that this clock has stood still while its virtual machine was
+    paused."""
     worked_s = 0.0
-    """The CPU time that its process has used."""
+    """The simulated CPU seconds that the clock's process has used."""
     _busy_until = -math.inf
 
     def __init__(self, time: Clock) -> None:
         super().__init__()
         self._time = time
         self._stops: list[tuple[float, float]] = []
-        """When each one ended, and how long it was."""
+        """The end time and the length of each pause in which this clock stood still."""
 
     def has_stood(self, seconds: float) -> None:
-        """Fall behind the common time: this clock has stood still until now."""
+        """
+        Record that this clock has stood still for ``seconds``, and so is behind the
+        common time.
+        """
         self.behind_s += seconds
         self._stops.append((self._time.rightNow, seconds))
 
     def stood_s(self, since: float) -> float:
         """
-        Return the pauses that this clock leaves out of the time since some moment.
+        Return for how many seconds this clock has stood still since a past moment.
 
         :param since: the common time, less the seconds that this clock has counted.
         """
@@ -97,28 +106,33 @@ class ProcessClock(SimulatedClock):
         return now if now >= self._busy_until else self._busy_until
 
     def work(self, seconds: float) -> None:
-        """Let time pass for this process alone, within one turn."""
+        """
+        Simulate CPU work: let time pass for this process alone, within one reactor
+        turn.
+        """
         self.worked_s += seconds
         self._busy_until = self.seconds() + seconds
 
     @property
     def lead_s(self) -> float:
-        """How long the process is still busy, by the common time."""
+        """The seconds for which simulated CPU work still keeps the process busy."""
         return self.seconds() - (float(self._time.rightNow) - self.behind_s)
 
     def next_at(self) -> float:
-        """Return the common time of the next call; infinity if there is none."""
+        """
+        Return when the next timer is due, in the common time; infinity without timers.
+        """
         return self.calls[0].time + self.behind_s if self.calls else math.inf
 
     def due(self) -> bool:
         return self.next_at() <= self._time.rightNow
 
     def run_out(self) -> None:
-        """Run all calls of a dead process, each at its own time."""
+        """Fire the remaining timers of a dead process, each at its own time."""
         self._time, self.behind_s, self._busy_until = Clock(), 0.0, -math.inf
         ran = set()
         for _ in range(CALLS_MAX):
-            # Some come again for ever, such as the check of a port's connections.
+            # Some timers repeat forever, such as the check of a port's connections.
             if all(call.func in ran for call in self.calls):
                 return
             ran.add(self.calls[0].func)

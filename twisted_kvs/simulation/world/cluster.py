@@ -44,7 +44,7 @@ _T = TypeVar("_T")
 STEP_S = 0.001
 EPOCH_US = 1_700_000_000_000_000
 STOPPED_S = DRAIN_DEFAULT_S + STOP_S
-"""A process that is told to stop ends within this time."""
+"""Seconds within which a process ends after it was told to stop."""
 SECRETS = Secrets((DEFAULT_SECRET,))
 
 
@@ -54,7 +54,7 @@ class Died(AssertionError):
 
 @dataclass(slots=True, eq=False)
 class Process:
-    """One running process of a node."""
+    """One running process of a simulated node, with its clock, disk and ports."""
 
     name: Name
     boot_id: int
@@ -65,13 +65,14 @@ class Process:
     ports: SimulatedPorts
     gossip: SimulatedGossip
     foreign: frozenset[str]
-    """The keys of the other groups of its machine."""
+    """The keys that belong to other groups (shards) than this process's."""
     paused_at: float | None = None
-    """Since when it is suspended; None if it runs."""
+    """Since when the process is suspended; None if it runs."""
     frozen: bool = False
-    """Whether its clock stands still meanwhile."""
+    """Whether the process's clock stands still during its suspension, as in a paused
+    VM."""
     busy_until: float = 0.0
-    """When its turn ends; 0 if no work holds it."""
+    """Until when simulated CPU work blocks the process; 0 if none does."""
 
     @property
     def slot_range(self) -> SlotRange:
@@ -79,7 +80,10 @@ class Process:
 
 
 class Client:
-    """A client that sends the latest payload with every request."""
+    """
+    A blocking client for tests, which sends its latest causal payload with every
+    request.
+    """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
@@ -118,7 +122,10 @@ class Client:
 
 
 class SimulatedCluster:
-    """Nodes by name, to be killed and restarted, disconnected and reconnected."""
+    """
+    A cluster of real nodes in virtual time, which tests can kill, restart, pause and
+    partition.
+    """
 
     def __init__(
         self,
@@ -142,9 +149,10 @@ class SimulatedCluster:
         self.nodes: dict[Name, Node] = {}
         self.disks: dict[Name, SimulatedDisk] = {}
         self.processes: list[Process] = []
-        """All running processes in the order of their starts, twins among them."""
+        """All running processes in the order of their starts, including second ones
+        under a name."""
         self.twins: dict[Name, Process] = {}
-        """Second processes under a name that is in use."""
+        """The twins: second processes that run under the name of another node."""
         self.disk_s = disk_s
         self.skew_us: dict[Name, int] = {}
         self.set_back: dict[Name, list[tuple[float, float]]] = {}
@@ -152,13 +160,15 @@ class SimulatedCluster:
         self.latest_us: dict[Name, int] = {}
         """The latest time that the wall clock of each node has shown."""
         self.k_given: dict[Name, int] = {}
-        """K of nodes that are started with another K than the rest."""
+        """The replication factor K of nodes that are started with another one than the
+        rest."""
         self.speaks: dict[Name, int] = {}
-        """Protocol versions of nodes that are started with an older program."""
+        """The protocol version of each node that is started with an older release."""
         self.seeds: dict[Name, tuple[Name, ...]] = {}
-        """``KVS_JOIN`` of nodes that are started with it."""
+        """The seeds (``KVS_JOIN``) of each node that joins the cluster by itself."""
         self.groups: dict[Name, int] = {}
-        """``KVS_GROUPS`` of machines that are started with it."""
+        """The number of groups (``KVS_GROUPS``) of each machine that is started with
+        one."""
         self.placement = Placement(seed)
         self.deaths: list[Exception] = []
         """Fatal errors and failed checks; the first one is raised by the step in which
@@ -170,30 +180,36 @@ class SimulatedCluster:
         self.started: Callable[[Process], None] = lambda process: None
         """Called with every new process."""
         self.minted: Callable[..., None] = lambda process, batch, before: None
-        """Called with a process and the arguments of its ``on_minted``."""
+        """Called when a node has made a batch of writes, with the process and the
+        arguments of ``on_minted``."""
         self.ends: Callable[[Process, bool], None] = lambda process, keep_disk: None
         """Called with every process just before it ends."""
 
     def start(
         self, names: Iterable[Name], *, view: Iterable[Name] | None = None
     ) -> None:
-        """Start nodes with VIEW and K.  They use their disks from the last start."""
+        """
+        Start nodes with ``VIEW`` and ``K`` set, on their disks from the last start.
+        """
         started = list(names)
         first = tuple(started if view is None else view)
         for name in started:
             self._start(name, first, self.k_given.get(name, self.k))
 
     def start_alone(self, name: Name) -> None:
-        """Start a node with neither VIEW nor K."""
+        """
+        Start a node without ``VIEW`` and ``K``, as a new node that is still to be
+        added.
+        """
         self._start(name, (), None)
 
     def start_twin(
         self, name: Name, *, view: Iterable[Name], disk: SimulatedDisk | None
     ) -> None:
         """
-        Start a second process under a name, on a disk of its own.
+        Start a twin: a second process under a node's name, on a disk of its own.
 
-        :param disk: a copy of another one; None for an empty one.
+        :param disk: a copy of another disk; None for an empty one.
         """
         disk = disk or self._new_disk(name)
         k = self.k_given.get(name, self.k)
@@ -291,18 +307,25 @@ class SimulatedCluster:
 
     @property
     def is_divided(self) -> bool:
-        """Whether running processes have different numbers of groups."""
+        """
+        Whether a split is under way: running processes have different numbers of
+        groups.
+        """
         return bool(self.groups) and len({p.slot_range for p in self.processes}) > 1
 
     def wall_us(self, name: Name) -> int:
-        """Return a node's wall clock: virtual time and the skew of the node."""
+        """
+        Return a node's wall clock in microseconds: virtual time plus the node's skew.
+        """
         passed = int(self.clock.seconds() * 1_000_000)
         now = EPOCH_US + passed + self.skew_us.get(name, 0)
         self.latest_us[name] = max(now, self.latest_us.get(name, 0))
         return now
 
     def set_skew(self, name: Name, skew_us: int) -> None:
-        """Set a node's wall clock to differ by so much from virtual time."""
+        """
+        Set a node's wall clock to differ from virtual time by ``skew_us`` microseconds.
+        """
         back_s = (self.skew_us.get(name, 0) - skew_us) / 1_000_000
         if back_s > 0:
             self.set_back.setdefault(name, []).append((self.clock.seconds(), back_s))
@@ -316,8 +339,8 @@ class SimulatedCluster:
         """
         Kill a process, as by ``kill -9``: nothing more leaves the node.
 
-        Whether the commit under way becomes durable is drawn; no other node learns of
-        it.
+        Chance decides whether the commit under way becomes durable; no other node
+        learns of that commit.
 
         :param keep_disk: False: the machine is lost, with everything that it has not
             sent yet.
@@ -339,7 +362,7 @@ class SimulatedCluster:
         return process.service.stopService()
 
     def kill_twin(self, name: Name) -> None:
-        """End a second process, and its machine with it."""
+        """Kill the second process under a node's name, and lose its disk."""
         self._end(self.twins.pop(name), keep_disk=False)
 
     def _end(self, process: Process, *, keep_disk: bool) -> None:
@@ -358,7 +381,9 @@ class SimulatedCluster:
         process.clock.run_out()
 
     def work(self, process: Process, seconds: float) -> None:
-        """Hold a process in its turn: timers and messages wait, other nodes go on."""
+        """
+        Block a process with CPU work: its timers and messages wait, other nodes go on.
+        """
         process.clock.work(seconds)
         process.busy_until = self.clock.seconds() + process.clock.lead_s
         self.network.busy_until[process.name] = process.busy_until
@@ -494,7 +519,7 @@ class SimulatedCluster:
         return shown
 
     def converged(self) -> bool:
-        """Return whether all replicas have the same VV."""
+        """Return whether all replicas have the same durable version vector."""
         replicas = [n for n in self.nodes.values() if n.members.is_replica]
         return all(
             n.replica.durable.vv == replicas[0].replica.durable.vv for n in replicas

@@ -1,7 +1,8 @@
 """
 A simulated disk: commits take time, can fail, and can be lost in a crash.
 
-Nothing is durable before its time, so a node that answers too early is found out.
+No commit is durable before its delay has passed, so a node that answers too early is
+found out.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.storage.narrowing import narrow_memory
 
 SLOW_S = 0.02
-"""A commit that takes this long counts as slow."""
+"""The seconds from which a commit is counted as slow."""
 
 
 class SimulatedDisk(MemoryStorage):
@@ -53,11 +54,11 @@ class SimulatedDisk(MemoryStorage):
         self.full = False
         """Whether commits fail because the disk is full."""
         self.refused = 0
-        """Number of commits that failed so."""
+        """The number of commits that failed because the disk was full."""
         self.slow = 0
         """Number of commits that took ``SLOW_S`` or longer."""
         self.slot_range = WHOLE
-        """The group whose store it has."""
+        """The slots of the group (shard) whose store is on this disk."""
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
         self._on_commit(commit)
@@ -68,7 +69,10 @@ class SimulatedDisk(MemoryStorage):
         return done
 
     def close_snapshots(self) -> int:
-        """Close all snapshots, as a store does whose log is too long."""
+        """
+        Close all read snapshots, as SQLite's store does when its log is too long;
+        return their number.
+        """
         snapshots = list(self._snapshots)
         for snapshot in snapshots:
             snapshot.close()
@@ -98,7 +102,7 @@ class SimulatedDisk(MemoryStorage):
         return made
 
     def narrow(self, slot_range: SlotRange, keeps: Callable[[str], bool]) -> None:
-        """Split the store, and keep only that of one group."""
+        """Split the store into groups (shards), and keep only the keys of one group."""
         super().__init__(manual=True, content=narrow_memory(self, keeps).content)
         self.slot_range = slot_range
 

@@ -1,4 +1,4 @@
-"""Questions about nodes and answers, asked from outside."""
+"""Functions that inspect simulated nodes and describe their answers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,10 @@ def still_kept(
     keys: Iterable[str],
     is_excused: Callable[[Antichain], bool] = lambda _: False,
 ) -> str | None:
-    """Return what a replica keeps that compaction should remove; None if nothing."""
+    """
+    Describe a tombstone or causal history that a replica still keeps although
+    compaction should remove it; None if there is none.
+    """
     for node in cluster.nodes.values():
         if not node.members.is_replica:
             continue
@@ -57,7 +60,7 @@ def still_kept(
 
 
 def tell(result: Answer | Failure) -> str:
-    """Return an answer in one line."""
+    """Return an HTTP answer or a failure as one line of a trace."""
     if isinstance(result, Failure):
         return f"{type(result.value).__name__}: {result.value}"
     stale = " stale" if "KVS-Stale" in dict(result.headers) else ""

@@ -24,13 +24,15 @@ class SimulatedPorts(Service):
     """The ports of one process: for peers, and for Redis clients."""
 
     def __init__(self, node: Node, network: Network, *, beside: bool) -> None:
-        """:param beside: whether another process answers under the same name."""
+        """:param beside: whether another process answers under the same node name."""
         self.node, self._network, self._beside = node, network, beside
         self.state = PortState(node.settings, node.runtime.clock)
 
     @cached_property
     def redis(self) -> RedisPort:
-        """The port of Redis clients; most processes never get one."""
+        """
+        The node's Redis port, created at its first use; most processes never need one.
+        """
         return RedisPort(self.node, state=self.state)
 
     def startService(self) -> None:
@@ -57,7 +59,10 @@ class SimulatedPorts(Service):
 
 
 class SimulatedGossip(Service):
-    """When the next round of gossip is due; the cluster calls it, to save timers."""
+    """
+    The gossip schedule of a simulated node; the cluster starts each round, to save
+    timers.
+    """
 
     due_at = math.inf
 
@@ -69,7 +74,7 @@ class SimulatedGossip(Service):
 def assemble(
     ports: SimulatedPorts, gossip: SimulatedGossip, transport: SimulatedTransport
 ) -> Parts:
-    """Return what ``KVSService`` needs of a simulated process."""
+    """Return the parts of a simulated process that ``KVSService`` starts and stops."""
     return Parts(
         port=ports,
         node=NodeService(ports.node, start_lines=()),

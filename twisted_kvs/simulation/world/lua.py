@@ -1,5 +1,5 @@
 """
-Runs the scripts of simulated clients in the real sandbox, without a second process.
+Runs the Lua scripts of simulated clients in the real sandbox, but in this process.
 
 A process for each node would take longer to start than a history runs, and its CPU time
 would differ from run to run.  Here a script takes the virtual time that it asks for.
@@ -20,7 +20,7 @@ from twisted_kvs.simulation.model.linearizability import LUA
 _SOURCES = frozenset(source.encode() for source in LUA.values())
 _ADD = LUA["add"].encode()
 _sandbox = lru_cache(1)(load_sandbox)
-"""All nodes share one interpreter; no state passes from one script to the next."""
+"""The Lua sandbox that all simulated nodes share; no state passes between scripts."""
 
 
 class _Ended(Exception):
@@ -28,10 +28,14 @@ class _Ended(Exception):
 
 
 class SimulatedLua(LuaProcess):
-    """Runs the scripts of ``LUA`` at once; only a process could end any other one."""
+    """
+    Runs the simulator's own Lua scripts (``LUA``) without a second process.
+
+    Any other script goes to a real Lua process, which can be killed if it never ends.
+    """
 
     def __init__(self, work: Callable[[float], None], settings: Settings) -> None:
-        """:param work: holds the node for so many seconds of virtual time."""
+        """:param work: blocks the node for the given seconds of virtual time."""
         super().__init__(settings)
         self._work = work
 

@@ -34,19 +34,20 @@ from twisted_kvs.peers.api import Reply
 from twisted_kvs.replication.messenger import AGREED_ONLY
 
 PROGRESS_S = Settings().gossip_progress_s
-"""The sender of a lost message gives up after this time without progress."""
+"""Seconds without progress after which the sender of a lost message gives up."""
 
 REORDER_S = 0.1
-"""Longest time that a message is held back, to be overtaken."""
+"""The most seconds that the network holds a message back, so that others overtake
+it."""
 LATE_S = 0.015
-"""A message that takes this long counts as delayed; a healthy network is faster."""
+"""The seconds from which a message counts as delayed; a healthy network is faster."""
 
 _FORWARDING = frozenset({Forward.__name__, ForwardGets.__name__})
 
 Answerer = Callable[..., Deferred[PeerAnswer]]
-"""``Node.answer_peer``."""
+"""The function with which a node answers requests of peers: ``Node.answer_peer``."""
 Link = tuple[Name, Name]
-"""One direction: from, to."""
+"""One direction of the connection between two nodes: sender, receiver."""
 
 
 @dataclass(slots=True)
@@ -57,15 +58,16 @@ class Faults:
     """Shortest and longest time that a message takes."""
     loss: float = 0.0
     duplicate: float = 0.0
-    """Requests that arrive twice."""
+    """The probability that a request arrives twice."""
     reorder: float = 0.0
-    """Messages that are held back for a while, so that later ones overtake them."""
+    """The probability that a message is held back, so that later ones overtake it."""
     garbage: float = 0.0
-    """Messages that arrive with an invalid signature."""
+    """The probability that a message arrives with an invalid signature."""
     cuts: set[Link] = field(default_factory=set)
     """Directed links that carry nothing."""
     causes: dict[Link, str] = field(default_factory=dict)
-    """The fault that has cut a link, if it is to be counted."""
+    """The name of the fault that has cut each link, under which its lost messages
+    count."""
 
 
 @dataclass(slots=True)
@@ -75,9 +77,9 @@ class MessageCounts:
     messages: int = 0
     bytes_carried: int = 0
     lost: int = 0
-    """At random."""
+    """The number of messages that were lost at random."""
     unplugged: int = 0
-    """Lost with the machine that had sent them."""
+    """The number of messages that were lost with the machine that had sent them."""
     duplicated: int = 0
     garbage: int = 0
     cut: int = 0
@@ -127,9 +129,10 @@ class Network:
         self.observe: Callable[[str], None] | None = None
         """Called with a line of text for every message that is sent."""
         self.reaches_older: Callable[[Link, bool], None] = lambda link, refused: None
-        """Called with gossip that arrives at a process of the last release."""
+        """Called when gossip arrives at a process of the last release, with the link
+        and whether the process refuses it."""
         self.doubled: list[bytes] = []
-        """The requests that it has delivered twice."""
+        """The encoded requests that the network has delivered twice."""
         self.heard: set[int] = set()
         """Boot ids of processes that have received a message from another one."""
         self.last_sent: dict[Link, str] = {}
@@ -137,12 +140,13 @@ class Network:
         self.forwards: Counter[Name] = Counter()
         """Number of requests that each node has forwarded."""
         self.keys: dict[int, tuple[bytes, ...]] = {}
-        """By boot id: the keys of its messages.  A process refuses other ones."""
+        """By boot id: the keys that sign a process's messages.  It refuses other
+        signatures."""
         self.answering: dict[int, dict[_Asking, None]] = {}
         """By boot id: the requests that a process has got and not answered."""
         self._closed: dict[int, float] = {}
         self.busy_until: dict[Name, float] = {}
-        """What a node sends leaves when it has done its work."""
+        """Until when CPU work blocks each node; what it sends leaves only then."""
         self._ports: dict[Name, list[_Port]] = {}
         self._unplugged: set[tuple[Name, int]] = set()
         self._held: dict[int, list[Callable[[], None]]] = {}
@@ -158,17 +162,21 @@ class Network:
         beside: bool = False,
     ) -> None:
         """
-        Let a process answer under ``name``, in place of the one before.
+        Let a process receive the messages for ``name``, in place of the previous
+        process.
 
-        :param speaks: the newest protocol version that it does not refuse.
-        :param beside: keep the one before, too: each message goes to one of them at
-            random.
+        :param speaks: the newest protocol version that the process accepts.
+        :param beside: keep the previous process, too: each message goes to one of them
+            at random.
         """
         others = self._ports.get(name, []) if beside else []
         self._ports[name] = [*others, _Port(boot_id, answer, speaks)]
 
     def silence(self, name: Name, boot_id: int) -> None:
-        """Let a process answer no more.  If none is left, connections are refused."""
+        """
+        Take a process off the network.  Without a process, its name refuses
+        connections.
+        """
         self._closed.pop(boot_id, None)
         left = [p for p in self._ports.get(name, ()) if p.boot_id != boot_id]
         self._ports[name] = left
@@ -186,7 +194,9 @@ class Network:
         return self._closed.get(port.boot_id)
 
     def unplug(self, name: Name, boot_id: int) -> None:
-        """Silence a process, and lose what it has sent and has not arrived yet."""
+        """
+        Take a process off the network, and lose its messages that are still in flight.
+        """
         self._unplugged.add((name, boot_id))
         self.silence(name, boot_id)
 
@@ -200,7 +210,9 @@ class Network:
             arrive()
 
     def held_up(self, boot_id: int, arrive: Callable[[], None]) -> bool:
-        """Keep a message if its process is suspended, and return whether it is."""
+        """
+        Queue a message if its receiver is suspended, and return whether it was queued.
+        """
         if boot_id not in self._held:
             return False
         self.traffic.held += 1
@@ -208,7 +220,9 @@ class Network:
         return True
 
     def unplugged(self, name: Name, boot_id: int) -> bool:
-        """Return whether a message is lost because its sender was unplugged."""
+        """
+        Return whether a message is lost because the machine of its sender was lost.
+        """
         lost = (name, boot_id) in self._unplugged
         self.traffic.unplugged += lost
         return lost
@@ -217,7 +231,7 @@ class Network:
         self.faults.cuts |= {(one, other), (other, one)}
 
     def partition(self, *groups: list[Name]) -> None:
-        """Let only members of the same group reach each other."""
+        """Partition the network: only nodes in the same list reach each other."""
         for index, group in enumerate(groups):
             for others in groups[index + 1 :]:
                 for one in group:
@@ -254,7 +268,10 @@ class Network:
         return True
 
     def spoils(self) -> bool:
-        """Decide whether a message arrives as garbage; call this once per message."""
+        """
+        Decide whether a message arrives with a bad signature; call this once per
+        message.
+        """
         spoiled = bool(self.faults.garbage) and self.rng.random() < self.faults.garbage
         self.traffic.garbage += spoiled
         return spoiled
@@ -299,17 +316,21 @@ class Network:
         return ports[0] if len(ports) == 1 else self.rng.choice(ports)
 
     def listens(self, name: Name, port: _Port) -> bool:
-        """Return whether this very process still answers."""
+        """
+        Return whether this process, and not a successor, still answers under ``name``.
+        """
         return port in self._ports.get(name, ())
 
 
 class SimulatedTransport:
-    """``PeerTransport`` over a ``Network``."""
+    """
+    The ``PeerTransport`` of a simulated node: it sends requests over a ``Network``.
+    """
 
     def __init__(
         self, network: Network, source: tuple[Name, int], clock: IReactorTime
     ) -> None:
-        """Ask on behalf of ``source``, a name and a boot id."""
+        """Send requests on behalf of ``source``, a node's name and its boot id."""
         self.network = network
         self.source = source
         self.clock = clock
@@ -338,7 +359,9 @@ class SimulatedTransport:
 
 
 class _Asking:
-    """One request and its answer on their way."""
+    """
+    One request between two simulated nodes, from sending it to its answer or timeout.
+    """
 
     def __init__(self, transport: SimulatedTransport, peer: Name, version: int) -> None:
         self._transport = transport

@@ -1,8 +1,8 @@
 """
-The one group that a history follows through the splits of its machines (G8).
+The one group (shard) that a simulation follows when its machines are split (G8).
 
 Groups exchange nothing, so a machine that has split runs only the process of this
-group.  Its keys are all keys of the history but a few, which leave with a split.
+group.  The group has all keys of the simulation but a few, which leave with a split.
 """
 
 from __future__ import annotations
@@ -16,11 +16,15 @@ from twisted_kvs.groups.parts import GroupParts
 from twisted_kvs.slots import SLOTS, SlotRange
 
 SPARE_KEYS = ("spare", "spare1", "spare2")
-"""Writes share a batch only if their keys differ.  Two of these leave the group."""
+"""Additional keys, because writes share a batch only if their keys differ.  Two of them
+leave the simulated group with a split."""
 
 
 class Placement:
-    """Gives each key a slot; the seed decides the group."""
+    """
+    Gives each simulated key a slot, and picks the group (shard) to simulate by the
+    seed.
+    """
 
     def __init__(self, seed: int) -> None:
         rng = Random(f"placement {seed}")
@@ -30,17 +34,24 @@ class Placement:
         self._slots = {key: self._slot ^ SLOTS // n for key, n in leaves_at.items()}
 
     def slot_range(self, groups: int) -> SlotRange:
-        """Return the followed group of a machine with so many groups."""
+        """
+        Return the slots of the simulated group at a machine with ``groups`` groups.
+        """
         return SlotRange(SlotRange(0, groups).owner(self._slot), groups)
 
     def foreign(self, groups: int) -> frozenset[str]:
-        """Return the keys that the other groups of such a machine have."""
+        """
+        Return the keys outside the simulated group at a machine with ``groups`` groups.
+        """
         own = self.slot_range(groups).slots
         return frozenset(key for key, slot in self._slots.items() if slot not in own)
 
 
 class GroupPayloads(PayloadCodec):
-    """Reads and writes the tokens of clients as the ports of a group do (G5)."""
+    """
+    Encodes and decodes causal payloads with a part for each group, as real ports do
+    (G5).
+    """
 
     def __init__(self, slot_range: SlotRange, secrets: Secrets) -> None:
         own = secrets.labelled(slot_range.label)

@@ -1,4 +1,8 @@
-"""What racing Redis clients send, at simulated and at real nodes, and what they get."""
+"""
+Random Redis commands for concurrent clients, and the record of their replies.
+
+They serve linearizability checks at simulated and at real nodes.
+"""
 
 from __future__ import annotations
 
@@ -50,12 +54,15 @@ SETS = (
     "DEL keys",
 )
 CONDITIONS = ("SET key value NX", "SET key value NX", "SET key value XX", "DEL key")
-"""What an HTTP client can do with ``If-None-Match: *`` and ``If-Match: *``."""
+"""The forms of the Redis commands that an HTTP client can imitate with ``If-None-Match:
+*`` and ``If-Match: *``."""
 _COMMANDS = (*READS, *WRITES, *RENEWALS, *DECISIONS)
 
 
 class CallGenerator:
-    """Draws the calls of clients; no value or time to live occurs twice."""
+    """
+    Generates random Redis commands and transactions; no value or TTL occurs twice.
+    """
 
     def __init__(
         self,
@@ -84,21 +91,28 @@ class CallGenerator:
             self._weights += [4] * len(COUNTS)
 
     def call(self, form: str) -> RaceCall:
-        """Return one command of a form, such as ``SET key value``."""
+        """
+        Return a call with one command, made from a template such as ``SET key value``.
+        """
         return RaceCall((self._fill(form),))
 
     def opening(self) -> list[list[RaceCall]]:
-        """Return calls after which the keys do not depend on what they had before."""
+        """Return the first calls of a race, which reset the keys to a known state."""
         first = "SADD key member" if self._sets else "SET key value"
         return [[self.call("DEL keys")], [self.call(first)]]
 
     def closing(self) -> list[list[RaceCall]]:
-        """Return calls that read all that is left."""
+        """
+        Return the last calls of a race, which read the value and the TTL of every key.
+        """
         lives = [RaceCall((("TTL", key),)) for key in self._keys]
         return [[*self._read_all(), *lives]]
 
     def polling(self, count: int) -> list[list[RaceCall]]:
-        """Return reads; one of them may come just after a write at another node."""
+        """
+        Return ``count`` reads of all keys, so that one may come just after a write
+        elsewhere.
+        """
         return [self._read_all() for _ in range(count)]
 
     def conditions(self, count: int) -> list[list[RaceCall]]:
@@ -106,7 +120,7 @@ class CallGenerator:
         return [[self.call(form)] for form in self._rng.choices(CONDITIONS, k=count)]
 
     def draw(self, count: int, *, watches: bool = True) -> list[list[RaceCall]]:
-        """Return at least ``count`` pipelines, most of them with one call."""
+        """Return at least ``count`` random pipelines, most of them with one call."""
         rng, pipelines = self._rng, []
         for _ in range(count):
             chance = rng.random()
@@ -188,7 +202,10 @@ def is_plain(call: RaceCall) -> bool:
 
 
 class RacingClient:
-    """One client: it sends a pipeline when the last one is answered."""
+    """
+    A Redis client in a linearizability test: it sends one pipeline at a time, and
+    records when each call was sent and answered.
+    """
 
     def __init__(
         self,
@@ -198,7 +215,7 @@ class RacingClient:
         readonly: bool = False,
     ) -> None:
         """
-        Prepare the calls.
+        Prepare a client that will send ``pipelines`` in order.
 
         :param tick: returns a greater number each time, to all clients of a race.
         :param readonly: whether its connection has said READONLY.
@@ -206,14 +223,18 @@ class RacingClient:
         self.pipelines = deque(pipelines)
         self.calls = [call for pipeline in self.pipelines for call in pipeline]
         self.awaited: deque[RaceCall | None] = deque()
-        """For each reply that is to come, the call that it ends."""
+        """For each outstanding reply, the call that it completes; None within a
+        transaction."""
         self.sent: Sequence[RaceCall] = ()
-        """The last pipeline."""
+        """The calls of the pipeline that the client sent last."""
         self.readonly = readonly
         self._tick = tick
 
     def send(self) -> bytes:
-        """Return the next pipeline, which must be sent now."""
+        """
+        Return the next pipeline as bytes, and record it as sent; the caller must send
+        it now.
+        """
         data, now = [], self._tick()
         self.sent = self.pipelines.popleft()
         for call in self.sent:
@@ -224,7 +245,7 @@ class RacingClient:
         return b"".join(data)
 
     def receive(self, reply: object) -> RaceCall | None:
-        """Take the next reply; return the call that it ends."""
+        """Record the next reply; return the call that it completes, or None."""
         call = self.awaited.popleft()
         if call is not None:
             if call.is_transaction and isinstance(reply, list):

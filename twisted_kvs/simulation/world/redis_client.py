@@ -15,11 +15,13 @@ LOOK_S = 0.001
 
 
 class RefusedCommand(Exception):
-    """The error that a command got."""
+    """An error reply that a simulated Redis client has got."""
 
 
 class SimulatedRedisClient:
-    """One connection to the port of one node."""
+    """
+    A Redis client's connection to the port of one simulated node, without a socket.
+    """
 
     def __init__(
         self, cluster: SimulatedCluster, port: RedisPort, *, at: IAddress | None = None
@@ -33,11 +35,11 @@ class SimulatedRedisClient:
 
     @property
     def closed(self) -> bool:
-        """Whether the node has closed it."""
+        """Whether the node has closed the connection."""
         return bool(self.transport.disconnecting or self.transport.disconnected)
 
     def write(self, data: bytes) -> None:
-        """Send bytes as they are."""
+        """Send raw bytes to the node, without encoding them as a command."""
         self.protocol.dataReceived(data)
 
     def send(self, *args: str | bytes | int) -> None:
@@ -60,7 +62,7 @@ class SimulatedRedisClient:
         return self.answer(limit_s=limit_s)
 
     def answer(self, *, limit_s: float = 1.5) -> object:
-        """Wait for one reply."""
+        """Let virtual time pass until one reply has come, and return it."""
         found: list[object] = []
 
         def look() -> bool:
@@ -80,7 +82,7 @@ class SimulatedRedisClient:
 
 
 def encode_command(*args: str | bytes | int) -> bytes:
-    """Return a command as clients send it."""
+    """Encode a command in the Redis protocol, as an array of bulk strings."""
     raw = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
     parts = [b"$%d\r\n%b\r\n" % (len(one), one) for one in raw]
     return b"*%d\r\n%b" % (len(raw), b"".join(parts))
@@ -88,9 +90,9 @@ def encode_command(*args: str | bytes | int) -> bytes:
 
 def read_reply(data: bytes, at: int = 0) -> tuple[object, int]:
     """
-    Return the reply at a place, and where the next one begins.
+    Parse the Redis reply at offset ``at``; return it and the offset of the next one.
 
-    :raises ValueError: if it is not complete.
+    :raises ValueError: if the reply is not complete.
     """
     end = data.index(b"\r\n", at)
     kind, text, at = data[at : at + 1], data[at + 1 : end], end + 2
