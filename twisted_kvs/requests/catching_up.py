@@ -1,9 +1,10 @@
 """
-Keeps Redis commands from running on a store that lacks data, while that can be helped.
+Keeps Redis commands from running on a store that lacks data, as long as this node can
+reach a node that has the data.
 
-An HTTP answer of a node that has not caught up is flagged as stale.  A Redis reply has
-no flag, so its client would take nil for the truth (R15).  The router tries such a
-command again, until a replica with the data runs it or this node reaches none any more.
+An HTTP answer of a node that has not caught up is marked as stale.  A Redis reply has
+no such mark, so its client would take nil for the truth (R15).  The router retries such
+a command until a replica with the data runs it, or this node reaches none any more.
 """
 
 from __future__ import annotations
@@ -15,18 +16,23 @@ from twisted_kvs.replication.standing import OwnStanding
 from .request import KeyRequest
 
 _BLIND = frozenset({b"set", b"setex", b"psetex", b"mset"})
-"""Commands whose effect and reply do not depend on the store, without a condition."""
+"""Blind writes: Redis commands whose effect and reply do not depend on stored values,
+if they have no condition.  They may run on a node that has not caught up."""
 
 
 class Postponed(NotServing):
-    """This node lacks data that it can still get, so the request must wait."""
+    """
+    This node has not caught up but can still get the missing data, so a Redis request
+    must wait and be retried.
+    """
 
 
 def check_caught_up(standing: OwnStanding, request: KeyRequest) -> None:
     """
-    Check that a request may run on the store of this node.
+    Check that a request may run on this node's store, which may not have caught up.
 
-    :raises Postponed: if not.  A forwarded request may be of a Redis client, too.
+    :raises Postponed: if a Redis request would use data that this node lacks and can
+        still get.  Any forwarded request counts, as it may come from a Redis client.
     """
     if (
         (request.waits or request.asker_left is not None)
@@ -37,7 +43,10 @@ def check_caught_up(standing: OwnStanding, request: KeyRequest) -> None:
 
 
 def _shows_store(request: KeyRequest) -> bool:
-    """Return whether a request is a page of keys, or has commands that use values."""
+    """
+    Return whether a request's result depends on stored data: it lists keys, or has
+    Redis commands other than blind writes.
+    """
     return request.operation is Operation.KEYS or any(
         name.lower() not in _BLIND
         for step in request.options.steps

@@ -1,10 +1,12 @@
 """
-Fetches writes that a client has seen and this node lacks, before the answer (R14).
+Causal consistency: before a node answers, it fetches the writes that the client has
+seen and the node lacks (R14).
 
-The client's payload names these writes.  This node pulls them from the nodes that made
-them, and after ``causal_read_spread_s`` from all other live replicas in parallel.
-Requests share pulls.  For a marker that this node does not know, it gossips with these
-nodes first, because pulls bring no retired actors (R20).
+The client's causal payload names these writes.  This node pulls them from the nodes
+that made them, and after ``causal_read_spread_s`` from all other live replicas in
+parallel.  Requests share pulls.  If the payload abbreviates retired actors by a marker
+that this node does not know, the node first gossips with those peers, because pulls
+bring no retired actors (R20).
 
 If no node has a write, this node remembers that for ``lost_dots_s``, so that a lost
 write delays one read and not all (hole H12).
@@ -36,7 +38,10 @@ LOST_ACTORS_MAX = 4096
 
 
 class CausalFetch:
-    """Pulls missing writes for reads, and for PUTs, which answer either 201 or 200."""
+    """
+    Pulls the writes that a client's causal payload names and this node lacks: for
+    reads, and for PUTs, which must choose between 201 and 200.
+    """
 
     def __init__(
         self,
@@ -53,12 +58,16 @@ class CausalFetch:
         self.pulls = pulls
         self._exchanges = exchanges
         self._lost: dict[Actor, tuple[int, float]] = {}
-        """The first counter that no node could send, and until when to believe that."""
+        """A negative cache of missing writes.  For each actor: the first counter that
+        no node could send, and until when to believe that."""
         self.fetches = 0
-        """How many requests had to wait."""
+        """How many requests had to wait for writes that their causal payload names."""
 
     async def for_read(self, key: str, vector: VersionVector, deadline: float) -> None:
-        """Wait until a durable read of ``key`` covers ``vector``, or time is up."""
+        """
+        Wait until this node has, on disk, the writes of ``vector`` that a read of
+        ``key`` must see, or time is up.
+        """
         settings = self.runtime.settings
         left = deadline - settings.answer_reserve_s - self.runtime.now()
         limit = min(settings.causal_read_s, left)
@@ -70,7 +79,10 @@ class CausalFetch:
             await self._wait(_Fetch(self, missing, limit, timeout_means_lost=True))
 
     async def for_write(self, key: str, vector: VersionVector, deadline: float) -> None:
-        """Wait briefly in the same way, to learn whether a PUT creates the key (R3)."""
+        """
+        Wait briefly for the writes of ``vector`` that this node lacks, to learn whether
+        a PUT creates ``key`` or replaces its value (R3).
+        """
         settings, replica = self.runtime.settings, self.replica_set.replica
         left = deadline - settings.answer_reserve_s - self.runtime.now()
 
@@ -93,7 +105,7 @@ class CausalFetch:
         return self.replica_set.replica.durable.retired.unpack(vector)
 
     def ask(self, peer: Name, missing: VersionVector) -> Deferred[bool]:
-        """Ask a peer for what is missing; fires as ``Pulls.pull`` does."""
+        """Ask a peer for the missing writes; fires as ``Pulls.pull`` does."""
         if has_marker(missing):
             return ensureDeferred(self._learn_markers(peer))
         return self.pulls.pull(peer, connect_s=self.runtime.settings.connect_s)
@@ -108,10 +120,11 @@ class CausalFetch:
 
     def obtainable(self, missing: VersionVector) -> VersionVector:
         """
-        Return the missing dots without those that no node could send a moment ago.
+        Return the missing writes that are worth waiting for: without those that no node
+        could send a moment ago.
 
-        Later dots of the same actor are left out, too: VV can cover them only after the
-        lost one.  A dot that has arrived since is no longer lost.
+        Later dots of the same actor are left out, too: the version vector can cover
+        them only after the lost one.  A dot that has arrived since is no longer lost.
         """
         now, vv = self.runtime.now(), self.replica_set.replica.durable.vv
         wanted = {}
@@ -122,7 +135,10 @@ class CausalFetch:
         return wanted
 
     def remember_lost(self, missing: VersionVector) -> None:
-        """Do not wait for these dots again for ``lost_dots_s``."""
+        """
+        Remember that no node could send these writes, so that requests do not wait for
+        them during ``lost_dots_s``.
+        """
         if len(self._lost) + len(missing) > LOST_ACTORS_MAX:
             self._lost.clear()
         until = self.runtime.now() + self.runtime.settings.lost_dots_s
@@ -132,7 +148,7 @@ class CausalFetch:
 
 class _Fetch:
     """
-    One request's wait.
+    One request's wait for the writes that its causal payload names.
 
     It pulls until nothing is missing, all nodes have been asked, or time is up.
 
@@ -159,9 +175,10 @@ class _Fetch:
         self._waiting = 0
         """How many pulls and pauses before a retry are under way."""
         self._busy: set[Name] = set()
-        """Peers that may still have it: they or this node were busy with a delta."""
+        """Peers that may still have the missing writes: the pull failed because they or
+        this node were busy with a large delta."""
         self._asked_all = False
-        """Whether all live replicas have been asked."""
+        """Whether all live replicas have been asked for the missing writes."""
         self._timers = [
             self._runtime.clock.callLater(limit_s, self._time_is_up),
             self._runtime.clock.callLater(
@@ -170,7 +187,9 @@ class _Fetch:
         ]
 
     async def run(self) -> None:
-        """Wait; returns at once if nothing is missing that can be had."""
+        """
+        Pull the missing writes and wait for them; returns at once if none can be had.
+        """
         missing = self._owner.obtainable(self._missing())
         if not missing:
             return
@@ -251,13 +270,19 @@ class _Fetch:
             self._finish()
 
     def _give_up(self) -> None:
-        """End the wait: every peer has answered without it, or cannot be reached."""
+        """
+        End the wait for missing writes: every peer has answered without them, or cannot
+        be reached.
+        """
         if not (self._busy or self._done.called):
             self._owner.remember_lost(self._missing())
         self._finish()
 
     def _time_is_up(self) -> None:
-        """End the wait; a delta in parts that is under way may still bring the rest."""
+        """
+        End the wait for missing writes at its timeout.  They do not count as lost while
+        a large delta is arriving, which may bring them.
+        """
         if self._timeout_means_lost and not self._owner.pulls.receiving:
             self._give_up()
         self._finish()

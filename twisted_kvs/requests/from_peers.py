@@ -35,7 +35,9 @@ from .write.writes import WriteRequests
 
 @dataclass(eq=False, repr=False)
 class ForwardedRequests:
-    """The requests that this node gets from other nodes."""
+    """
+    Answers or refuses the client requests that other nodes have forwarded to this one.
+    """
 
     runtime: Runtime
     members: Members
@@ -49,10 +51,14 @@ class ForwardedRequests:
 
     def __post_init__(self) -> None:
         self._unanswered: Counter[str] = Counter()
-        """By id; a request may arrive again while its first copy waits."""
+        """How many forwarded requests with each id have no answer yet; a retry may
+        arrive while its first copy waits."""
 
     def answer_gets(self, message: ForwardGets) -> Forwarded:
-        """Answer those GETs for which this node need not wait."""
+        """
+        Answer a batch of forwarded GETs.  The result is None for each GET that would
+        have to wait, or does not fit into the answer.
+        """
         results: list[Result | None] = [None] * len(message.gets)
         # Without a view, this node would answer as if it was the only member.
         if self.standing.serves and self.members.view.entries:
@@ -69,14 +75,18 @@ class ForwardedRequests:
         return Forwarded(self.replica.applied.lamport, results)
 
     def works_on(self, ids: list[str]) -> list[str]:
-        """Return the ids of those forwarded requests that have no answer yet."""
+        """
+        Return those of ``ids`` whose forwarded requests this node still works on, so
+        that their sender keeps waiting.
+        """
         return [one for one in ids if one in self._unanswered]
 
     async def answer(
         self, sender: Name, forward: Forward, asker_left: Callable[[], bool]
     ) -> Forwarded | Refused:
         """
-        Answer a request, or refuse it so that another replica is asked.
+        Answer a forwarded request, or refuse it so that the sender asks another
+        replica.
 
         :param asker_left: returns whether the sender has closed its connection.
         """
@@ -95,7 +105,7 @@ class ForwardedRequests:
             asker_left=asker_left,
         )
         if waits and not request.once:
-            # Its client waits for a busy node, but not long for missing writes.
+            # A Redis client waits for a busy node, but not long for missing writes.
             request = replace(request, deadline=now + settings.write_try_s[0])
         self._unanswered[options.id] += 1
         try:
@@ -122,14 +132,17 @@ class ForwardedRequests:
                 return await self.reads.read(request)
             return await self.writes.execute(request)
         except ValueDamaged:
-            # Not its text, which may have a key: both nodes log refusals.
+            # Omit the error's text, which may name a key: both nodes log refusals.
             return Refused(ValueDamaged.status, f"{self.members.me} {DAMAGED_VALUE}")
         except NotServing as error:
             return Refused(NOT_SERVING, str(error))
 
     async def _refusal(self, request: KeyRequest) -> Refused | None:
-        """Return why another replica should answer; None if this one does."""
-        # The sender knows no replica that serves, so wait until this one may.
+        """
+        Return why another replica should answer a forwarded request; None if this one
+        does.
+        """
+        # The sender knows no serving replica, so wait until this node may be one.
         await self.standing.search_ended()
         me = self.members.me
         if self.members.removed:
@@ -147,7 +160,10 @@ class ForwardedRequests:
 
 
 def _light(read: Read, unless: tuple[str, ...]) -> Read:
-    """Leave out the past, which the payload covers, and a value that the client has."""
+    """
+    Shrink the result of a forwarded read: leave out the version's causal history, which
+    the payload covers, and a value whose ETag the client has.
+    """
     version = read.version
     if version is not None and unless and meets(read.etag, unless):
         return replace(read, version=replace(version, past={}, value=UNREAD))

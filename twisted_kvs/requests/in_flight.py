@@ -17,7 +17,10 @@ _T = TypeVar("_T")
 
 
 class InFlight:
-    """The running operations; there are no new ones once the node is stopping."""
+    """
+    Counts a node's running client operations for a graceful shutdown, and refuses new
+    ones once the node is stopping.
+    """
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -26,12 +29,17 @@ class InFlight:
         self.count = 0
 
     def check(self) -> None:
-        """:raises Overloaded: if the node is stopping."""
+        """
+        Raise ``Overloaded`` if the node is stopping, and so accepts no new operation.
+        """
         if self.stopping:
             raise Overloaded("this node is stopping")
 
     def run(self, operation: Coroutine[Any, Any, _T]) -> Deferred[_T]:
-        """Run an operation, or a part of one; a stop waits for it."""
+        """
+        Run a client operation, or a part of one, and count it so that a shutdown waits
+        for it.
+        """
         in_flight = ensureDeferred(operation)
         if not in_flight.called:
             self.count += 1
@@ -50,7 +58,10 @@ class InFlight:
         self.stopping = True
 
     async def ended(self) -> None:
-        """Wait until no operation is running, at most until all deadlines are over."""
+        """
+        Wait until no client operation is running, at most for the time limit of one
+        request.
+        """
         if not self.count:
             return
         idle: Deferred[None] = Deferred()

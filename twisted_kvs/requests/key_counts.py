@@ -1,8 +1,8 @@
 """
-Counts the keys of each database for INFO and the page, at a bounded cost.
+Counts the keys of each Redis database for ``INFO`` and the web UI, at a bounded cost.
 
-The store knows only how many versions it has, with deletions and expired values.  So
-the keys are listed; a large store seldom, and in the background.
+The store knows only how many versions it has, including tombstones and expired values.
+So the keys are counted by listing them; in a large store seldom, and in the background.
 """
 
 from __future__ import annotations
@@ -28,23 +28,29 @@ from twisted_kvs.core.payload import Payload
 from .reads import ReadRequests
 
 WAIT_S = 0.25
-"""How long after its start a count is waited for."""
+"""How long after the start of a key count callers wait for it; then they get the
+previous count."""
 FEW_KEYS = 100
-"""So few are counted each time."""
+"""Up to this many keys, each request counts anew instead of using the last count."""
 
 
 @dataclass(slots=True)
 class KeyCount:
-    """The keys of one database."""
+    """
+    The key statistics of one Redis database: how many keys it has, and how many of them
+    have a TTL.
+    """
 
     keys: int = 0
     expiring: int = 0
     left_ms: int = 0
-    """The sum of the times to live."""
+    """The sum of the remaining TTLs of the database's keys."""
 
 
 class KeyCounter:
-    """The last count of one node."""
+    """
+    Counts the keys of each Redis database in the background, and caches the result.
+    """
 
     _log = Logger()
 
@@ -52,18 +58,19 @@ class KeyCounter:
         self._runtime, self._reads = runtime, reads
         self._last: dict[int, KeyCount] = {}
         self.counted_at: float | None = None
-        """When the last complete count began."""
+        """When the last complete count of keys began."""
         self._ended_at = self._cost_s = 0.0
         self._began: float | None = None
-        """When the count has begun that is under way."""
+        """When the running count of keys began; None if none is running."""
         self._waiting: list[Deferred[None]] = []
 
     async def databases(self, payload: Payload, *, rest: int) -> dict[int, KeyCount]:
         """
-        Return the databases that have keys; none before a count has ended.
+        Return the key counts of the Redis databases that have keys; empty until the
+        first count has ended.
 
-        :param payload: a new count includes the writes that it names.
-        :param rest: a count of many keys is used for this many times its duration.
+        :param payload: a causal payload; a new count includes the writes that it names.
+        :param rest: a count of many keys is reused for this many times its duration.
         """
         now = self._runtime.now()
         if self._began is None and now >= self._ended_at + rest * self._cost_s:

@@ -1,4 +1,7 @@
-"""Lists keys (R24) and the versions of a key, and runs steps that only read."""
+"""
+Reads from this node's store beyond a single GET: pages of keys (R24), the versions of a
+key, and read-only Redis commands.
+"""
 
 from __future__ import annotations
 
@@ -45,11 +48,15 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from .request import TOO_BUSY, KeyRequest
 
 _KEYS_AHEAD = 10
-"""Steps load so many of their keys with one query; few, since values may be large."""
+"""Read-only Redis commands prefetch this many of their keys with one query; few, since
+values may be large."""
 
 
 class Lookups:
-    """Shows the durable state of this node."""
+    """
+    Lists keys and versions, and runs read-only Redis commands, on this node's durable
+    state.
+    """
 
     def __init__(
         self, runtime: Runtime, members: Members, replica_set: ReplicaSet, lua: Lua
@@ -62,14 +69,15 @@ class Lookups:
 
     async def wait_for_turn(self, request: KeyRequest) -> None:
         """
-        Wait until the budget of a turn has time for a lookup.
+        Wait until a reactor turn has time budget left for a listing or for read-only
+        commands.
 
-        :raises Overloaded: if it could not be answered in time any more.
+        :raises Overloaded: if the request could not be answered in time any more.
         """
         runtime = self._runtime
         if runtime.turn.has_time():
             return
-        # One that has waited for missing writes still gets a moment.
+        # A request that has waited for missing writes still gets a moment.
         limit_s = max(request.starts_by - runtime.now(), 2 * TURN_BUDGET_S)
         try:
             await runtime.turn.next_turn().addTimeout(limit_s, runtime.clock)
@@ -78,9 +86,13 @@ class Lookups:
 
     def query(self, request: KeyRequest) -> Replied:
         """
-        Run steps that only read; none if the first is too long for a forwarded try.
+        Run read-only Redis commands on the durable state, and return their replies.
 
-        :raises ValueDamaged: if another replica should be asked.
+        There are no replies if the request was forwarded with a short time limit and
+        reads too much for it.
+
+        :raises ValueDamaged: if a value is damaged here; another replica should be
+            asked.
         """
         replica, (vector, lamport) = self._replica_set.replica, request.payload
         looked: dict[str, Antichain] = {}
@@ -119,7 +131,7 @@ class Lookups:
             )
             upto = join_upto([*looked.values(), *examined])
         except LongRead:
-            # Whichever replica runs it then shows at least the state of this one.
+            # The replica that then runs the commands shows at least this node's state.
             replies, upto = [], replica.durable.closed
         seen = replica.seen((), Payload(join(vector, upto), lamport))
         fresh = not replica.lacks(request.key, vector)
@@ -156,7 +168,8 @@ class Lookups:
         self, key: str, siblings: Antichain, *, values: bool, wall_us: int = 0
     ) -> Entry:
         """
-        Return what a key with these siblings shows.
+        Return the entry of a key for a listing or the change feed: the visible value of
+        its siblings, with ETag, TTL and timestamp.
 
         :param wall_us: hides a value that has expired by then.
         :raises ValueDamaged: if another replica should be asked for the value.
@@ -175,7 +188,10 @@ class Lookups:
         )
 
     def whole_entry(self, key: str, siblings: Antichain) -> Entry:
-        """Return what ``entry`` does, with the values of all siblings (R21)."""
+        """
+        Return the entry of a key with the values of all siblings, also the losing ones,
+        as a backup needs them (R21).
+        """
         entry = self.entry(key, siblings, values=True)
         if len(siblings) < 2:
             return entry
@@ -188,7 +204,8 @@ class Lookups:
 
     def list_versions(self, request: KeyRequest) -> Examined:
         """
-        Return all versions of a key, and what became of a write.
+        Return all versions (siblings) of a key.  If the request names a write by its
+        dot, also say whether that is shown, hidden, replaced or unknown.
 
         :raises TooLarge: if the versions are too large together.
         """
@@ -252,7 +269,10 @@ class Lookups:
 
 
 def _counted(siblings: list[Version], won: Version) -> list[Version]:
-    """Return the siblings that make what a key shows: the winner, or a join (R32)."""
+    """
+    Return the siblings that make up a key's visible value: the winner, or those that
+    are merged into a CRDT (R32).
+    """
     if not has_crdt(tuple(siblings)):
         return [won]
     plain = winner(tuple(one for one in siblings if not merges(one.value)))

@@ -15,27 +15,32 @@ from twisted_kvs.cluster.runtime import Runtime
 from .in_flight import InFlight
 
 SHARE = 0.08
-"""Of the time of a busy event loop."""
+"""The share of a busy event loop's time that pages of key listings and of the change
+feed may take."""
 LOOK_S = 0.001
 BUSY = 0.25
-"""The node is busy if the event loop uses more than this part of a core for ``LOOK_S``,
-or if other operations are running then."""
+"""The threshold for throttling pages of keys: the node is busy if the event loop uses
+more than this part of a core for ``LOOK_S``, or if other operations are running."""
 WAIT_MAX_S = 0.15
-"""Less than ``read_hedge_s``, or another replica would be asked for the page, too."""
+"""The longest that the throttle delays a page of keys.  Less than ``read_hedge_s``, or
+another replica would be asked for the page, too."""
 
 
 class PageThrottle:
-    """When the next page may be made."""
+    """Throttles pages of key listings and of the change feed while the node is busy."""
 
     def __init__(self, runtime: Runtime, in_flight: InFlight) -> None:
-        """Let the first page be made at once."""
+        """Let the first page of keys pass without delay."""
         self._runtime = runtime
         self._in_flight = in_flight
         self._waiting = 0
         self._free_at = self._page_s = 0.0
 
     async def turn(self) -> None:
-        """Wait until the event loop is idle or it is the turn of this page."""
+        """
+        Wait until the next page of keys may be read: the event loop is idle, or the
+        throttle's delay is over.
+        """
         runtime, now = self._runtime, self._runtime.now()
         until = max(self._free_at, now)
         self._free_at = until + self._page_s / SHARE
@@ -48,7 +53,7 @@ class PageThrottle:
             self._waiting -= 1
 
     async def _is_busy(self) -> bool:
-        """Look for ``LOOK_S`` whether anything else needs the event loop."""
+        """Measure for ``LOOK_S`` whether other work needs the event loop."""
         runtime = self._runtime
         began, cpu_s = runtime.now(), runtime.cpu_s()
         await deferLater(runtime.clock, LOOK_S)

@@ -1,7 +1,8 @@
 """
-Carries the messages that clients publish to all live members (R36).
+Redis pub/sub across the cluster: sends each published message to all live members
+(R36).
 
-Invariants: a node hears a message at most once, and the messages of one process in
+Invariants: a node receives a message at most once, and the messages of one process in
 their order.  One batch is under way per member, and none is sent again.
 """
 
@@ -36,28 +37,39 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.messenger import Messenger
 
 QUEUE_BYTES_MAX = 16 * 2**20
-"""Limit for the messages that wait for one member; the queues share their bytes."""
+"""The limit for the pub/sub messages that wait to be sent to one member.  A message in
+several queues is in memory only once."""
 BATCH_BYTES_MAX = 256 * 1024
-"""A larger message travels alone."""
+"""The size limit of a batch of pub/sub messages; a larger message is sent alone."""
 MESSAGE_BYTES = 512
-"""About what a waiting message takes beside its channel and text."""
+"""About how much memory a queued pub/sub message takes beside its channel and text."""
 SENDERS_MAX = 4096
-"""Processes whose last batch is remembered."""
+"""For how many sending processes a node remembers the number of the last pub/sub batch,
+to drop duplicates."""
 
 
 class Subscribers(Protocol):
-    """The subscribers at one node."""
+    """The pub/sub subscribers at one node, as its Redis port keeps them."""
 
     async def hear(self, channel: bytes, text: bytes, past: Payload) -> int:
-        """Deliver a message; return to how many subscriptions."""
+        """
+        Deliver a pub/sub message to this node's subscribers; return how many
+        subscriptions got it.
+        """
 
     async def count(self, question: CountSubscribers) -> SubscriberCounts:
-        """Return the channels or patterns that a question names."""
+        """
+        Count this node's subscribers of the channels or patterns that ``question``
+        names.
+        """
 
 
 @dataclass(slots=True, eq=False)
 class _Message:
-    """A message, until its publisher is answered and all members have been sent it."""
+    """
+    A pub/sub message, kept until its publisher is answered and it was sent to all
+    members.
+    """
 
     channel: bytes
     text: bytes
@@ -79,13 +91,14 @@ class _Message:
 
 @dataclass(slots=True)
 class _Backlog:
-    """What waits for one member."""
+    """The pub/sub messages that wait to be sent to one member."""
 
     messages: deque[_Message] = field(default_factory=deque)
     size_bytes: int = 0
     flying: bool = False
     late_until: float = 0.0
-    """Until then, or until the member answers in time, no publisher waits for it."""
+    """Backoff for a slow member: publishers do not wait for it until this time, or
+    until it answers in time."""
 
     def has_room(self, message: _Message) -> bool:
         return not self.messages or (
@@ -103,7 +116,10 @@ class _Backlog:
 
 
 class PubSub:
-    """Sends the messages of this node's clients, and receives those of other nodes."""
+    """
+    Sends the pub/sub messages of this node's clients to all members, and receives those
+    of other nodes.
+    """
 
     _log = Logger()
 
@@ -115,25 +131,35 @@ class PubSub:
         self._queues: dict[Name, _Backlog] = {}
         self._numbers = count(1)
         self._last: LruCache[int, int] = LruCache(SENDERS_MAX, size=lambda *_: 1)
-        """The number of the last batch of each process, by its boot id."""
+        """The number of the last pub/sub batch received from each process, by its boot
+        id."""
         self._hearing: set[int] = set()
-        """The processes of which a batch is being delivered."""
+        """The boot ids of the processes whose pub/sub batch is being delivered right
+        now."""
 
     def attach(self, local_subscribers: Subscribers) -> None:
-        """Deliver messages from now on; a node without a Redis port drops them."""
+        """
+        Deliver pub/sub messages to these subscribers from now on.  A node without a
+        Redis port has none, and drops the messages.
+        """
         self._local_subscribers = local_subscribers
 
     def check(self) -> None:
-        """Raise an error if messages of this node cannot reach the members."""
+        """
+        Raise an error if this node cannot publish: it was removed from the view, or has
+        not joined yet.
+        """
         self._members.check_member()
 
     def publish(self, channel: bytes, text: bytes, past: Payload) -> Awaitable[int]:
         """
-        Send a message; it has its place in the order when this returns.
+        Publish a pub/sub message to all live members; its order among this node's
+        messages is fixed when this returns.
 
-        :param past: covers the writes that its subscribers must find.
-        :returns: how many subscriptions have got it within ``read_try_s``.
-        :raises KVSError: at once, if it was sent to no node.
+        :param past: a causal payload with the writes that subscribers must be able to
+            read.
+        :returns: how many subscriptions have got the message within ``read_try_s``.
+        :raises KVSError: at once, if the message was sent to no node.
         """
         self.check()
         queues = self._live_queues()
@@ -161,7 +187,9 @@ class PubSub:
         return message.heard
 
     def _live_queues(self) -> dict[Name, _Backlog]:
-        """Return the queue of each live member, this node's last."""
+        """
+        Return the queue of pub/sub messages for each live member, this node's last.
+        """
         members = self._members
         names = [*sorted(members.alive() & members.peers), members.me]
         for name in self._queues.keys() - members.peers - {members.me}:
@@ -169,7 +197,7 @@ class PubSub:
         return {name: self._queues.setdefault(name, _Backlog()) for name in names}
 
     def _punctual(self, queues: dict[Name, _Backlog]) -> set[Name]:
-        """Return the members that a publisher waits for."""
+        """Return the members whose confirmation ``PUBLISH`` waits for."""
         runtime = self._runtime
         if runtime.settings.redis_local:
             return {runtime.me}
@@ -201,11 +229,14 @@ class PubSub:
         queue.flying = False
 
     async def _hand_over(self, member: Name, batch: list[_Message]) -> Sequence[int]:
-        """Return the count for each message; none if the member refuses them."""
+        """
+        Send a batch of pub/sub messages to a member; return how many subscriptions got
+        each, or nothing if the member refuses the batch.
+        """
         publish = Publish(
             number=next(self._numbers),
             messages=[(message.channel, message.text) for message in batch],
-            # The pasts of one node's messages only grow.
+            # The payloads of one node's messages only grow, so the last covers all.
             vector=dict(batch[-1].past.vector),
             lamport=batch[-1].past.lamport,
         )
@@ -235,7 +266,10 @@ class PubSub:
     async def answer(
         self, sender: Name, boot_id: int, publish: Publish
     ) -> PublishAnswer:
-        """Deliver a batch, unless that would repeat or reorder messages."""
+        """
+        Deliver a peer's batch of pub/sub messages, unless that would repeat or reorder
+        messages.
+        """
         self._check_member(sender)
         is_late = publish.number <= (self._last.get(boot_id) or 0)
         # The sender may have stopped waiting for the batch before.
@@ -254,7 +288,7 @@ class PubSub:
 
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
         """
-        Add up the subscribers at all members that answer within ``read_try_s``.
+        Add up the pub/sub subscribers at all members that answer within ``read_try_s``.
 
         :raises TooLarge: if a member has too many names for one answer.
         """
@@ -282,7 +316,7 @@ class PubSub:
     async def answer_count(
         self, sender: Name, question: CountSubscribers
     ) -> SubscriberCounts:
-        """Tell a member about the subscribers at this node."""
+        """Answer a member's request to count the pub/sub subscribers at this node."""
         self._check_member(sender)
         return await self._count_here(question)
 

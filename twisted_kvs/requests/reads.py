@@ -1,5 +1,6 @@
 """
-Reads keys (R14, R24), for clients and for nodes that have forwarded a read.
+The read path: reads keys for clients, and for nodes that have forwarded a read (R14,
+R24).
 
 If this node serves, it answers a client's request itself, else it forwards the request
 to a replica that serves.  Nothing is shown before it is durable.
@@ -57,11 +58,15 @@ from .staleness import StalenessBound
 
 _Shown = TypeVar("_Shown", Read, Listed, Examined, Replied)
 RELISTS_MAX = 3
-"""How often a page of keys is made again, while new writes keep making it stale."""
+"""How often a page of keys is read again if it is stale only because pushes of new
+writes are still on their way."""
 
 
 class ReadRequests:
-    """Reads keys."""
+    """
+    Answers read requests (GET, listings, read-only Redis commands), from this node's
+    store or through a replica.
+    """
 
     def __init__(
         self,
@@ -106,7 +111,9 @@ class ReadRequests:
         return self._standing.serves and not (spreads or self._in_flight.stopping)
 
     async def wait_for(self, payload: Payload) -> None:
-        """Wait until this node has all that a payload covers, or time is up."""
+        """
+        Wait until this node has all writes that a causal payload covers, or time is up.
+        """
         deadline = self._runtime.now() + self._runtime.settings.request_s
         await self._fetch.for_read("", payload.vector, deadline)
 
@@ -125,7 +132,10 @@ class ReadRequests:
         return self._in_flight.run(self._answer(request))
 
     def at_once(self, key: str, payload: Payload) -> Read | None:
-        """Read a key; None if that has to wait for writes, or for another node."""
+        """
+        Read a key from this node's store without waiting; None if writes of the causal
+        payload are missing, or the value is damaged.
+        """
         replica = self._replica_set.replica
         if payload.vector:
             payload = replica.durable.expand(payload)
@@ -144,10 +154,10 @@ class ReadRequests:
         waits: bool = False,
     ) -> Deferred[Result]:
         """
-        Answer a client's request to read.
+        Answer a client's read: a key, its versions, or a page of keys.
 
         :param operation: GET, VERSIONS, or KEYS (R24) with an empty key.
-        :param deadline: if the client has waited before.
+        :param deadline: set if the client has already used some of its time.
         :param waits: whether the client waits for a busy primary, as Redis clients do.
         """
         request = self._begin(
@@ -164,7 +174,10 @@ class ReadRequests:
         deadline: float,
         waits: bool = False,
     ) -> Deferred[Result]:
-        """Run the steps of clients that only read these keys (R30)."""
+        """
+        Run read-only Redis commands (``options.steps``) on these keys, here or at a
+        replica (R30).
+        """
         request = self._begin(Operation.QUERY, keys, payload, options, deadline)
         return self._in_flight.run(self._query(self._waiting(request, waits)))
 
@@ -178,8 +191,8 @@ class ReadRequests:
         result = await self._answer(request)
         if not isinstance(result, Replied) or result.replies:
             return result
-        # A replica has found the step too long for a usual try.  It would look like a
-        # dead one, and a proxy would answer that the keys have no values.
+        # The commands read too much for the usual time limit.  The replica would look
+        # dead, and a proxy would answer that the keys have no values.
         request = msgspec.structs.replace(
             request.with_options(patient=True, ordered=False, max_staleness_s=None),
             payload=result.payload,
@@ -216,7 +229,7 @@ class ReadRequests:
         self, key: str, payload: Payload, options: RequestOptions = NO_OPTIONS
     ) -> Read:
         """
-        Read the durable state of a key in this turn.
+        Read a key from this node's durable state at once, even if writes are missing.
 
         :raises ValueDamaged: if another replica should be asked for the value.
         """
@@ -233,7 +246,9 @@ class ReadRequests:
         return self._flagged(read)
 
     def _flagged(self, found: _Shown) -> _Shown:
-        """Return what was found; it is not fresh if this node does not serve."""
+        """
+        Return a read result, marked as stale if this node is not a caught-up replica.
+        """
         if self._standing.serves:
             return found
         return msgspec.structs.replace(found, fresh=False)
@@ -258,17 +273,23 @@ class ReadRequests:
             return answer
 
     async def read(self, request: KeyRequest) -> Result:
-        """Read here, after asking other members if the client wants that."""
+        """
+        Answer a read at this node, after pulling from other members if the client has
+        bounded the staleness.
+        """
         check_caught_up(self._standing, request)
         request, since = await self._staleness_bound.prepare(request)
         found = await self._read_here(request)
-        # If another replica has answered, that has dated it.
+        # If another replica has answered, it has set the staleness already.
         if since is None or found.staleness_s is not None:
             return found
         return self._staleness_bound.date(found, since)
 
     async def _read_here(self, request: KeyRequest) -> Result:
-        """Answer a read (R14), after waiting for what its payload names."""
+        """
+        Answer a read at this node, after waiting for the writes that its causal payload
+        names (R14).
+        """
         replica, key, payload = self._replica_set.replica, request.key, request.payload
         if request.operation is Operation.KEYS:
             await self._throttle.turn()
@@ -321,7 +342,8 @@ class ReadRequests:
         self, request: KeyRequest, missing: VersionVector
     ) -> Result | None:
         """
-        Let a replica answer whose last known VV covers the missing writes.
+        Forward a read to a replica that is known to have the writes which this node
+        lacks; return None if none answers.
 
         This node may be unable to get them itself: its disk is full, or a bad
         connection loses large messages.

@@ -19,12 +19,16 @@ from twisted_kvs.core.payload import Payload
 _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
 TOO_BUSY = "overloaded: this node is too busy to begin the request in time"
 _OWN_RESERVE_S, _FORWARDED_RESERVE_S = 0.3, 0.1
-"""Before its deadline a request needs time for one script that runs, or for the disk.
-A forwarded one has little time in all."""
+"""How long before its deadline a request must start, to leave time for a running Lua
+script or for the disk: for a node's own client, and for a forwarded request, which has
+little time in all."""
 
 
 class ClientLeft(Overloaded):
-    """A write has waited, and its client may have written at another node since."""
+    """
+    A write was not executed because it waited too long: its client may have given up
+    and written at another node since.
+    """
 
     def __init__(
         self,
@@ -39,53 +43,65 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     operation: Operation
     writes: tuple[Write, ...]
-    """Of a GET or VERSIONS: the key, without a value.  KEYS has none."""
+    """The writes of the request.  A read lists its keys here, without values; a listing
+    (KEYS) has none."""
     options: RequestOptions = NO_OPTIONS
     payload: Payload
     deadline: float
-    """Monotonic seconds; includes the time that this node needs for its answer."""
+    """When the answer is due, in monotonic seconds; includes the time that this node
+    needs to send it."""
     waits_until: float = 0.0
-    """Of a Redis client: until when it waits for a busy primary and for the disk.
-    ``deadline`` then limits only what may be left out, such as fetching writes."""
+    """Until when a Redis client waits for a busy primary and for the disk; 0 for other
+    clients.  ``deadline`` then limits only optional work, such as fetching missing
+    writes."""
     unanswered_at: float | None = None
-    """When a replica got the request and did not answer, if it may count only once."""
+    """When a replica got this request and did not answer.  Set only if the request must
+    not take effect twice, as an ``INCR``."""
     upto: VersionVector = EMPTY
-    """Covers what the node that forwarded it has of these keys (R13)."""
+    """A version vector that covers the forwarding node's versions of the request's
+    keys, so that the write replaces them (R13)."""
     asker_left: Callable[[], bool] | None = None
-    """Of a forwarded request: returns whether the node that forwarded it has closed the
+    """For a forwarded request: returns whether the forwarding node has closed the
     connection.  That node has given up by then, so a late write must be refused."""
     client_left: Callable[[], bool] | None = None
-    """Of any other write: returns whether its client may have given up."""
+    """For a write of this node's own client: returns whether the client may have given
+    up."""
     read_first: Callable[[], None] | None = None
-    """Reads the applied state just before the writes are minted, so that no other write
-    comes between.  If it raises an error, nothing is written."""
+    """A hook that reads the in-memory state just before the request's versions are
+    created, so that no other write comes between.  If it raises an error, nothing is
+    written."""
 
     @property
     def key(self) -> str:
-        """The key; empty if the request is about several."""
+        """The request's only key; empty if the request is about several."""
         if self.operation in _SEVERAL_KEYS or len(self.writes) != 1:
             return ""
         return self.writes[0].key
 
     @property
     def keys(self) -> list[str]:
-        """The keys that it names."""
+        """The keys that the request names."""
         return [write.key for write in self.writes]
 
     @property
     def starts_by(self) -> float:
-        """When a busy node refuses it, if it has not begun; monotonic seconds."""
+        """
+        When a busy node refuses the request if it has not begun yet, in monotonic
+        seconds.
+        """
         is_own = self.asker_left is None
         return self.limit - (_OWN_RESERVE_S if is_own else _FORWARDED_RESERVE_S)
 
     def with_options(self, **options: object) -> KeyRequest:
-        """Return the same request with other options."""
+        """Return a copy of the request with these options changed."""
         changed = msgspec.structs.replace(self.options, **options)
         return msgspec.structs.replace(self, options=changed)
 
     @property
     def conditional(self) -> bool:
-        """Whether it writes only if a condition holds."""
+        """
+        Whether the request is a conditional write, such as ``If-Match`` or ``SET NX``.
+        """
         for write in self.writes:  # A generator takes longer.
             if write.expects is not None:
                 return True
@@ -93,17 +109,22 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def needs_primary(self) -> bool:
-        """Whether only the primary may execute it."""
+        """Whether only the primary may execute the request."""
         return self.options.ordered or self.conditional
 
     @property
     def waits(self) -> bool:
-        """Whether its client prefers a late answer to an error."""
+        """
+        Whether the request's client prefers a late answer to an error, as Redis clients
+        do.
+        """
         return self.waits_until > 0
 
     @property
     def limit(self) -> float:
-        """When its client gets an error at the latest, monotonic seconds."""
+        """
+        When the request's client gets an error at the latest, in monotonic seconds.
+        """
         return max(self.deadline, self.waits_until)
 
     def check_client(self) -> None:
@@ -112,19 +133,28 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
             raise Unanswered(MAYBE_EXECUTED) if self.options.tried else ClientLeft()
 
     def worded(self, refusal: KVSError) -> KVSError:
-        """Return an error that does not deny what an unanswered try may have done."""
+        """
+        Return the error for the client: ``refusal``, or ``Unanswered`` if an earlier
+        try got no answer and may have written.
+        """
         if self.unanswered_at is None:
             return refusal
         return Unanswered(MAYBE_EXECUTED)
 
     @property
     def once(self) -> bool:
-        """Whether it could do harm to execute it at a second replica, too."""
+        """
+        Whether the request must be executed at most once: running it at a second
+        replica, too, could do harm.
+        """
         return self.options.once or self.conditional
 
     @property
     def judges(self) -> bool:
-        """Whether the values that are there decide what is written."""
+        """
+        Whether the request's effect depends on stored values: it has Redis commands, a
+        delete or a condition.
+        """
         if self.options.steps:
             return True
         return any(w.value is None or w.expects is not None for w in self.writes)

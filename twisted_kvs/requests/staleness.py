@@ -1,5 +1,6 @@
 """
-Asks other members before a request that must see what they have acknowledged (R25).
+Bounded staleness: pulls from other members before a request that must see the writes
+they have acknowledged (R25).
 
 This node knows, for every other member, a moment up to which it has everything that the
 member has acknowledged (``ReplicaSet.has_all_until``).  Gossip advances these moments;
@@ -46,11 +47,13 @@ class StalenessBound:
 
     async def catch_up(self, request: KeyRequest) -> Moment:
         """
-        Pull from members until this node is as recent as a client wants.
+        Pull from members until this node is no staler than the request's
+        ``max_staleness_s``.
 
-        Ends also if time is up, or if the rest are believed dead.
+        Also ends if time is up, or if the remaining members are believed dead.
 
-        :returns: the moment whose writes the client wants to have included.
+        :returns: the moment up to which the client wants all acknowledged writes
+            included.
         """
         runtime, settings = self._runtime, self._runtime.settings
         since = runtime.moment(request.options.max_staleness_s or 0)
@@ -65,7 +68,7 @@ class StalenessBound:
             pulled = DeferredList(pulls, consumeErrors=True)
             await pulled.addTimeout(max(0, until - runtime.now()), runtime.clock)
             if self._behind(since):
-                # One of the two is busy with a large delta.
+                # This node or the member is busy with a large delta.
                 await deferLater(runtime.clock, settings.busy_wait_s)
         return since
 
@@ -77,11 +80,14 @@ class StalenessBound:
 
     async def prepare(self, request: KeyRequest) -> tuple[KeyRequest, Moment | None]:
         """
-        Pull what a request must see beside its payload.
+        Pull the writes that a request must see beyond its causal payload: those of
+        replicas that an earlier try went to, and those within its staleness bound.
 
-        :returns: the request, and what ``catch_up`` returns if the client wants that.
+        :returns: the request, and the result of ``catch_up``; None in its place if the
+            client has set no bound.
         """
-        # They may have executed it; or have granted what its condition excludes.
+        # Replicas tried before may have executed the request, or granted a write that
+        # its condition excludes.
         names, skipped = request.options.tried, request.options.skipped
         if request.options.steps and (names or skipped):
             # The last write of a replica that fails may be at any other one (R30).
@@ -95,14 +101,17 @@ class StalenessBound:
             return request, None
         since = await self.catch_up(request)
         if request.options.steps:
-            # So the later steps of the client see all that, too, wherever they run.
+            # So the client's later commands see these writes, too, wherever they run.
             vector, lamport = request.payload
             vector = join(vector, self._replica_set.replica.durable.closed)
             request = replace(request, payload=Payload(vector, lamport))
         return request, since
 
     async def pull_from(self, names: Sequence[Name], request: KeyRequest) -> None:
-        """Wait briefly for writes whose pushes may still be on the way, or lost."""
+        """
+        Pull from these members and wait briefly, to get writes whose pushes are still
+        on their way, or were lost.
+        """
         runtime, settings = self._runtime, self._runtime.settings
         pulls = [
             self._pulls.pull(name, connect_s=settings.connect_s)
@@ -129,7 +138,10 @@ class StalenessBound:
         ]
 
     def date(self, found: Result, since: Moment) -> Result:
-        """Return what this node has found in this turn, and how stale it may be."""
+        """
+        Add the staleness to a result that was read in this reactor turn, and mark the
+        result as stale if it may lack writes from before ``since``.
+        """
         until = [self._replica_set.has_all_until(name) for name in self._members.peers]
         late_s = max(map(self._runtime.passed_s, until), default=0.0)
         fresh = found.fresh and not any(one.before(since) for one in until)

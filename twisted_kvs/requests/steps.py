@@ -1,4 +1,8 @@
-"""Makes requests of the steps of clients: a read or a write (R30)."""
+"""
+Turns Redis commands into read or write requests, and routes them (R30).
+
+A *step* is one command that uses keys, or the commands of one transaction.
+"""
 
 from __future__ import annotations
 
@@ -21,17 +25,24 @@ from .write.writes import WriteRequests
 
 
 class Routing(Struct, frozen=True, gc=False):
-    """How steps are run; those with the same way can share a request."""
+    """
+    Where and how Redis commands are run; commands with equal routing can share a
+    request.
+    """
 
     needs: Needs
     ordered: bool
-    """Whether the replica that decides is asked, although no decision is needed."""
+    """Whether the commands go to the primary to be ordered, even if they have no
+    condition."""
     recent: bool = False
-    """Whether the replica first asks the members for what they have acknowledged."""
+    """Whether the replica first pulls all writes that the other members have
+    acknowledged."""
 
 
 class StepRequests:
-    """Runs steps, here or at another replica."""
+    """
+    Runs steps (Redis commands or transactions), at this node or at another replica.
+    """
 
     def __init__(
         self,
@@ -49,13 +60,19 @@ class StepRequests:
         self._writes = writes
 
     def travel(self, routing: Routing) -> bool:
-        """Return whether steps will probably be sent to another node."""
+        """
+        Return whether Redis commands with this routing will probably be sent to another
+        node.
+        """
         if routing.ordered or routing.needs is Needs.DECISION:
             return not (self._primary_order.is_primary and self._reads.answers_alone)
         return not self._reads.answers_alone
 
     def may_mix(self) -> bool:
-        """Return whether steps that need a decision will probably not be refused."""
+        """
+        Return whether conditional Redis commands may share a request with others: a
+        primary answers, so the request will probably not be refused.
+        """
         return self._primary_order.answers
 
     async def run(
@@ -66,7 +83,8 @@ class StepRequests:
         client_left: Callable[[], bool] | None = None,
     ) -> Replied | Changed:
         """
-        Run steps in their order, at least the first one; see ``run_steps``.
+        Run steps (Redis commands or transactions) in their order, at least the first
+        one; see ``run_steps``.
 
         :param plans: unless there is only one, they write at most ``WRITES_MAX`` keys.
         :param client_left: returns whether one of their clients may have given up.
@@ -104,9 +122,11 @@ class StepRequests:
         options: RequestOptions,
     ) -> Result:
         """
-        Run the step of a client that has a payload, and maybe an id, of its own.
+        Run one step (Redis command or transaction) for an HTTP client, which has its
+        own causal payload and maybe an idempotency key.
 
-        :param conditions: they only check; ``at`` of a rejection names one of them.
+        :param conditions: checks that write nothing; ``at`` of a rejection names one of
+            them.
         """
         until = self._runtime.now() + self._runtime.settings.request_s
         await self._forwarder.ready()

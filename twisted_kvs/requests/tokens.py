@@ -1,4 +1,7 @@
-"""Payloads and checkpoints as clients get them: signed, with markers (R20)."""
+"""
+Causal payloads and feed checkpoints as clients get them: signed, and with retired
+actors abbreviated by a marker (R20).
+"""
 
 from __future__ import annotations
 
@@ -9,13 +12,17 @@ from twisted_kvs.core.replica.replica import Replica
 
 
 class ClientTokens:
-    """The tokens of one node."""
+    """
+    Encodes and verifies the causal payloads and feed checkpoints that a node gives to
+    clients.
+    """
 
     def __init__(self, replica: Replica, payloads: PayloadCodec) -> None:
         self._replica = replica
         self._payloads = payloads
         self._last = EMPTY_PAYLOAD, ""
-        """The writes of one turn are answered with the same payload."""
+        """The last causal payload that was encoded, and its token: the writes of one
+        reactor turn are answered with the same payload."""
 
     def encode(self, payload: Payload) -> str:
         if payload is self._last[0]:
@@ -42,7 +49,10 @@ class ClientTokens:
 
     def read_checkpoint(self, token: str, *, prefix: str) -> Checkpoint:
         """
-        :raises BadCheckpoint: if it is none, or not for all keys with this prefix.
+        Verify and decode the checkpoint that a reader of the change feed has sent.
+
+        :raises BadCheckpoint: if the token is no checkpoint, or not one for all keys
+            with this prefix.
         """
         found = self._payloads.decode_checkpoint(token, prefix=prefix)
         return found.convert(self._replica.durable.retired.unpack)

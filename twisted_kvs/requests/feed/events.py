@@ -1,12 +1,13 @@
 """
-Says what has happened to keys, for Redis' keyspace notifications (R36).
+Derives Redis keyspace notifications (set, del, expired and so on) from the change feed
+(R36).
 
 The feed (R26) shows only the current state of a key.  So while there are readers, a
-replica also remembers what its last commits have changed.  Expiries are no writes: they
-come from the store's index of times.
+replica also remembers what its last commits have changed.  Expiries are not writes:
+they come from the store's index of expiry times.
 
-Invariant: the place of a reader is its checkpoint and its ``ExpiryPlace``.  Each dot
-and each time is passed once, so no event is told twice, whichever replica is asked.
+Invariant: the position of a reader is its checkpoint and its ``ExpiryPlace``.  Each dot
+and each time is passed once, so no event is sent twice, whichever replica is asked.
 """
 
 from __future__ import annotations
@@ -28,32 +29,38 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
 EXPIRY_S = 0.1
-"""How often a reader asks which values have expired."""
+"""How often a reader of keyspace events asks which values have expired."""
 GRACE_US = 250_000
-"""An expiry is told so much later: a renewal from another node may be on its way."""
+"""An ``expired`` event is delayed by this much: a new TTL from another node may be on
+its way."""
 UNREAD_S = 15.0
-"""A replica remembers no changes if no reader has asked for so long."""
+"""A replica stops recording changes for keyspace events if no reader has asked for this
+long."""
 CHANGES_BYTES_MAX, CHANGE_BYTES = 8 * 2**20, 250
-"""Limit for the remembered changes, and about what one takes beside its key."""
+"""The memory limit for the changes recorded for keyspace events, and about what one
+change takes beside its key."""
 
 
 class KeyChange(NamedTuple):
-    """What a write has done to its key."""
+    """What a write has done to its key, in terms of keyspace events."""
 
     dot: Dot
     key: str
     names: tuple[EventName, ...] = ()
     lapsed: int = 0
-    """If the value before it had expired: when."""
+    """When the value before the write had expired; 0 if it had not."""
     expires: int = 0
-    """When the value that it has set or renewed expires; 0: never."""
+    """When the value that the write has set or renewed expires; 0: never."""
     late: KeyChange | None = None
-    """If the value before it has expired while the write was on its way: what the write
-    has done for a reader that was told so."""
+    """The events for a reader that has already been sent ``expired``, if the old value
+    expired while the write was on its way."""
 
 
 def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> KeyChange:
-    """Return what a write has done, by the siblings of its key before and after."""
+    """
+    Return the keyspace events of a write, by comparing the siblings of its key before
+    and after.
+    """
     old, new = winner(before), winner(after)
     assert new is not None, "a write leaves a version"
     if old and old.expires == new.expires and _is_same_write(old, new):
@@ -76,7 +83,7 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
 
 
 def _is_same_write(one: Version, other: Version) -> bool:
-    """Return whether both show the same, apart from the expiry (R31, R32)."""
+    """Return whether two versions are the same write, apart from the TTL (R31, R32)."""
     if other.ts - one.ts not in (0, 1):  # See ``shown_among``.
         return False
     if one.value == other.value or one.value is None or other.value is None:
@@ -88,17 +95,24 @@ def _is_same_write(one: Version, other: Version) -> bool:
 
 
 class KeyEvents:
-    """The events at one replica."""
+    """
+    Records the changes of recent commits at one replica, and turns pages of the change
+    feed into keyspace events.
+    """
 
     def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
         self._runtime, self._replica_set = runtime, replica_set
         self._commits: deque[tuple[VersionVector, list[KeyChange]]] = deque()
-        """The VV after each of the last commits, and its changes."""
+        """For each recent commit: the version vector after it, and its changes of
+        keys."""
         self._size_bytes = 0
         self._wanted_until = -1.0
 
     def committed(self, commit: Commit) -> None:
-        """Remember what a commit has changed; call it when that has become durable."""
+        """
+        Record a commit's changes for keyspace events, if there are readers; call this
+        when the commit has become durable.
+        """
         if self._runtime.now() > self._wanted_until:
             self._commits.clear()
             self._size_bytes = 0
@@ -135,9 +149,12 @@ class KeyEvents:
         self, page: FeedPage, done: VersionVector, place: ExpiryPlace
     ) -> tuple[list[KeyEvent], ExpiryPlace]:
         """
-        Return the events of a page that was read in this turn, and the next place.
+        Return the keyspace events for a page of the change feed, and the reader's next
+        position among the expiries.
 
-        :param done: of the reader's checkpoint before the page.
+        :param page: must have been read in this reactor turn.
+        :param done: the vector of the changes that the reader had received before the
+            page.
         """
         self._wanted_until = self._runtime.now() + UNREAD_S
         wall_us = self._runtime.wall_us()
@@ -153,7 +170,8 @@ class KeyEvents:
             if change.expires and not place.is_ahead(change.expires):
                 events.append(KeyEvent(change.key, "expired"))
         if page.live:
-            # Only now has the reader been told of all that the index shows or lacks.
+            # Only now has the reader received all writes that the expiry index
+            # reflects.
             expired, place = self._expired(place, wall_us)
             events += [KeyEvent(key, "expired") for key in expired]
         return events, place
@@ -174,7 +192,10 @@ class KeyEvents:
     def _expired(
         self, place: ExpiryPlace, wall_us: int
     ) -> tuple[list[str], ExpiryPlace]:
-        """Return the next keys whose values have expired, and the place after them."""
+        """
+        Return the next keys whose values have expired, and the reader's position after
+        them.
+        """
         if place.is_complete:
             upto_us = max(place.upto_us, self._settled_us(place, wall_us - GRACE_US))
             place = ExpiryPlace(place.upto_us, upto_us, upto_us + 1, START)
@@ -198,7 +219,10 @@ class KeyEvents:
         return list(expired), after
 
     def _settled_us(self, place: ExpiryPlace, upto_us: int) -> int:
-        """Return a time up to which no commit under way changes an expiry."""
+        """
+        Return a time up to which ``expired`` events may be sent: no pending commit
+        changes a TTL that ends by then.
+        """
         antichains = self._replica_set.replica.antichains
         for key in antichains.pending_keys():
             shown = visible(antichains.durable(key))
@@ -220,7 +244,10 @@ class KeyEvents:
 
 
 def _guess(page: FeedPage, is_unknown: Callable[[Dot], bool]) -> list[KeyChange]:
-    """Describe changes that are not remembered, such as those of a delta in parts."""
+    """
+    Infer keyspace events from the current state of keys, for writes whose changes were
+    not recorded, such as those of a multi-part delta.
+    """
     changes = []
     for _, siblings in page.keys:
         won = winner(siblings)

@@ -1,11 +1,12 @@
 """
-Wakes readers of the feed when keys change that they follow, and gives them turns.
+Wakes the readers of the change feed when keys that they follow change, and schedules
+their reads.
 
 A reader that has received everything waits here, and costs nothing meanwhile.  Changes
 are collected for ``WAKE_S``.  Then the readers with a matching prefix are woken.  The
 others skip the changes, so that they need not look through them later.
 
-They are woken in turns, so that many readers do not slow down a busy node.
+Woken readers take turns, so that many of them do not slow down a busy node.
 """
 
 from __future__ import annotations
@@ -27,20 +28,25 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.requests.page_throttle import PageThrottle
 
 WAKE_S = 0.005
-"""Readers are woken at most this often."""
+"""Readers of the change feed are woken at most this often."""
 SHARE = 0.1
-"""They are woken less often if they take more of the event loop's time."""
+"""The share of the event loop's time for feed readers; if they take more, they are
+woken less often."""
 PAUSE_MAX_S = 1.0
-"""But not less often than this: a long list must not hold up the changes that others
-wait for."""
+"""The longest pause between two wake-ups of feed readers: one reader's long listing
+must not hold up the changes that others wait for."""
 TURNS_S = 0.01
-"""How long readers have turns before other requests are answered."""
+"""How long feed readers may keep the event loop before other requests are answered."""
 KEYS_MAX = 10_000
-"""If more keys change at once, all readers look for themselves."""
+"""If more keys than this change at once, all feed readers are woken, whatever their
+prefix."""
 
 
 class FeedWaiters:
-    """The readers of one node that wait for changes, or for their turn."""
+    """
+    The readers of the change feed at one node that wait for changes, or for their turn
+    to read a page.
+    """
 
     _log = Logger()
 
@@ -50,15 +56,17 @@ class FeedWaiters:
         self._clock = clock
         self._replica = replica
         self._waiting: dict[Deferred[None], tuple[str | None, Feed | None]] = {}
-        """Prefix and place of each reader; without a prefix it is always woken."""
+        """The key prefix and the feed cursor of each waiting reader; a reader whose
+        prefix is None is always woken."""
         self._keys: set[str] | None = set()
-        """What has changed since readers were last woken; None: maybe any key."""
+        """The keys that have changed since feed readers were last woken; None: maybe
+        any key."""
         self._turns: deque[Deferred[None]] = deque()
         self._throttle = throttle
         self._due = False
-        """Whether any reader may have something to receive."""
+        """Whether any waiting feed reader may have something to receive."""
         self._woken_at = self._took_s = 0.0
-        """When readers were last woken, and how long the event loop has worked for
+        """When feed readers were last woken, and how long the event loop has worked for
         them since."""
         self._working: Deferred[None] | None = None
 
@@ -67,14 +75,14 @@ class FeedWaiters:
 
     def wait(self, prefix: str, feed: Feed | None, limit_s: float) -> Deferred[None]:
         """
-        Wait for a turn after a key with this prefix may have changed, or until time is
-        up.
+        Wait until a key with this prefix may have changed and it is this feed reader's
+        turn, or until time is up.
 
-        :param feed: the place of the reader; None if another node makes its pages.
+        :param feed: the reader's cursor; None if another node reads its pages.
         """
         waiting: Deferred[None] = Deferred(self._forget)
         if feed is not None and not feed.is_live(self._replica.durable.vv):
-            # It was sent its last page while keys changed.
+            # Keys have changed while the reader was sent its last page.
             self._waiting[waiting] = None, feed
             self._due = True
             self._start()
@@ -86,7 +94,12 @@ class FeedWaiters:
         self._waiting.pop(waiting, None)
 
     def changed(self, keys: Iterable[str] | None) -> None:
-        """:param keys: None: maybe any key."""
+        """
+        Record that keys have changed, so that the feed readers that follow them are
+        woken.
+
+        :param keys: None if any key may have changed.
+        """
         if not self._waiting:
             return
         if keys is None or self._keys is None:
@@ -100,7 +113,7 @@ class FeedWaiters:
             self._start()
 
     def turn(self) -> Deferred[None]:
-        """Wait until a reader may read and send a page."""
+        """Wait until a feed reader may read and send its next page."""
         turn: Deferred[None] = Deferred()
         self._turns.append(turn)
         self._start()

@@ -1,8 +1,9 @@
 """
-Answers readers of the feed (R26): a stream of pages.
+Serves the change feed to its readers, as a stream of pages (R26).
 
-A node that serves reads the pages itself.  Any other node fetches each page from one
-that serves, and asks such a node which keys have changed, once for all of its readers.
+A serving (caught-up) replica reads the pages from its store.  Any other node fetches
+each page from such a replica, and asks one which keys have changed, once for all of its
+readers.
 
 A stream may end at any time: its reader continues with its last checkpoint, at any
 node.
@@ -46,35 +47,44 @@ from .waiters import FeedWaiters
 
 PIECE_BYTES = 64 * 1024
 CHECKPOINT_S = 10.0
-"""A reader gets a checkpoint at least this often."""
+"""A reader of the change feed gets a checkpoint at least this often."""
 CATCH_UP_S = 5.0
-"""How long to look for writes that a reader has received and this node lacks."""
+"""How long a node tries to get the writes that a feed reader's checkpoint covers and
+the node lacks; then the reader is reset."""
 RETRY_S = 0.1
 RELAY_WAIT_S = 0.15
-"""How long another node waits for a change before it answers.  Less than
-``read_hedge_s``, or a second node would be asked, too."""
+"""How long a replica waits for a change before it answers the long poll of a node that
+relays the change feed.  Less than ``read_hedge_s``, or a second replica would be asked,
+too."""
 
 SHARED_S = 1.0
-"""Readers share a page that was read so long ago."""
+"""How long a page of the change feed is cached for other readers at the same
+position."""
 SHARED_BYTES_MAX = 4 * PIECE_BYTES
-"""Larger pages are not kept for others."""
+"""Pages of the change feed that are larger than this are not cached for other
+readers."""
 PAGES_BYTES_MAX = 8 * 1024 * 1024
 PAGE_BYTES, ENTRY_BYTES = 4096, 250
-"""About what a kept page takes beside its entries, and an entry beside its value."""
+"""Estimates for the page cache of the change feed: the memory of a page beside its
+entries, and of an entry beside its value."""
 
 
 class SharedPage(NamedTuple):
-    """A page that readers share who are at the same place."""
+    """A cached page of the change feed, shared by readers at the same position."""
 
     begin: Place
-    """Keeps the vectors whose identity names the place."""
+    """The feed position at which the page begins.  It keeps alive the vectors whose
+    ``id`` is in the cache key."""
     end: Place
     page: Watched
     until: float
 
 
 class Watches:
-    """The readers of this node."""
+    """
+    Serves the change feed to all readers at this node, from its store or through a
+    replica.
+    """
 
     _log = Logger()
 
@@ -101,22 +111,26 @@ class Watches:
         self._lookups = lookups
         self._relaying = False
         self.heard: Payload = EMPTY_PAYLOAD
-        """Covers the changes that other nodes have reported to wake readers here."""
+        """A causal payload that covers the changes which replicas have reported to wake
+        this node's feed readers."""
         self.readers: set[Watch] = set()
         self.lines = self.resets = 0
-        """How many lines were sent, and how many resets among them."""
+        """How many lines of the change feed were sent, and how many of them were
+        resets."""
         self._pages: LruCache[object, SharedPage] = LruCache(
             PAGES_BYTES_MAX, size=lambda _, shared: PAGE_BYTES + 2 * _size(shared.page)
         )
-        """By where they begin."""
+        """The cached pages of the change feed, by the position at which they begin."""
 
     async def open(
         self, options: WatchOptions, payload: Payload, *, ends: bool
     ) -> Watch:
         """
+        Start a stream of the change feed for a new reader.
+
         :param ends: whether the stream ends when the reader has received everything.
-        :raises NotServing: if neither this node nor one that it reaches serves.
-        :raises BadCheckpoint: if it cannot continue there.
+        :raises NotServing: if neither this node nor one that it reaches has caught up.
+        :raises BadCheckpoint: if the feed cannot continue at the reader's checkpoint.
         :raises BadRequest: as ``ask`` does.
         """
         if options.since not in {"", NOW}:
@@ -135,13 +149,16 @@ class Watches:
 
     @property
     def serves(self) -> bool:
-        """Whether this node reads pages itself."""
+        """
+        Whether this node is a caught-up replica, and so reads the change feed from its
+        own store.
+        """
         return self._standing.serves
 
-    # Pages of this node.
+    # Pages that this node reads from its own store.
 
     def begin(self, options: WatchOptions) -> Feed:
-        """Return the feed of a reader, from where it continues."""
+        """Return a reader's cursor in the change feed, positioned at its checkpoint."""
         since: Checkpoint | None = None
         if options.since == NOW:
             vv = self.replica_set.replica.durable.vv
@@ -161,7 +178,10 @@ class Watches:
         )
 
     async def catch_up(self, feed: Feed, until: float) -> bool:
-        """Pull what a reader has received; return whether this node has it then."""
+        """
+        Pull the writes that a feed reader's checkpoint covers; return whether this node
+        has them by ``until``.
+        """
         replica, now = self.replica_set.replica, self.runtime.now
         while feed.lacks(replica.durable.vv):
             if now() >= until:
@@ -173,7 +193,10 @@ class Watches:
         return True
 
     def read(self, feed: Feed, payload: Payload, options: WatchOptions) -> Watched:
-        """Return the next page, which readers at the same place share."""
+        """
+        Return a reader's next page of the change feed; readers at the same position
+        share a cached page.
+        """
         if options.events is not None:
             return self._read_events(feed, options.events)
         now, begin, hidden = self.runtime.now(), feed.place, options.hidden
@@ -206,7 +229,8 @@ class Watches:
         replica, since = self.replica_set.replica, feed.checkpoint
         page = feed.read(replica.antichains, replica.durable)
         events, place = self.events.read(page, (since or page.checkpoint).done, place)
-        # Not the clock: Redis clients would wait for writes that no node has.
+        # Not the vector of all writes heard of: Redis clients would wait for writes
+        # that no node has.
         vector = join(replica.durable.closed, page.upto)
         return Watched(
             reset=False,
@@ -219,14 +243,19 @@ class Watches:
         )
 
     def lag_s(self) -> float:
-        """Return how long ago the slowest reader had received everything."""
+        """
+        Return the lag of the slowest feed reader: how long ago it was last up to date.
+        """
         now, vv = self.runtime.now(), self.replica_set.replica.durable.vv
         return max((reader.lag_s(vv, now) for reader in self.readers), default=0.0)
 
     def _finish(
         self, page: FeedPage, payload: Payload, options: WatchOptions
     ) -> Watched:
-        """Return a page for a reader that has sent ``payload``."""
+        """
+        Turn a page of the change feed into the result for a reader with the causal
+        payload ``payload``.
+        """
         replica, lookups = self.replica_set.replica, self._lookups
         if _wants_hidden(options):
             entries = [
@@ -237,7 +266,8 @@ class Watches:
             entries = [
                 entry(key, siblings, values=values) for key, siblings in page.keys
             ]
-        # The clock is closed, and covers everything that was ever reported here.
+        # The replica's clock is causally closed, and covers all that was ever sent
+        # here.
         vector = join(replica.durable.clock, payload.vector)
         return Watched(
             reset=page.reset,
@@ -249,7 +279,10 @@ class Watches:
         )
 
     async def page(self, request: KeyRequest) -> Watched | Rejected:
-        """Answer another node with one page; this node serves."""
+        """
+        Answer another node's request for one page of the change feed; this node must
+        have caught up.
+        """
         options = request.options.following
         feed, vv = self.begin(options), self.replica_set.replica.durable.vv
         until = request.deadline - self.runtime.settings.answer_reserve_s
@@ -261,13 +294,14 @@ class Watches:
             await self.waiters.wait(options.prefix, feed, options.wait_s)
         return self.read(feed, request.payload, options)
 
-    # Pages of other nodes.
+    # Pages that this node fetches from a replica.
 
     async def ask(self, options: WatchOptions, payload: Payload) -> Watched | None:
         """
-        Return a page that another node has read; None if it lacks writes for that.
+        Fetch a page of the change feed from a replica; return None if that replica
+        lacks writes which the reader has received.
 
-        :raises NotServing: if this node reaches no replica that serves.
+        :raises NotServing: if this node reaches no replica that has caught up.
         """
         targets = self._forwarder.targets()
         if options.events is not None:
@@ -289,7 +323,10 @@ class Watches:
         return answer if isinstance(answer, Watched) else None
 
     def wait_for_others(self, prefix: str, limit_s: float) -> Deferred[None]:
-        """Wait until another node reports a change, or time is up."""
+        """
+        Wait until a replica reports a change of a key with this prefix, or time is up;
+        for feed readers at a node that does not read the feed itself.
+        """
         waiting = self.waiters.wait(prefix, None, limit_s)
         if not self._relaying:
             self._relaying = True
@@ -299,7 +336,9 @@ class Watches:
         return waiting
 
     async def _relay(self) -> None:
-        """Ask which keys have changed, as long as readers wait for that."""
+        """
+        Long-poll a replica for changed keys, as long as feed readers at this node wait.
+        """
         since = NOW
         try:
             while len(self.waiters) and not self.serves:
@@ -326,12 +365,14 @@ class Watches:
 
 
 class Watch:
-    """One reader."""
+    """The stream of one reader of the change feed."""
 
     def __init__(
         self, owner: Watches, options: WatchOptions, payload: Payload, *, ends: bool
     ) -> None:
         """
+        Prepare a reader's stream of the change feed; nothing is read before ``begin``.
+
         :param ends: whether the stream ends when the reader has received everything.
         """
         self._owner = owner
@@ -339,21 +380,26 @@ class Watch:
         self._options = options
         self._payload = payload
         self._feed: Feed | None = None
-        """Its place, while this node serves."""
+        """The reader's cursor in the change feed; None while its pages come from
+        another node."""
         self._first: Watched | None = None
         self._is_live = self._ended = False
         self._told_at = -math.inf
         self._live_at = owner.runtime.now()
         self._behind_until: float | None = None
-        """While no node has what the reader has received: how long to look."""
+        """The deadline for finding a replica that covers the reader's checkpoint; None
+        unless the last one asked did not."""
 
     async def begin(self) -> bool:
-        """Read the first page ahead; return whether there is one."""
+        """Read the first page of the change feed ahead; return whether there is one."""
         self._first = await self.next()
         return self._first is not None
 
     async def next(self) -> Watched | None:
-        """Return the next page; None at the end.  Ask for one at a time."""
+        """
+        Return the reader's next page of the change feed; None at the end of the stream.
+        Ask for one at a time.
+        """
         piece, self._first = self._first, None
         while piece is None and not self._ended:
             if self._owner.serves:
@@ -367,13 +413,19 @@ class Watch:
         self._owner.readers.discard(self)
 
     def lag_s(self, vv: VersionVector, now: float) -> float:
-        """Return how long ago the reader had received everything."""
+        """
+        Return how long ago this feed reader was last up to date; 0.0 if it is now, or
+        if its pages come from another node.
+        """
         if self._feed is None or self._feed.is_live(vv):
             return 0.0
         return max(now - self._live_at, 0.0)
 
     def _idle_s(self) -> float:
-        """Return how long the reader may wait for a write."""
+        """
+        Return how long this feed reader may wait for a write before its next
+        checkpoint, or check for expired keys, is due.
+        """
         left_s = self._told_at + CHECKPOINT_S - self._owner.runtime.now()
         return left_s if self._options.events is None else min(left_s, EXPIRY_S)
 
@@ -417,7 +469,10 @@ class Watch:
         return self._told(found)
 
     def _told(self, page: Watched) -> Watched | None:
-        """Return a page for the reader, unless it says nothing new."""
+        """
+        Advance the reader past a page of the change feed, and return the page; None if
+        it says nothing new and no checkpoint is due.
+        """
         now = self._owner.runtime.now()
         lines = page.reset + len(page.entries) + len(page.events)
         self._options = msgspec.structs.replace(
@@ -443,7 +498,10 @@ def _wants_hidden(options: WatchOptions) -> bool:
 
 
 def _identity(place: Place) -> object:
-    """Return what tells a place from all others while its vectors exist."""
+    """
+    Return a cache key for a position in the change feed; it is unique as long as the
+    position's vectors exist.
+    """
     since, upto = place
     if since is None:
         return None
@@ -451,12 +509,18 @@ def _identity(place: Place) -> object:
 
 
 def _covers(given: Payload, wanted: Payload) -> bool:
-    """Return whether a reader with one payload may get a page with another one."""
+    """
+    Return whether a cached page with the causal payload ``given`` may go to a reader
+    that has sent ``wanted``.
+    """
     return leq(wanted.vector, given.vector) and wanted.lamport < given.lamport
 
 
 def _size(page: Watched) -> int:
-    """Return about how many bytes the entries take; the same again as a port's text."""
+    """
+    Return about how many bytes the entries of a feed page take in memory; encoded for
+    the client they take as much again.
+    """
     return sum(map(_entry_size, page.entries))
 
 

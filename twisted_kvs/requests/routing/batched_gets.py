@@ -37,12 +37,16 @@ from .hedging import HedgedRead
 
 _Waiting: TypeAlias = list[tuple[KeyRequest, Deferred[Result]]]
 _Found: TypeAlias = tuple[Name, list[Result | None]]
-"""The replica that has answered a message, and its answer to each GET."""
+"""The replica that has answered a batch of forwarded GETs, and its answer to each
+GET."""
 
 
 @dataclass(eq=False, repr=False)
 class BatchedGets:
-    """Forwards the GETs of each turn of the reactor together."""
+    """
+    Forwards the GETs that arrive in one turn of the reactor to a replica in one
+    message.
+    """
 
     runtime: Runtime
     replica: Replica
@@ -50,21 +54,22 @@ class BatchedGets:
     forwarder: Forwarder
     in_flight: InFlight
     alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, Result]]
-    """Answers one GET through the given replicas, or else at this node."""
+    """The fallback for a GET that the batch left unanswered: answers it through the
+    given replicas, or else at this node."""
 
     def __post_init__(self) -> None:
         self._waiting: _Waiting = []
-        """What is sent at the end of this turn."""
+        """The GETs that will be forwarded together at the end of this reactor turn."""
 
     def takes(self, request: KeyRequest) -> bool:
-        """Return whether a GET may share a message."""
+        """Return whether a GET may be forwarded in a batch with others."""
         return (
             request.options.max_staleness_s is None
             and len(request.payload.vector) <= GET_ACTORS_MAX
         )
 
     def get(self, request: KeyRequest) -> Deferred[Result]:
-        """Answer a GET; it is forwarded at the end of this turn."""
+        """Answer a GET by forwarding it, in a batch at the end of this reactor turn."""
         if not 0 < len(self._waiting) < GETS_MAX:
             self._waiting = []
             self.in_flight.run(self._answer_all(self._waiting))
@@ -94,7 +99,10 @@ class BatchedGets:
     async def _forward(
         self, requests: list[KeyRequest]
     ) -> tuple[list[Result | None], list[Name]]:
-        """Return the answers, and the replicas to ask for those that are None."""
+        """
+        Forward a batch of GETs; return the answers, and the replicas to ask for the
+        GETs whose answer is None.
+        """
         await self.forwarder.ready()
         targets = self.forwarder.others(writing=False)
         found = await HedgedRead[_Found](
@@ -106,7 +114,7 @@ class BatchedGets:
         if found is None:
             return [None] * len(requests), []
         name, answers = found
-        # Those before it have failed or are slow, so they come last.
+        # The replicas asked before this one have failed or are slow, so they come last.
         at = targets.index(name)
         return answers, targets[at:] + targets[:at]
 

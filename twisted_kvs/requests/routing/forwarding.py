@@ -56,7 +56,7 @@ def unanswered(request: KeyRequest) -> Unanswered:
 
 
 class Forwarder:
-    """Forwards requests to the replicas of a group."""
+    """Forwards clients' requests to other replicas."""
 
     def __init__(
         self,
@@ -76,7 +76,8 @@ class Forwarder:
         self._messenger = messenger
         self._turn = runtime.rng.randrange(2**16)
         self._ids = 0
-        """How many requests got an id from this node."""
+        """How many request ids this node has made, by which replicas recognize
+        retries."""
 
     @property
     def version(self) -> int:
@@ -90,7 +91,8 @@ class Forwarder:
 
     async def ready(self) -> None:
         """
-        Wait until it is known which nodes serve.
+        Wait until this node can route requests: its search for a caught-up replica, as
+        after a start, is over.
 
         :raises Removed: if this node was removed from the view.
         :raises NotServing: if it has not joined its cluster yet.
@@ -100,10 +102,11 @@ class Forwarder:
 
     def others(self, *, writing: bool, stays: bool = False) -> list[Name]:
         """
-        List the replicas to ask; none if this node should answer itself.
+        List the replicas to forward a request to; none if this node should answer
+        itself.
 
-        :param stays: whether the request is exempt from spreading, which would take it
-            out of the order of the replica that decides (R30).
+        :param stays: whether the request is exempt from load spreading
+            (``Settings.spread``), which would take it out of the primary's order (R30).
         """
         me, standing = self._members.me, self._standing.level
         able = (
@@ -121,11 +124,11 @@ class Forwarder:
 
     def targets(self, *, and_me: bool = False) -> list[Name]:
         """
-        List the replicas to ask: serving ones first, the next in turn at the front.
+        List the replicas to forward to: the caught-up ones first, in round-robin order.
 
         Replicas that failed within the last ``peer_skip_s`` are left out.
 
-        :param and_me: include this node, which serves.
+        :param and_me: include this node, as a caught-up replica.
         """
         members, me = self._members, self._members.me
         able = [
@@ -149,9 +152,9 @@ class Forwarder:
         self, request: KeyRequest, targets: Sequence[Name]
     ) -> Result | None:
         """
-        Let a replica answer a read.
+        Forward a read to ``targets``, as a hedged request.
 
-        :returns: its result; None if no replica has answered in time.
+        :returns: the first result; None if no replica has answered in time.
         :raises Overloaded: if all replicas refused an HTTP client because of overload.
         """
         read = HedgedRead[Result](
@@ -198,14 +201,20 @@ class Forwarder:
         raise NotServing(answer.message)
 
     def with_id(self, request: KeyRequest) -> KeyRequest:
-        """Return a request to write with an id, its own or a new one (R22)."""
+        """
+        Return the request with an id by which replicas recognize a retry: its own, or a
+        new one (R22).
+        """
         if request.options.id:
             return request
         self._ids += 1
         return request.with_options(id=forwarding_id(self.runtime.boot_id, self._ids))
 
     def left(self, request: KeyRequest) -> float:
-        """Return the seconds left for tries; time for this node's answer is kept."""
+        """
+        Return the seconds left for forwarding a request, less a reserve for this node's
+        own answer.
+        """
         reserve_s = self.runtime.settings.answer_reserve_s
         return request.deadline - reserve_s - self.runtime.now()
 
@@ -230,7 +239,8 @@ class Forwarder:
         """
         Send a request to one replica, and wait for as long as its client does.
 
-        :raises PeerError: as ``send``; also if the replica falls silent.
+        :raises PeerError: if the replica does not answer, or stops confirming that it
+            works on the request.
         """
         settings = self.runtime.settings
         silence_s = settings.dead_after_s if request.once else settings.write_try_s[0]
@@ -252,15 +262,16 @@ class Forwarder:
         self, name: Name, request: KeyRequest, limit_s: float
     ) -> Result | Refused:
         """
-        Send a request to one replica, once.
+        Forward a request to one replica, once; return its result or its refusal.
 
-        :raises PeerError: as ``send``.
+        :raises PeerError: if the replica does not answer properly.
         """
         replica, limit_s = self._replica_set.replica, max(limit_s, 0.001)
         if request.unanswered_at is not None:
             since_s = self.runtime.now() - request.unanswered_at
             request = request.with_options(repeats_after_s=since_s)
-        # A replica writes without a payload whose marker it does not know (R20).
+        # A replica ignores a payload whose marker of retired actors it does not know
+        # (R20).
         vector = request.payload.vector
         covered = request.operation.reads or (
             leq(replica.durable.vv, vector) and not has_marker(vector)

@@ -1,5 +1,6 @@
 """
-Sends a read to one replica, and to the next one if that fails or is slow (R13).
+Hedged reads: sends a read to one replica, and also to the next one if the first fails
+or is slow (R13).
 
 After Dean and Barroso, "The tail at scale", 2013.
 """
@@ -34,11 +35,11 @@ class HedgedRead(Generic[_T]):
         within_s: float,
     ) -> None:
         """
-        Prepare the read; nothing is sent before ``answer``.
+        Prepare a hedged read; nothing is sent before ``answer``.
 
-        :param ask: sends it to one replica, with a time limit in seconds; raises
-            ``PeerError`` if that does not answer.
-        :param within_s: for all tries together.
+        :param ask: sends the read to one replica, with a time limit in seconds; raises
+            ``PeerError`` if the replica does not answer.
+        :param within_s: the time limit for all tries together.
         """
         self._runtime = runtime
         self._ask = ask

@@ -38,11 +38,15 @@ class _Awaited:
     asking: Deferred[Any]
     ticks_max: int
     silent_ticks: int = 0
-    """Since it was sent, or last confirmed."""
+    """Timer ticks since the request was forwarded, or since the replica last confirmed
+    that it works on it."""
 
 
 class KeepAlive:
-    """The forwarded requests that wait for as long as their replica works on them."""
+    """
+    Keeps forwarded requests waiting for as long as their replica confirms that it works
+    on them.
+    """
 
     def __init__(
         self,
@@ -58,9 +62,10 @@ class KeepAlive:
         self._probes = probes
         self._awaited: dict[_Awaited, None] = {}
         self._asked: set[Name] = set()
-        """The replicas to which a question is under way."""
+        """The replicas to which a keep-alive probe is under way."""
         self._ticking: IDelayedCall | None = None
-        """One timer for all: a cancelled one would still wake the process."""
+        """One keep-alive timer for all forwarded requests.  A timer for each would wake
+        the process even after it was cancelled."""
 
     async def wait(
         self, asking: Deferred[_T], peer: Name, request_id: str, *, silence_s: float

@@ -6,10 +6,10 @@ A request goes through up to three stages, until a try succeeds:
 1. *The primary*, for conditional writes (R23) and for the Redis commands that it puts
    into one order (R30).  No other replica decides while the primary is only slow: a
    conditional write waits until there is a primary, or its time is up.  Any other
-   request leaves the order when the primary is silent.
-2. *Other replicas* (R13).  A request that has left the order goes to the next replica
-   in the queue first, so that the clients of all nodes still see each other's writes.
-   A write goes on after at most two replicas have not answered.
+   request goes on without the primary when that is silent.
+2. *Other replicas* (R13).  A request that has given up on the primary goes to the next
+   replica in the failover order first, so that the clients of all nodes still see each
+   other's writes.  A write goes on after at most two replicas have not answered.
 3. *This node*.  If it lacks data, has stepped down, or finds its disk full, the request
    begins again.
 
@@ -53,16 +53,19 @@ from .forwarding import Forwarder
 from .hedging import ALL_OVERLOADED
 
 RETRY_S = 0.1
-"""Pause between the tries of a request that waits for long.  The requests of many
-clients must not slow down the failover or the copy that they wait for."""
+"""The pause between the tries of a request that has waited for long.  Retries of many
+clients must not slow down the failover or the catch-up that they wait for."""
 NO_PRIMARY = "this node reaches no primary, so nothing was written; try again"
 
 
 class Stage(enum.Enum):
-    """Where the next try of a request goes."""
+    """
+    Where the next try of a request goes: to the primary, to other replicas, or to this
+    node.
+    """
 
     START = enum.auto()
-    """Not chosen yet."""
+    """No stage is chosen yet: the request is new, or begins again."""
     PRIMARY = enum.auto()
     REPLICAS = enum.auto()
     HERE = enum.auto()
@@ -70,29 +73,35 @@ class Stage(enum.Enum):
 
 @dataclass(slots=True, eq=False)
 class Route:
-    """The state of one client request between its tries."""
+    """The routing state of one client request between its tries."""
 
     request: KeyRequest
-    """As the next try sends it."""
+    """The request as the next try sends it."""
     ordered: bool
-    """Whether the client has asked for the primary's order, which a try may leave."""
+    """Whether the client asked for the request to be ordered by the primary.  A try may
+    still go elsewhere if the primary is silent."""
     ends_at: float
-    """No replica gets a try after this time.  Time at a busy node postpones it."""
+    """The time after which no replica gets another try of the request.  Waiting at a
+    busy node postpones it."""
     stage: Stage = Stage.START
     tried_at: float = 0.0
-    """When the last try began."""
+    """When the last try of the request began."""
     target: Name | None = None
-    """The replica that got the last try, or would have got it as the primary."""
+    """The replica that got the request's last try, or would have got it as the
+    primary."""
     waits_since: float = 0.0
     """Since when the request has waited for a primary."""
     replicas: Iterator[Sequence[Name]] = field(default_factory=lambda: iter(()))
-    """The tries of the second stage; that of a read may have several replicas."""
+    """The remaining tries at replicas other than the primary; a try of a hedged read
+    may name several replicas."""
     unanswered: int = 0
-    """How many tries of the second stage got no answer."""
+    """How many tries in the stage ``REPLICAS`` got no answer."""
     overloaded: bool | None = None
-    """Whether all replicas that were reached are overloaded; None: none was reached."""
+    """Whether all replicas that the request reached were overloaded; None if it reached
+    none."""
     was_full: bool = False
-    """Whether this node knew before its own try that its disk is full."""
+    """Whether this node already knew that its disk is full before it tried the request
+    itself."""
 
 
 @dataclass(eq=False, repr=False)
@@ -110,13 +119,14 @@ class RoutingPolicy:
     in_flight: InFlight
 
     def new_route(self, request: KeyRequest) -> Route:
-        """Return the state of a request that has had no try yet."""
+        """Return the routing state for a request that has had no try yet."""
         ends_at = self.runtime.now() + self.runtime.settings.failover_s
         return Route(request, request.options.ordered, ends_at)
 
     def choose(self, route: Route) -> Sequence[Name]:
         """
-        Return the replicas that get the next try; none if this node runs it.
+        Return the replicas that get the next try of a request; none if this node runs
+        it.
 
         :raises KVSError: if the try fails before anything is sent.
         """
@@ -178,9 +188,12 @@ class RoutingPolicy:
         return self.takeover.objector if queue and order.unreachable() else None
 
     def may_send(self, name: Name, request: KeyRequest) -> bool:
-        """Return whether a replica answers well enough to get a request now."""
+        """
+        Return whether a replica may get a request now: it is not silent, and for a
+        request that must run at most once, no message to it is failing.
+        """
         peer = self.members.peer(name)
-        # If it gets no answer, the result of a request that counts once stays unknown.
+        # Without an answer, the outcome of an at-most-once request would stay unknown.
         return not (peer.silent or (request.once and peer.failed_since is not None))
 
     def _start(self, route: Route) -> None:
@@ -200,7 +213,10 @@ class RoutingPolicy:
             route.stage, route.replicas = Stage.REPLICAS, self._replicas(route, None)
 
     def _after_all_seen(self, request: KeyRequest) -> KeyRequest:
-        """Add this node's writes to the payload, so that the primary has them, too."""
+        """
+        Add the writes that this node has to a request's causal payload, so that the
+        primary sees them, too.
+        """
         replica = self.replica_set.replica
         here = replica.durable.closed
         if not request.operation.reads and not (here and request.options.steps):
@@ -223,7 +239,7 @@ class RoutingPolicy:
         elif isinstance(error, ValueDamaged) or (is_busy and not request.waits):
             raise request.worded(error) from None
         elif not is_busy and route.target is not None:
-            # The two nodes disagree about the queue, until they exchange their headers.
+            # The nodes disagree about who is the primary, until they exchange headers.
             self.probes.start(route.target)
             is_busy = now - route.tried_at > settings.write_try_s[0]
         if is_busy and request.waits:
@@ -237,7 +253,10 @@ class RoutingPolicy:
         return self._give_up_on_primary(route, error)
 
     def _waits_for_primary(self, route: Route) -> bool:
-        """Return whether a request waits for a primary that it has not reached yet."""
+        """
+        Return whether a request should keep waiting for a primary that it has not
+        reached yet.
+        """
         settings, now, request = (
             self.runtime.settings,
             self.runtime.now(),
@@ -258,7 +277,7 @@ class RoutingPolicy:
             left_s = request.limit - settings.answer_reserve_s - now
             is_early = self.takeover.vacant_s < settings.failover_s
             return is_early and left_s > settings.busy_wait_s
-        # It needs time for another replica: more if one has not answered already.
+        # Leave time to try another replica: more if one has already failed to answer.
         spare_s = (
             settings.read_try_s if request.options.tried else settings.read_hedge_s
         )
@@ -280,7 +299,8 @@ class RoutingPolicy:
 
     def _leave_order(self, route: Route, failed: Name | None) -> float:
         """
-        Let a request go on as a plain one, first at the next replica in the queue.
+        Let a request go on without the primary, first at the next replica in the
+        failover order.
 
         :param failed: the primary, if it is silent or cannot run the request.
         """
@@ -297,7 +317,10 @@ class RoutingPolicy:
         return 0.0
 
     def _replicas(self, route: Route, first: Name | None) -> Iterator[Sequence[Name]]:
-        """List the tries of the second stage, each when the one before has failed."""
+        """
+        Yield the replicas for each try in the stage ``REPLICAS``; each is chosen only
+        when the try before has failed.
+        """
         if first is not None:
             yield [first]
         request = route.request
@@ -327,7 +350,7 @@ class RoutingPolicy:
         :raises Unanswered: ``silence``, if the request must not be sent again.
         """
         request, name, settings = route.request, route.target, self.runtime.settings
-        # A longer try was confirmed by a replica that worked on it.
+        # A try lasts longer than that only if the replica confirmed that it was busy.
         busy_s = self.runtime.now() - route.tried_at - settings.dead_after_s
         route.ends_at += max(busy_s, 0)
         if request.once:

@@ -24,7 +24,8 @@ from .forwarding import Forwarder
 from .policy import Route, RoutingPolicy, Stage
 
 LOOK_S = 0.002
-"""How often to look whether a write of another replica has arrived here."""
+"""How often a node that forwarded a write checks whether the write has been replicated
+back to it."""
 
 
 @dataclass(eq=False, repr=False)
@@ -62,9 +63,11 @@ class Router:
 
     async def pass_on(self, request: KeyRequest, sender: Name) -> Result | Refused:
         """
-        Answer a forwarded request for the primary at a node that is not the primary.
+        Handle a request that was forwarded here for the primary, although this node is
+        not the primary.
 
-        It is passed on if its sender has lost contact with the primary; else refused.
+        The request is passed on if its sender has lost contact with the primary; else
+        it is refused.
         """
         policy, me = self.policy, self.runtime.me
         primary = policy.find_primary()
@@ -81,7 +84,10 @@ class Router:
         return Refused(NOT_PRIMARY, f"{me} is not the primary")
 
     async def _send(self, route: Route, replicas: Sequence[Name]) -> Result:
-        """Make one try at other replicas; raise what ``Forwarder.ask`` raises."""
+        """
+        Make one try of a request at other replicas; raise what ``Forwarder.ask``
+        raises.
+        """
         request, forwarder, limit_s = route.request, self.forwarder, None
         if route.stage is Stage.PRIMARY:
             # A replica passes the request on if it still reaches one of these.
@@ -101,7 +107,10 @@ class Router:
         return result
 
     async def _receive(self, request: KeyRequest, result: Result) -> None:
-        """Wait until this node has a write, so that its next reader here finds it."""
+        """
+        Wait briefly until a forwarded write has been replicated to this node, so that
+        the next read here finds it.
+        """
         runtime, replica = self.runtime, self.policy.replica_set.replica
         until = runtime.now() + runtime.settings.push_ack_s
         while (

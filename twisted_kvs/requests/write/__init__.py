@@ -1,1 +1,4 @@
-"""The write path: coalesce requests, execute them, mint a batch, acknowledge it."""
+"""
+The write path: coalesce requests, execute them, create their versions as one batch, and
+acknowledge it.
+"""

@@ -1,5 +1,6 @@
 """
-Waits until this node's writes are safe, so that they can be answered (R3).
+Waits until this node's writes are on disk and replicated, so that they can be
+acknowledged to their clients (R3).
 
 Writes of one commit wait for the same disk and for the same replicas.  So they wait
 together: a batch costs a Deferred, and no timer or coroutine of its own.
@@ -32,22 +33,26 @@ SLOW_DISK = (
 
 LOOK_S = 0.002
 LOOK_MAX_S = 0.05
-"""How often to look whether enough replicas have a write, if a client wants more than
-the usual two: less and less often."""
+"""The longest pause between two checks whether enough replicas have a write, for a
+client that wants more copies than the usual two.  The pause doubles from ``LOOK_S``."""
 
 
 class _Waiting(Struct):
-    """A batch that is not answered yet."""
+    """A batch of writes that waits for its commit before it is acknowledged."""
 
     until: float
-    """When its clients are told that the disk is slow."""
+    """The deadline of the batch's commit; then its clients are told that the disk is
+    slow."""
     last: Minted
     copies: Deferred[int]
 
 
 @dataclass(eq=False, repr=False)
 class PendingAcks:
-    """Writes that were minted and are not answered yet, by their commit."""
+    """
+    The writes that wait for the disk and for another replica before they are
+    acknowledged, grouped by commit.
+    """
 
     runtime: Runtime
     members: Members
@@ -59,17 +64,19 @@ class PendingAcks:
     def __post_init__(self) -> None:
         self._waiting: dict[int, list[_Waiting]] = {}
         self._expiring: IDelayedCall | None = None
-        """One timer for all of them: a cancelled one would still wake the process."""
+        """One timeout for all writes that wait for the disk.  A timer for each would
+        wake the process even after it was cancelled."""
 
     def confirmed(self, last: Minted, *, waits: bool) -> Deferred[int]:
         """
         Wait until the writes of a batch are durable and another replica has them.
 
-        If no other replica confirms them within ``push_ack_s``, it is answered as well.
+        If no other replica confirms them within ``push_ack_s``, the wait ends all the
+        same.
 
-        :param last: the last one.
-        :param waits: whether their clients wait for a slow disk, as Redis clients do.
-        :returns: how many replicas are known to have them on disk.  Fails with
+        :param last: the last write of the batch.
+        :param waits: whether the clients wait for a slow disk, as Redis clients do.
+        :returns: how many replicas are known to have the writes on disk.  Fails with
             ``StorageFull`` if the writes were rolled back, and with ``SlowDisk`` if
             they may or may not be stored.
         """
@@ -95,7 +102,7 @@ class PendingAcks:
         self._expiring = self.runtime.clock.callLater(wait_s, self._expire)
 
     def _expire(self) -> None:
-        """Tell the clients whose time is up that the disk is slow."""
+        """Fail the writes that are not durable by their deadline with ``SlowDisk``."""
         self._expiring, now, late = None, self.runtime.now(), []
         for writes in self._waiting.values():
             late += [write for write in writes if write.until <= now]
@@ -132,15 +139,16 @@ class PendingAcks:
 
     async def copies(self, request: KeyRequest, dot: Dot) -> int:
         """
-        Wait until as many replicas have a write as its client wants, or time is over.
+        Wait until as many replicas have a write as its client wants, or time is up.
 
-        If its push was lost, gossip brings it to them.
+        If the write's push was lost, gossip brings it to them.
 
-        :returns: how many have it.
+        :returns: how many replicas have the write.
         """
         runtime, wait_s, wanted = self.runtime, LOOK_S, request.options.copies
         if wanted == 1:
-            # It has one.  A node that has only forwarded it may not know of it yet.
+            # One copy exists, though a node that only forwarded it may not know that
+            # yet.
             return self.replica_set.copies(dot)
         wanted = min(wanted, self.members.replicas_wanted)
         until = request.deadline - runtime.settings.answer_reserve_s

@@ -1,9 +1,11 @@
 """
-Mints the writes of requests as one batch, and answers them when it is safe (R3, R21).
+Creates (mints) the versions of several write requests as one batch, and answers the
+requests when the batch is durable (R3, R21).
 
-Requests of different clients share a batch only if this node has all that they come
-after.  So each gets the past that it would get alone, and the others' writes of other
-keys besides.  They also share the wait for the disk, and the payload of their answers.
+Requests of different clients share a batch only if this node has all writes that they
+depend on.  So each gets the causal history that it would get alone, plus the others'
+writes of other keys.  They also share the wait for the disk, and the causal payload of
+their answers.
 """
 
 from __future__ import annotations
@@ -38,38 +40,48 @@ from twisted_kvs.requests.request import KeyRequest
 from .acks import PendingAcks
 
 SHARED_BYTES_MAX = 256 * 1024
-"""No request joins a batch that has so much: a push never ends within a batch."""
+"""No further request joins a batch of writes that has this many bytes, because a push
+to a replica cannot split a batch."""
 KEPT_BYTES_MAX = 256
-"""Limit for the outcome of a step that is kept, and pushed, for a repetition (R22)."""
+"""The size limit for the reply of a Redis command or transaction that replicas
+remember, to answer a retry without executing it again (R22)."""
 
 NewValue: TypeAlias = tuple[str, bytes | None, int]
-"""A key, its value or None, and when that expires."""
+"""One value to write: the key, the value or None for a delete, and its expiry time (0:
+never)."""
 
 
 class Accepted(Struct):
-    """A request that has something to write."""
+    """A write request that has passed its checks, with the values to write."""
 
     request: KeyRequest
     result: Deferred[Result]
     digest: bytes
     values: list[NewValue]
     replies: list[bytes] | None = None
-    """Of steps."""
+    """The replies of the request's Redis commands; None if it has no commands."""
 
 
 class OpenBatch:
-    """Writes that are not minted yet."""
+    """
+    The accepted write requests that are collected for one batch, before their versions
+    are created.
+    """
 
     renewed: Mapping[str, int] | None = None
+    """The keys of which only the TTL changes, each with its value's timestamp (R31)."""
     edited: Collection[str] = ()
-    """Both as for ``Replica.put_together``."""
+    """The keys whose new CRDT values were derived from this node's state (R33)."""
 
     def __init__(
         self, payload: Payload, unread: VersionVector = EMPTY, *, wall_us: int
     ) -> None:
         """
-        :param payload: the writes come after it.
-        :param unread: what the client gets back with its new payload (R20).
+        Start an empty batch of writes.
+
+        :param payload: the causal payload that the writes come after.
+        :param unread: the part of the client's payload that this node could not use;
+            the client gets it back with its new payload (R20).
         """
         self.vector, self.lamport = payload
         self.unread, self.wall_us = unread, wall_us
@@ -80,21 +92,28 @@ class OpenBatch:
         self._ids: set[str] = set()
 
     def admits(self, request: KeyRequest) -> bool:
-        """Return whether a request may be judged before these writes are minted."""
+        """
+        Return whether a request may be checked and added before this batch is written:
+        it shares no key or id with the batch, and fits.
+        """
         keys = self._keys
         for write in request.writes:
             if write.key in keys:
                 return False
         return (
             request.options.id not in self._ids
-            # They wait for the disk together, and so for the same time.
+            # A batch waits for the disk as a whole, so with one time limit.
             and request.waits == self.accepted[0].request.waits
             and len(self.values) + len(request.writes) <= WRITES_MAX
             and self.size < SHARED_BYTES_MAX
         )
 
     def add(self, accepted: Accepted, size: int) -> None:
-        """:param size: the bytes that were reserved for its values."""
+        """
+        Add an accepted write request to the batch.
+
+        :param size: the bytes that were reserved for its values.
+        """
         request = accepted.request
         self.accepted.append(accepted)
         self.values += accepted.values
@@ -108,12 +127,16 @@ class OpenBatch:
 
 
 OnMinted: TypeAlias = Callable[[OpenBatch, Mapping[str, Antichain]], None]
-"""Sees a batch that was just minted, and the versions that its keys had before."""
+"""A hook that is called with each batch whose versions were just created, and with the
+siblings that its keys had before."""
 
 
 @dataclass(eq=False, repr=False)
 class BatchWriter:
-    """Turns accepted requests into versions, and these into results."""
+    """
+    Creates the versions for a batch of accepted write requests, and answers the
+    requests when the batch is durable.
+    """
 
     replica_set: ReplicaSet
     _: KW_ONLY
@@ -123,7 +146,10 @@ class BatchWriter:
     on_minted: OnMinted | None = None
 
     def mint(self, batch: OpenBatch) -> None:
-        """Mint the writes of at least one request."""
+        """
+        Create (mint) the versions of a non-empty batch in memory; its requests are
+        answered after the commit.
+        """
         replica, committer = self.replica_set.replica, self.replica_set.committer
         first = batch.accepted[0].request
         watched = batch.values if self.on_minted else ()
@@ -151,7 +177,7 @@ class BatchWriter:
             self.on_minted(batch, before)
         last = written[-1]
         if first.options.steps and not leq(batch.vector, last.payload.vector):
-            # It names missing writes, which these must not replace.
+            # The payload names missing writes, which the new versions must not replace.
             batch.unread = join(batch.unread, batch.vector)
         self.pending_acks.confirmed(last, waits=first.waits).addCallbacks(
             self._answer, fail_all, (batch, done, last), errbackArgs=(batch,)
@@ -184,7 +210,10 @@ class BatchWriter:
 
 
 def with_rest(payload: Payload, unread: VersionVector) -> Payload:
-    """Return a payload that also has what this node could not read (R20)."""
+    """
+    Return a causal payload joined with ``unread``: the part of the client's payload
+    that this node could not use, such as an unknown marker (R20).
+    """
     if not unread:
         return payload
     return Payload(join(payload.vector, unread), payload.lamport)
@@ -197,7 +226,10 @@ def fail_all(failure: Failure, batch: OpenBatch) -> None:
 
 
 def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Executed:
-    """Return what a request has done, given its versions."""
+    """
+    Return the record of an executed write request, from which it and its retries are
+    answered.
+    """
     request, first = accepted.request, written[0].version
     name, dot = request.options.id, (first.actor, first.counter)
     if accepted.replies is not None:

@@ -1,9 +1,10 @@
 """
-The queue of the requests to write that this node executes (R3, R30).
+The queue of the write requests that this node executes; it coalesces them into batches
+(R3, R30).
 
-Those that arrive in one turn of the reactor are executed at its end, in their order.  A
-request does not wait if the node has no other writes in progress.  What does not fit
-into the budget of the turn waits for a later one.
+Requests that arrive in one turn of the reactor are executed at its end, in their order.
+A request does not wait if the node has no other writes in progress.  Requests that do
+not fit into the time budget of the turn wait for a later one.
 """
 
 from __future__ import annotations
@@ -24,13 +25,18 @@ from twisted_kvs.storage.committer import Committer
 from .executor import Arrived, WriteExecutor
 
 LONG_WAIT_S = 0.1
-"""After a longer wait the process may have been suspended, and clients have left."""
+"""If write requests were queued for longer than this, the process may have been
+suspended, so the node checks whether their clients still wait."""
 EXPIRY_CHECK_S = 0.05
-"""How often a node that is behind looks for requests that cannot start in time."""
+"""How often a node with a backlog of writes looks for requests that cannot start in
+time."""
 
 
 class WriteCoalescer:
-    """The requests that wait for the end of this turn, or for a later turn."""
+    """
+    Queues write requests until the end of the reactor turn, or a later turn, so that
+    they share a batch and a commit.
+    """
 
     def __init__(
         self,
@@ -40,23 +46,32 @@ class WriteCoalescer:
         *,
         on_executed: Callable[[], None],
     ) -> None:
-        """:param on_executed: called after some requests were executed."""
+        """
+        Start with an empty queue of write requests.
+
+        :param on_executed: called after some requests were executed.
+        """
         self._on_executed = on_executed
         self._now, self._clock, self._turn = runtime.now, runtime.clock, runtime.turn
         self._committer = committer
         self._executor = executor
         self._arrived: deque[Arrived] = deque()
         self._since = 0.0
-        """When the queue was last empty."""
+        """When the queue of write requests was last empty."""
         self._writes = 0
-        """Of the requests that have arrived since the last flush."""
+        """The number of writes in the requests that have arrived since the last
+        flush."""
         self._executing = self._finishing = False
         self._expiring: IDelayedCall | None = None
         self.is_behind = False
-        """Whether requests wait for a later turn."""
+        """Whether write requests wait for a later reactor turn, because the time budget
+        was spent."""
 
     def execute(self, request: KeyRequest) -> Deferred[Result]:
-        """Execute a request as soon as there is time, unless that was done before."""
+        """
+        Queue a write request, and execute it as soon as there is time; a retry of an
+        executed request gets the earlier result.
+        """
         result: Deferred[Result] = Deferred()
         self._arrived.append((request, result))
         self._writes += len(request.writes)
@@ -64,15 +79,18 @@ class WriteCoalescer:
             self._since = self._now()
             if not self._committer.gather(self.flush):
                 self.flush()
-        # The budget must see how long many writes take.  And steps were gathered by
-        # their session.
+        # Flush a full batch now, so that the turn budget sees how long it takes.  Redis
+        # commands were already batched by their session.
         if self._writes >= WRITES_MAX or request.options.steps:
             self.flush()
         return result
 
     def flush(self) -> None:
-        """Execute the requests that wait, as far as this turn has time."""
-        # While it executes, a client that was refused may send its next request.
+        """
+        Execute the queued write requests, as far as the time budget of this reactor
+        turn allows.
+        """
+        # During a flush, a client that was refused may send its next request.
         if self._executing or self.is_behind:
             return
         self._executing, self._writes = True, 0
@@ -94,13 +112,16 @@ class WriteCoalescer:
         self.flush()
 
     def _take_piece(self) -> list[Arrived]:
-        """Take the next requests: up to one batch of writes, or up to some steps."""
+        """
+        Take the next requests from the queue: until they fill one batch of writes, or
+        up to the first one with Redis commands.
+        """
         piece, writes, now = list[Arrived](), 0, self._now()
         has_waited = now - self._since > LONG_WAIT_S
         while self._arrived and writes < WRITES_MAX:
             request, result = arrived = self._arrived.popleft()
             if has_waited and request.client_left is not None and request.client_left():
-                # It may have written at another node since.
+                # The client may have written at another node since.
                 result.errback(ClientLeft())
             elif self._expiring is not None and now > request.limit:
                 result.errback(Overloaded(TOO_BUSY))
@@ -110,7 +131,9 @@ class WriteCoalescer:
         return piece
 
     def _expire(self) -> None:
-        """Refuse the requests that could not be answered in time any more."""
+        """
+        Refuse the queued write requests that could not be answered in time any more.
+        """
         self._expiring, now = None, self._now()
         if not self.is_behind:
             return
@@ -121,13 +144,16 @@ class WriteCoalescer:
             result.errback(Overloaded(TOO_BUSY))
 
     def finish(self) -> None:
-        """Execute all requests without a budget from now on: the node stops."""
+        """
+        Execute all write requests without a time budget from now on, because the node
+        is stopping.
+        """
         self._finishing = True
         self._cancel_expiry()
         self._go_on()
 
     def halt(self) -> None:
-        """Drop the requests that wait, without an answer."""
+        """Drop the queued write requests without an answer."""
         self._arrived.clear()
         self._cancel_expiry()
 

@@ -1,7 +1,8 @@
 """
-Finds the node that executes a request to write, and waits for what that needs.
+The entry of the write path: finds the node that executes a write request, and first
+fetches the writes that the request depends on.
 
-Requests are single writes, deletes, batches and steps (R13, R22, R23, R30).
+A request is a single write or delete, a batch, or Redis commands (R13, R22, R23, R30).
 """
 
 from __future__ import annotations
@@ -42,7 +43,10 @@ from .executor import WriteExecutor, too_slow
 
 
 class WriteRequests:
-    """Answers requests to write."""
+    """
+    Answers write requests: executes them at this node, or routes them to a replica or
+    the primary.
+    """
 
     def __init__(
         self,
@@ -73,8 +77,8 @@ class WriteRequests:
         self._in_flight = in_flight
         self._standing = standing
         self._under_way: dict[str, list[Deferred[None]]] = {}
-        """Requests that have an id of their client and are not answered yet, each with
-        the repeated ones that wait for it."""
+        """The unanswered write requests that have a client's idempotency key, each with
+        the retries that wait for it."""
 
     def change(
         self,
@@ -88,14 +92,15 @@ class WriteRequests:
         client_left: Callable[[], bool] | None = None,
     ) -> Deferred[Result]:
         """
-        Write for a client (R3); most requests have to wait for the disk only.
+        Write or delete keys for a client; most requests have to wait for the disk only
+        (R3).
 
         Nothing is written if a condition fails (R23), or if there is nothing to delete:
-        the key has no value here, and this node has all that the payload names.
+        the key has no value here, and this node has all writes that the payload names.
 
         :param writes: one, or those of a batch, each of a different key.  All are
             written or none (R21).
-        :param deadline: if the client has waited before.
+        :param deadline: set if the client has already used some of its time.
         :param waits: whether the client waits for a busy primary and a slow disk, as
             Redis clients do.
         :param client_left: returns whether the client may have given up.
@@ -124,23 +129,35 @@ class WriteRequests:
         return self._in_flight.run(self._answer_once(request))
 
     def _has_just_begun(self, deadline: float) -> bool:
-        """Whether a write may wait for the disk as long as a new request does."""
+        """
+        Whether nearly all of a write's time limit is left, so that it may wait for the
+        disk as long as a new request does.
+        """
         settings = self._runtime.settings
         return deadline - self._runtime.now() > settings.request_s - settings.push_ack_s
 
     def _must_ask(self, request: KeyRequest) -> bool:
-        """Whether other nodes are asked before this one acts as the primary (R23)."""
+        """
+        Whether a request for the primary needs other nodes: this node is not the
+        primary, or does not know an ETag that the request expects (R23).
+        """
         return not self._primary_order.is_primary or self._executor.names_unknown(
             request
         )
 
     def _reroute(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
-        """Forward a write that has found the disk full, or this node stepped down."""
+        """
+        Route a write anew that failed here because the disk is full, or because this
+        node is no longer the primary.
+        """
         failure.trap(StorageFull, NotPrimary)
         return self._in_flight.run(self._answer_once(request))
 
     async def _answer_once(self, request: KeyRequest) -> Result:
-        """Answer a request when an earlier one with the same id was answered."""
+        """
+        Route a write request, after any earlier request with the same idempotency key
+        has been answered.
+        """
         name = request.options.id
         if not name:
             return await self._router.answer(request, self.execute)
@@ -159,7 +176,10 @@ class WriteRequests:
                 waiting.callback(None)
 
     async def execute(self, request: KeyRequest) -> Result:
-        """Execute a request here, after waiting for what its payload names."""
+        """
+        Execute a write request at this node, after waiting for the writes that its
+        causal payload names.
+        """
         if self._executor.find(request) is None:
             check_caught_up(self._standing, request)
             request, _ = await self._staleness_bound.prepare(request)
