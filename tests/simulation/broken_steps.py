@@ -11,7 +11,7 @@ from tests.simulation.mutation import Mutation
 
 _STAYS = "stays = self.readonly and needs is Needs.READS"
 _HANDOVER = "tests.resp.test_failover.HandoverTests"
-_PEER = "a request that counts once stays unknown.\n"
+_PEER = "an at-most-once request would stay unknown.\n"
 
 STEPS = (
     Mutation(
