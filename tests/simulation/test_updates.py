@@ -51,7 +51,7 @@ class UpdateTests(ClusterCase):
             self.simulation.injector.update(index)
         self.client().put(self.names[1], "k", "v")
         self.cluster.advance(2)
-        self.simulation.scenarios.downgrade(1)
+        self.simulation.release_scenarios.downgrade(1)
         self.simulation.injector.update(3)
         self.cluster.advance(4)
         self.assertEqual(self.client().get(self.names[1], "k"), "v")

@@ -39,6 +39,7 @@ from .faults.primary_changes import PrimaryChanges
 from .faults.quiet_periods import QuietPeriods
 from .model.oracle import Write
 from .scenarios.crdt_compaction import CrdtScenarios
+from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
 from .scenarios.returned_writes import ReturnScenarios
 from .scenarios.ttl_renewal import RenewalScenarios
@@ -105,6 +106,7 @@ class Simulation:
         self.injector = FaultInjector(testbed, self.clients)
         self.scenarios = Scenarios(testbed, self.clients, self.injector)
         self.return_scenarios = ReturnScenarios(testbed, self.clients, self.injector)
+        self.release_scenarios = ReleaseScenarios(testbed, self.clients, self.injector)
         self.joins = Joins(testbed, self.clients, self.injector)
         self.renewal_scenarios = RenewalScenarios(
             testbed, self.injector, self.redis_races
@@ -178,6 +180,7 @@ class Simulation:
         scenarios = (
             self.scenarios,
             self.return_scenarios,
+            self.release_scenarios,
             self.renewal_scenarios,
             self.crdt_scenarios,
         )

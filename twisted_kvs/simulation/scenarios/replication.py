@@ -13,7 +13,6 @@ import functools
 
 from twisted_kvs.core.causality import Name, VersionVector, leq, meet
 from twisted_kvs.core.names import name_order
-from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.replica.cuts import below
 from twisted_kvs.simulation.faults.injector import AMBUSH_S, RELIEVED_S, FaultInjector
 from twisted_kvs.simulation.model.oracle import joined
@@ -311,34 +310,6 @@ class Scenarios:
             self.clients.put(client, node, client)
             self.cluster.advance(0.005)
         self.injector.heal()
-
-    # Releases.
-
-    @operation
-    def downgrade(self, node: int) -> None:
-        """A node is put back to the last release, if that can open its store."""
-        name = self.at(node)
-        if name not in self.cluster.nodes or name in self.testbed.new_nodes:
-            return
-        membership = self.cluster.nodes[name].replica.membership
-        if membership.record.protocol == PROTOCOL_MIN:
-            self.injector.end(node)
-            self.cluster.speaks[name] = PROTOCOL_MIN
-            self.injector.start(node)
-            self.events["put back"] += 1
-
-    @operation
-    def update_all_but_one(self, node: int, key: int) -> None:
-        """All nodes are updated but one, which is cut off meanwhile and returns."""
-        self.injector.partition(1 << self.names.index(self.at(node)))
-        self.cluster.advance(REPLACED_S)
-        for offset in range(1, len(self.names)):
-            self.injector.update(node + offset)
-        self.clients.put(0, node, key)
-        self.clients.put(1, node + 1, key)
-        self.cluster.advance(REPORTED_S)
-        self.injector.heal()
-        self.cluster.advance(REPORTED_S)
 
     # Deletes that are compacted at the wrong moment.
 
