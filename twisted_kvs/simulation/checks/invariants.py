@@ -13,7 +13,7 @@ counter of an actor above which its writes were given up as lost.
 * Antichain: the live versions of a key are pairwise concurrent.
 * Equal VVs and cuts mean equal live versions, seals aside, at any two nodes and times.
 * No version is above a cut (R28).
-* The past of a version is as it was minted, or it was forgotten and the floor covers
+* The past of a version is as it was written, or it was forgotten and the floor covers
   it.
 
 Each is checked for the applied state, which includes commits under way, and for the
@@ -64,7 +64,7 @@ class Invariants:
         """
         Check replicas against the writes that ``oracle`` has recorded.
 
-        :param oracle: must be told of every write in the step that mints it.
+        :param oracle: must be told of every write in the step that makes it.
         """
         self.oracle = oracle
         self.checks = 0

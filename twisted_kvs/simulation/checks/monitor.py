@@ -4,8 +4,8 @@ The monitor of a simulated cluster: it sees all nodes, and runs every checker on
 A checker excuses only what ``excuses/events.py`` has recorded, and counts its cases
 there.  Each has a name, which a violation carries:
 
-* ``identity``: no dot is minted twice; pasts are closed; a timestamp is the wall clock
-  of its node.
+* ``identity``: no two writes get one dot; pasts are closed; a timestamp is the wall
+  clock of its node.
 * ``invariants``: those of ``invariants.py``, after every step.
 * ``stability``: what is stable at one node is before every write that it lacks; seals
   hide no value; a node that begins to serve has all that the serving replicas had.
@@ -15,11 +15,11 @@ there.  Each has a name, which a violation carries:
   has written and read, or something later; a write comes after what its client knows.
 * ``unseen``: what a write replaces; see ``unseen.py``.
 * ``hidden``: restored siblings lose against their winner; see ``hidden_siblings.py``.
-* ``repeats``: no node executes a request that it has heard of.
-* ``conditions``: a condition held at the node of its write, and one replica decides.
-* ``order``: one Redis could have given the replies; see ``workloads/redis_races.py``.
+* ``repeats``: no node executes a request again that it knows was executed.
+* ``conditions``: a condition held at the node of its write, and one primary decides.
+* ``order``: Redis commands are linearizable; see ``workloads/redis_races.py``.
 * ``renewals``: a new TTL takes effect and undoes nothing; see ``renewals.py``.
-* ``merging``: counters, hashes and sets show what was done to them; see ``crdts.py``.
+* ``merging``: CRDTs show what their commands add up to; see ``crdts.py``.
 * ``messages``: subscribers get each message once and in order; see
   ``workloads/pubsub.py``.
 * ``feed``: a reader has what its node shows; see ``workloads/feed_readers.py``.
@@ -30,6 +30,8 @@ there.  Each has a name, which a violation carries:
 * ``queues``: every queue is within its limit.
 * ``versions``: no member gets a message of a protocol version that its program refuses,
   unless it was put back to an older one.
+* ``membership``: a node with seeds writes only after it has joined; no move or restart
+  undoes a removal; load lets no node be believed dead.
 * ``groups``: groups stay apart; see ``groups.py``.
 * ``convergence``: ten seconds after the end of all faults all replicas know the same
   and show the right winner; nothing is left over.

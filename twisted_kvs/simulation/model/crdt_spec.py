@@ -32,7 +32,7 @@ WRITTEN = 2**INCREMENTS_MAX
 TIE_US = 1000
 """Microseconds within which the model accepts either of two writes as the later one."""
 _WHOLE = frozenset({"SET", "DEL"})
-"""The commands that replace a whole value."""
+"""The commands that replace a whole value, rather than one field or member."""
 _COUNTS = frozenset({"INCRBY", "HINCRBY", "ZINCRBY"})
 _REMOVES = frozenset({"HDEL", "SREM", "ZREM", "DEL"})
 

@@ -1,4 +1,4 @@
-"""Stories in which values that merge drop their history (R34); see ``scenarios``."""
+"""Scenarios in which CRDTs are changed while compaction drops their history (R34)."""
 
 from __future__ import annotations
 
@@ -10,11 +10,15 @@ from twisted_kvs.simulation.workloads.crdt_clients import CrdtClients
 from .replication import COMPACTED_S, HEARD_S, REPORTED_S
 
 PULLED_S = 2.0
-"""After this the replicas have the writes that a proxy has made alone."""
+"""Seconds after which the replicas have pulled the writes that a cut-off proxy has
+made."""
 
 
 class CrdtScenarios:
-    """Lets nodes change a value while others compact it, or fold its writers."""
+    """
+    Scenarios in which nodes change a CRDT while others compact it or forget its old
+    writers.
+    """
 
     def __init__(
         self, testbed: Testbed, injector: FaultInjector, crdt_clients: CrdtClients
@@ -34,7 +38,7 @@ class CrdtScenarios:
 
     @operation
     def change_on_both_sides(self, node: int, draw: int) -> None:
-        """Both sides of a short partition change values that they share."""
+        """Both sides of a short partition change the same CRDTs."""
         self._crdt_clients.change_crdts_at_all(draw)
         self._cut_off(node)
         for offset in range(1, 4):
@@ -54,7 +58,10 @@ class CrdtScenarios:
 
     @operation
     def restart_and_count(self, key: int, times: int) -> None:
-        """All nodes restart again and again, and a client counts each time."""
+        """
+        Restart all nodes ``times`` times and add to a CRDT each time, so that it has
+        many writers.
+        """
         for _ in range(times):
             for node in range(len(self._testbed.names)):
                 self._injector.restart(node)
@@ -64,7 +71,10 @@ class CrdtScenarios:
 
     @operation
     def fold_in_partition(self, node: int, key: int) -> None:
-        """One side of a partition folds writers; the other one has just restarted."""
+        """
+        One side of a partition forgets a CRDT's old writers, while the other side
+        restarts and adds to it.
+        """
         self.restart_and_count(key, 2)
         self._cut_off(node)
         self._injector.restart(node)
@@ -74,7 +84,10 @@ class CrdtScenarios:
 
     @operation
     def count_during_delete(self, node: int, key: int) -> None:
-        """One side of a partition deletes a value and goes on; the other one counts."""
+        """
+        One side of a partition deletes a CRDT and adds to it again; the other side
+        adds, too.
+        """
         self._crdt_clients.add(node, key)
         self._cut_off(node)
         self._delete(node + 1, key)
@@ -84,7 +97,10 @@ class CrdtScenarios:
 
     @operation
     def count_at_isolated_proxy(self, node: int, key: int) -> None:
-        """A proxy that is cut off counts, and again after the value was deleted."""
+        """
+        A cut-off proxy adds to a CRDT, and does so again after the CRDT was deleted
+        elsewhere.
+        """
         last = len(self._testbed.names) - 1
         self._cut_off(last)
         self._crdt_clients.add(last, key)
@@ -98,7 +114,10 @@ class CrdtScenarios:
 
     @operation
     def change_at_removed_member(self, node: int, key: int) -> None:
-        """A member is cut off and removed; it changes a value that others delete."""
+        """
+        A member is cut off and removed; it changes a CRDT that the others delete, and
+        returns.
+        """
         self._crdt_clients.add(node, key)
         self._advance(HEARD_S)
         self._cut_off(node)
@@ -111,7 +130,10 @@ class CrdtScenarios:
 
     @operation
     def empty_with_dead_member(self, node: int, other: int) -> None:
-        """Siblings empty each other while removals are kept for a dead member."""
+        """
+        Two sides of a partition empty a set between them, while the set keeps its
+        removals for a dead, removed member.
+        """
         last = len(self._testbed.names) - 1
         self._injector.kill(last)
         self._injector.view(other % last, last)
@@ -120,7 +142,10 @@ class CrdtScenarios:
 
     @operation
     def change_in_old_backup(self, node: int, key: int) -> None:
-        """A node changes a value in its old backup that others have deleted."""
+        """
+        A node is restored from an old backup, and changes a CRDT that was deleted
+        since.
+        """
         self._crdt_clients.add(node, key)
         self._advance(HEARD_S)
         self._injector.backup(node)

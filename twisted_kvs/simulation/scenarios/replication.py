@@ -1,10 +1,10 @@
 """
-Stories: operations that bring about a rare sequence of events.
+Scenarios for the replication rules: operations that cause a rare sequence of events.
 
 Most holes in the rules open only if several things happen in a certain order, which
-random draws seldom hit.  Each story is one operation, drawn like any other, with
+random draws seldom hit.  Each scenario is one operation, drawn like any other, with
 everything else going on around it.  If the order depends on something that nodes do by
-themselves, the story waits for it.
+themselves, the scenario waits for it.
 """
 
 from __future__ import annotations
@@ -21,35 +21,39 @@ from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.workloads.clients import Clients
 
 HEARD_S = 0.3
-"""A write has reached all connected nodes, and is acknowledged, after this."""
+"""Seconds within which a write reaches all connected nodes, and is acknowledged."""
 READ_MS = 60
-"""A read is answered after this."""
+"""Milliseconds within which a read is answered."""
 SLOW_MS = 250
 SLOW_DISK_MS = 900
 FROZEN_MS = 2000
 SUCCEEDED_S = 2.0
-"""After this a new replica has asked all other nodes, over slow lines, too."""
+"""Seconds within which a new replica has asked all other nodes, even over slow
+links."""
 REPLACED_S = 5.0
-"""After this replicas that cannot be reached are believed dead, and replaced."""
+"""Seconds after which unreachable replicas are believed dead, and replaced."""
 REPORTED_S = 3.0
-"""After this all members have reported to every node that they can reach."""
+"""Seconds within which all members report their writes to every node that they can
+reach."""
 COMPACTED_S = 6.0
-"""After this the other nodes have compacted a delete."""
+"""Seconds within which the other nodes have compacted a delete."""
 COPIED_PARTS = 6
-"""So often the snapshots of a copy are closed."""
+"""How often the snapshots are closed while a node copies all data from its peers."""
 WHOLE = 2
-"""A reader of the feed whose pages hold all keys."""
+"""The number of the change feed reader whose pages hold all keys."""
 PAGES = 3
-"""After so many pages, it has everything."""
+"""The number of pages after which the change feed reader ``WHOLE`` has all keys."""
 
 
 class Scenarios:
-    """Several faults and requests in a certain order."""
+    """
+    Scenarios that test the replication rules with faults and requests in a fixed order.
+    """
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
-        """Prepare stories about these clients and faults."""
+        """Prepare scenarios that use these clients and this fault injector."""
         self.testbed = testbed
         self.clients = clients
         self.injector = injector
@@ -74,8 +78,9 @@ class Scenarios:
         """
         Both sides of a partition remove each other, and last a dead machine (R16).
 
-        When they meet again, a node that runs must still be a member.  Not if one side
-        lacks an earlier change: then both do not count on from the same n.
+        When they meet again, a node that runs must still be a member.  That need not
+        hold if one side lacks an earlier view change: the sides then number their
+        changes differently.
         """
         views = {node.members.view for node in self.cluster.nodes.values()}
         if len(self.names) < 3 or len(views) > 1:
@@ -142,7 +147,10 @@ class Scenarios:
 
     @operation
     def give_up_on_both_sides(self, alone: int, key: int) -> None:
-        """Two sides give up each other's writes; one has deleted a key (R28)."""
+        """
+        Two sides of a partition give up each other's writes as lost; one has deleted a
+        key (R28).
+        """
         self.clients.put(1, alone + 1, key)
         self.cluster.advance(HEARD_S)
         self.injector.partition(1 << alone % len(self.names))
@@ -203,7 +211,8 @@ class Scenarios:
     @operation
     def copy_without_snapshots(self, node: int, key: int) -> None:
         """
-        A node copies everything from stores that cannot keep their snapshots (R7).
+        A node with an empty disk copies all data from peers that keep closing their
+        snapshots (R7).
 
         Meanwhile clients write and delete, and the others compact that.
         """
@@ -256,7 +265,7 @@ class Scenarios:
         """
         All replicas are removed, one after the other, while they are alive.
 
-        Their successors must have what all of them had before they serve (R15).
+        Before their successors serve, they must have what all old replicas had (R15).
         """
         self.injector.heal()
         self.injector.end_noise()
@@ -264,7 +273,7 @@ class Scenarios:
         self.cluster.advance(HEARD_S)
         nodes = self.cluster.nodes
         replicas = [n for n in self.names if n in nodes and nodes[n].standing.serves]
-        # Roles at the last beat: a node that was cut off has served on its side.
+        # Roles at the last gossip round: a cut-off node has served on its side.
         heirs = [
             n for n in self.names if n in nodes and not nodes[n].standing.was_replica
         ]
@@ -275,7 +284,7 @@ class Scenarios:
         # over.
         if not (replicas and heirs and agree and heard) or self.cluster.twins:
             return
-        # Slow lines, so that the data may come after everything else that a successor
+        # Slow links, so that the data may come after everything else that a successor
         # waits for.
         self.injector.delay(SLOW_MS)
         had = functools.reduce(meet, (nodes[n].replica.durable.vv for n in replicas))
@@ -316,7 +325,8 @@ class Scenarios:
     @operation
     def send_only_vectors(self, node: int, key: int) -> None:
         """
-        A member writes concurrently with a delete, and only its vectors get out (H17).
+        A member writes concurrently with a delete, and only its version vectors get out
+        (H17).
 
         The member receives everything, also the delete, but no other node receives
         anything from it.  Then a single answer of it arrives, and no more for some
@@ -344,7 +354,7 @@ class Scenarios:
     @operation
     def hear_of_missing_write(self, node: int, key: int) -> None:
         """
-        A replica about to seal a delete hears of a write that it cannot get (H18).
+        A replica about to compact a delete hears of a write that it cannot get (H18).
 
         A client has made that write at a member that is cut off since then.
         """
@@ -443,10 +453,12 @@ class Scenarios:
     @operation
     def seal_without_loser(self, node: int, key: int) -> None:
         """
-        A delete is sealed without a write that it had beaten, which is then shown (R9).
+        A delete is compacted without a write that it had beaten, which is then shown
+        (R9).
 
         The member that has made the write was removed long before.  A reader of the
-        feed had received both from it, and is away until the seal is dropped (R26).
+        change feed had received both from it, and is away until the tombstone is gone
+        (R26).
         """
         at = self._delete_without(node, key)
         sealer = None if at is None else self.cluster.nodes.get(self.at(at))
@@ -531,14 +543,18 @@ class Scenarios:
         self.cluster.advance(HEARD_S)
 
     def _leave(self, at: int) -> None:
-        """Let a reader of the feed receive what a node has, and go away."""
+        """
+        Let a reader of the change feed receive what a node has, and then fall behind.
+        """
         for _ in range(PAGES):
             self.clients.watch(WHOLE, at, False)
             self.clients.readers.read()
 
     @property
     def _forgets_s(self) -> float:
-        """Time until a stable delete is sealed."""
+        """
+        Seconds until compaction has sealed a delete that all members have confirmed.
+        """
         return 2 * self.cluster.settings.compact_interval_s
 
     def _proxy(self, node: int) -> int | None:
@@ -550,7 +566,10 @@ class Scenarios:
         return name in self.cluster.nodes and self.testbed.is_proxy(name)
 
     def _least_replica(self, *, but: Name | None = None) -> int | None:
-        """Return the replica that writes seals, or would without ``but``."""
+        """
+        Return the replica that compacts deletes (lowest name), or would without
+        ``but``.
+        """
         nodes = self.cluster.nodes.values()
         replicas = [n.me for n in nodes if n.members.is_replica and n.me != but]
         if not replicas:

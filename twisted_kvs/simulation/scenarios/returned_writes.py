@@ -1,4 +1,4 @@
-"""A story of a write that is given up and returns (R28); see ``scenarios``."""
+"""The scenario of a write that is given up as lost, and then returns (R28)."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ from .replication import COMPACTED_S, REPORTED_S
 
 
 class ReturnScenarios:
-    """A removed node returns with a write that a client has deleted elsewhere."""
+    """
+    The scenario in which a removed node returns with a write that was deleted
+    elsewhere.
+    """
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
-        """Prepare the story about these clients and faults."""
+        """Prepare the scenario with these clients and this fault injector."""
         self.cluster, self.names = testbed.cluster, testbed.names
         self.clients = clients
         self.injector = injector

@@ -1,4 +1,4 @@
-"""Stories in which a node that lacks writes is asked to renew a value (R31)."""
+"""Scenarios in which a node that lacks writes is asked to change a key's TTL (R31)."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.redis_races import RedisRaces
 
 FORGOTTEN_S = 12.0
-"""After this a healthy cluster has compacted a delete."""
+"""Seconds within which a healthy cluster has compacted a delete."""
 
 
 class RenewalScenarios:
-    """Lets Redis clients renew values at nodes that are cut off."""
+    """Scenarios in which Redis clients change TTLs at nodes that are cut off."""
 
     def __init__(
         self, testbed: Testbed, injector: FaultInjector, redis_races: RedisRaces
@@ -24,7 +24,10 @@ class RenewalScenarios:
 
     @operation
     def renew_deleted_value(self, node: int, key: int) -> None:
-        """A client deletes a value, and renews it at a node that is cut off."""
+        """
+        A client deletes a value, and then sets its TTL at a cut-off node that still has
+        it.
+        """
         ask = self._redis_races.ask
         ask(node + 1, "SET key value", key)
         self._injector.partition(1 << node % len(self._testbed.names))
@@ -50,7 +53,10 @@ class RenewalScenarios:
 
     @operation
     def renew_compacted_value(self, node: int, key: int) -> None:
-        """A proxy that is cut off has a value whose delete was compacted."""
+        """
+        A client sets a value's TTL at a cut-off proxy, after the value's delete was
+        compacted.
+        """
         ask, last = self._redis_races.ask, len(self._testbed.names) - 1
         self._injector.partition(1 << last)
         ask(last, "SET key value", key)
