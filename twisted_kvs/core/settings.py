@@ -84,8 +84,8 @@ class Settings:
     push_ack_s: float = 0.05
     """How long the answer to a write waits for one other replica to acknowledge it."""
     ask_tried_s: float = 0.15
-    """How long a replica that gets a retried request pulls from the replicas that were
-    tried or skipped before, since they may have executed it."""
+    """How long a replica that gets a retried request first pulls from other replicas,
+    which may have executed the earlier try."""
     lost_dots_s: float = 1.5
     """After no peer could provide some missing writes, reads do not wait for these
     writes again for this long."""

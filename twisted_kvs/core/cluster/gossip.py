@@ -1,9 +1,9 @@
 """
 Gossip: what an exchange compares first, and which member is asked next (R19).
 
-An exchange starts with one hash of (VV, view, K, retired actors).  If it is equal on
-both sides there is nothing to exchange, and it costs the same for ten keys and for a
-million.
+An exchange starts with one hash of the version vector, the view, the replication factor
+K and the retired actors.  If it is equal on both sides there is nothing to exchange,
+and it costs the same for ten keys and for a million.
 
 The next member is drawn from a shuffled deck of *all* members.  Each has one turn per
 deck, while random choice would leave some out for long in small clusters.  Members
@@ -39,10 +39,11 @@ def digest(
     cuts: VersionVector = EMPTY,
 ) -> bytes:
     """
-    Return a 16-byte hash of everything that an exchange compares.
+    Return the 16-byte hash by which two nodes find out whether gossip has anything to
+    exchange.
 
-    :param retired: ``Retired.log``.
-    :param cuts: where writes were given up (R28).
+    :param retired: the hash of the known retired actors, ``Retired.log``.
+    :param cuts: the record of writes that were given up as lost (R28).
     """
     compared = [vv, view.entries, replica_count, retired, *([cuts] if cuts else [])]
     packed = _encoder.encode(compared)
@@ -50,14 +51,17 @@ def digest(
 
 
 class PeerShuffle:
-    """All members in random order; shuffled anew when each was drawn once."""
+    """
+    Chooses gossip partners: all members in random order, shuffled anew when each has
+    had its turn.
+    """
 
     def __init__(self) -> None:
         self._cards: list[Name] = []
 
     def draw(self, members: Collection[Name], rng: random.Random) -> Name | None:
         """
-        Return the member whose turn it is.
+        Return the member to gossip with next.
 
         :param members: all but this node, including those believed dead.  A new member
             takes part from the next shuffle on.

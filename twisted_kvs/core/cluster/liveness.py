@@ -1,5 +1,5 @@
 """
-Which members are believed alive, and what counts as evidence (R15, R19).
+The failure detector: which members are believed alive, and on what evidence (R15, R19).
 
 Invariant: belief follows from the latest evidence alone.  Evidence never moves back in
 time, and what was merely presumed is never passed on as evidence.
@@ -32,7 +32,8 @@ _ROUNDING_S = 1e-6
 
 class _Evidence:
     """
-    Latest moment of each kind of evidence for one member; ``_NEVER`` if there is none.
+    When one member was last presumed alive, heard directly, heard of through a peer,
+    and found dead; ``_NEVER`` for what has not happened.
     """
 
     __slots__ = ("direct", "found_dead", "presumed", "relayed")
@@ -48,7 +49,10 @@ class _Evidence:
 
 
 class Liveness:
-    """What one node believes of its peers.  The node itself always counts as alive."""
+    """
+    One node's failure detector: which peers it believes alive.  The node itself always
+    counts as alive.
+    """
 
     def __init__(self, me: Name, *, dead_after_s: float, probe_after_s: float) -> None:
         """
@@ -60,15 +64,15 @@ class Liveness:
         self._dead_after_s = dead_after_s
         self._probe_after_s = probe_after_s
         self.relay_s = dead_after_s / 10
-        """Added to the age of relayed evidence; longer than a message normally
-        takes."""
+        """Seconds added to the age of a second-hand sign of life when it is passed on;
+        longer than a message normally takes."""
         self._watched: dict[Name, _Evidence] = {}
         self._alive: frozenset[Name] = frozenset([me])
         self._alive_since = math.inf
         """When ``_alive`` was computed; infinite if it has to be computed again."""
         self._alive_until = _NEVER
-        """Until then only new evidence can change ``_alive``, not the passing of
-        time."""
+        """The time until which the cached set of live members holds, unless new
+        evidence arrives."""
 
     def watch(self, members: Collection[Name], now: float) -> None:
         """Follow a new view: presume new members alive, forget those that left."""
@@ -90,7 +94,7 @@ class Liveness:
 
     def heard_of(self, ages_ms: Mapping[Name, int], now: float) -> None:
         """
-        Record what a peer has heard of other members.
+        Record a peer's report of when it last heard of the other members.
 
         :param ages_ms: how long before ``now`` the peer had heard of each,
             milliseconds.  Entries for this node and for nodes that are not members are
@@ -108,7 +112,10 @@ class Liveness:
                         self._alive_since = math.inf
 
     def found_dead(self, name: Name, now: float) -> None:
-        """Record a failed probe: dead until evidence later than ``now`` comes."""
+        """
+        Record a failed probe: the member counts as dead until a sign of life later than
+        ``now`` arrives.
+        """
         evidence = self._watched.get(name)
         if evidence is not None:
             evidence.found_dead = max(evidence.found_dead, now)
@@ -116,7 +123,7 @@ class Liveness:
 
     def ages_ms(self, now: float) -> dict[Name, int]:
         """
-        Return the age of the latest evidence of each member, for peers.
+        Return how long ago each member was last heard of, to send to peers.
 
         :returns: whole milliseconds, rounded up.  This node itself is left out, and so
             are members without any evidence yet.
@@ -149,7 +156,8 @@ class Liveness:
 
     def quiet(self, now: float) -> list[Name]:
         """
-        Return the members to dial out of turn, because they are silent or dead; sorted.
+        Return the members to probe ahead of their turn in gossip, because they are
+        silent or believed dead; sorted.
         """
         return [
             name
@@ -160,7 +168,7 @@ class Liveness:
 
     def last_heard_s(self, name: Name, now: float) -> float | None:
         """
-        Return the seconds since the latest evidence of a member.
+        Return the seconds since the last sign of life of a member, direct or relayed.
 
         :returns: seconds since it became a member if there is no evidence yet; 0.0 for
             this node; None for a node that is not a member.

@@ -26,25 +26,30 @@ _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
-    """What a view says about one name."""
+    """One node's entry in the view: whether it is a member, and since which change."""
 
     n: _Natural
-    """When the name was last added, moved or removed; the greater wins, at a tie
-    removed wins."""
+    """The view's Lamport counter when the node was last added, moved or removed.  In a
+    merge the greater wins; at a tie the removal wins."""
     present: bool
-    """False after a removal."""
+    """Whether the node is a member; False after its removal."""
     first: tuple[_Natural, _Natural]
-    """When the name was first added, and its place then; the smaller wins."""
+    """The view's Lamport counter when the node was first added, and its position among
+    the nodes added then.  Decides the node's number; in a merge the smaller wins."""
 
     def join(self, other: Member) -> Member:
-        """Return the newer state of the membership, with the older first addition."""
+        """
+        Merge two view entries of one node: keep the newer membership state and the
+        older first addition.
+        """
         newer = max(self, other, key=lambda member: (member.n, not member.present))
         return Member(newer.n, newer.present, min(self.first, other.first))
 
 
 class View:
     """
-    The names that a node knows; immutable, equal if the entries are equal.
+    The cluster's membership list as one node knows it; a CRDT.  Immutable, and equal to
+    another view if the entries are equal.
 
     A name is never forgotten: removed ones stay known, with their number.
     """
@@ -58,7 +63,7 @@ class View:
     @classmethod
     def start(cls, names: Sequence[Name]) -> View:
         """
-        Return the view of the first nodes, numbered in this order.
+        Return the initial view of a new cluster, with its nodes numbered in this order.
 
         :param names: all different.
         """
@@ -67,13 +72,15 @@ class View:
 
     @property
     def entries(self) -> dict[Name, Member]:
-        """What is known of each name, sorted by name; not to be changed."""
+        """
+        The entry of every node ever in the view, sorted by name; not to be changed.
+        """
         return self._entries
 
     @cached_property
     def members(self) -> frozenset[Name]:
         """
-        The names that are present; if all were removed, those removed last.
+        The names of the current members; if all were removed, those removed last.
 
         The sides of a partition can remove each other until none is left.  Then all
         whose removal began with the partition stay.
@@ -122,7 +129,7 @@ class View:
         return name in self._entries and name not in self.members
 
     def shares_name(self, other: View) -> bool:
-        """Return whether any name is known to both, be it removed."""
+        """Return whether two views have a node in common, even a removed one."""
         return not self._entries.keys().isdisjoint(other._entries)
 
     def change(self, name: Name, *, present: bool) -> View:
@@ -163,7 +170,7 @@ class View:
 
     def join(self, other: View) -> View:
         """
-        Return this view joined with another node's.
+        Return this view merged with another node's.
 
         :returns: this object itself if the other view says nothing new.
         """
@@ -207,17 +214,21 @@ class View:
 
 
 class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
-    """The register of K: the greater ``n`` wins, then the greater K (R16)."""
+    """
+    The replication factor K as a last-writer-wins register: the greater ``n`` wins,
+    then the greater K (R16).
+    """
 
     n: _Natural
-    """Goes up each time a node is started with another K than at its last start."""
+    """The version of the replication factor.  Goes up each time a node is started with
+    another K than at its last start."""
     k: Annotated[int, msgspec.Meta(ge=1, le=COUNTER_MAX)]
     """Number of replicas wanted."""
 
     @classmethod
     def given(cls, k: int | None) -> ReplicaCount:
         """
-        Return the register of a node that starts with an empty store.
+        Return the replication factor of a node that starts with an empty store.
 
         :param k: K as the operator set it; None if it was not set: any other register
             wins.
@@ -225,12 +236,13 @@ class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
         return REPLICA_COUNT_DEFAULT if k is None else cls(1, k)
 
     def join(self, other: ReplicaCount) -> ReplicaCount:
-        """Return the newer of two registers."""
+        """Merge two nodes' replication factors: return the newer one."""
         return max(self, other, key=lambda count: (count.n, count.k))
 
     def restarted_with(self, k: int) -> ReplicaCount:
         """
-        Return a register that replaces this one.
+        Return a replication factor that wins over this one, for a node that was
+        restarted with another K.
 
         :param k: the K that the operator wants now, > 0.
         """
@@ -239,25 +251,29 @@ class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
 
 
 REPLICA_COUNT_DEFAULT = ReplicaCount(0, 3)
-"""The register of a node without the option; with it, ``ReplicaCount(1, K)``."""
+"""The replication factor of a node whose operator has set none.  Any that was set,
+``ReplicaCount(1, K)``, wins over it."""
 
 
 class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     """What a node stores of its membership, apart from the data that it replicates."""
 
     entries: dict[Name, Member] = {}
-    """Those of the view."""
+    """The entries of the view, by node name."""
     replica_count: ReplicaCount = REPLICA_COUNT_DEFAULT
     started_with_k: int | None = None
-    """K as the operator set it at the last start; None if it was not set."""
+    """The replication factor K as the operator set it at the last start; None if it was
+    not set."""
     protocol: Protocol = PROTOCOL_MIN
     """The protocol version that all members have agreed on; it only grows (R29)."""
     assumed: int = 0
-    """The version of the program that created the store; 0 once the node has heard of
-    a member that uses an older one."""
+    """The protocol version that this node assumes until the members agree on one: that
+    of the program that created the store. 0 once the node has heard of a member that
+    uses an older one (R29)."""
     after_move: bool = False
-    """Whether members were moved while this node was a replica that did not serve, and
-    it has not served since.  It then waits for the data of all members (R16)."""
+    """Whether the order of the view was changed while this node was a replica that had
+    not caught up, and it has not caught up since.  It then waits for the data of all
+    members (R16)."""
 
 
 NO_MEMBERSHIP = ViewRecord()
@@ -265,7 +281,7 @@ NO_MEMBERSHIP = ViewRecord()
 
 def may_adopt(mine: View, theirs: View, *, me: Name) -> bool:
     """
-    Return whether a peer's view may be joined with ours (R16).
+    Return whether a peer's view may be merged into this node's (R16).
 
     A node without a view only takes one that names it.  A node with a view refuses one
     that neither names it nor has a name in common: two clusters would become one.  A

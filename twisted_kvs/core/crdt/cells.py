@@ -1,9 +1,11 @@
 """
-The history of one field, member or counter.
+The merge metadata of one CRDT item: a hash field, a set member or a counter.
 
-What was written to it has a *tag*: a stamp and its writer.  Increments are not tagged
-one by one.  Each writer keeps a running total, its *share*, and a removal notes how
-much of each share it has seen.  So later increments still count.
+A *writer* is a process, and a *stamp* a reading of its clock, which never goes back.
+As in an observed-remove set, each write to an item has a *tag*: its stamp and its
+writer.  Increments are not tagged one by one.  As in a PN-counter, each writer keeps a
+running total, its *share*.  A removal notes how much of each share it has seen, so
+concurrent and later increments still count.
 """
 
 from __future__ import annotations
@@ -17,47 +19,69 @@ from .numbers import TEXT_BYTES_MAX, Number, minus, parse, plus, spell, spell_sc
 
 STAMP_BYTES, TAG_BYTES = 8, 16
 PLAIN = bytes(8)
-"""The writer of all plain values; their stamp is their timestamp."""
+"""The pseudo writer id of all values that were not written as CRDTs; their stamp is the
+version's timestamp."""
 FOLDED = b""
-"""The writer of the share that stands for all forgotten writers (R34)."""
+"""The pseudo writer id under which a counter sums up the increments of all old writers
+that it no longer lists one by one (R34)."""
 _ZSET = ValueKind.ZSET
-"""An attribute of an enum is slow to look up for each member of a join."""
+"""``ValueKind.ZSET`` as a global: looking up an enum attribute for each member of a
+merge is slow."""
 
 
 def make_tag(stamp: int, writer: bytes) -> bytes:
-    """Return a tag; tags sort by their stamps."""
+    """
+    Return the tag that identifies a change to a CRDT: timestamp, then writer id.  Tags
+    sort by time.
+    """
     return stamp.to_bytes(STAMP_BYTES) + writer
 
 
 def writer_of_expiry(expires: int) -> bytes:
-    """Return the writer of a plain time to live: renewals keep the timestamp (R31)."""
+    """
+    Return a pseudo writer id for the TTL of a non-CRDT value, derived from its expiry.
+    A TTL change keeps the timestamp, so only this id tells two TTLs apart (R31).
+    """
     return (2 * (expires + 1) % 2**64).to_bytes(8)
 
 
 def is_process(writer: bytes) -> bool:
-    """Return whether a writer is a real one; those of plain values are even."""
+    """
+    Return whether a CRDT writer id is that of a real process (odd), not a pseudo writer
+    of non-CRDT values (even).
+    """
     return writer[-1] % 2 == 1
 
 
 class WriterShare(msgspec.Struct, array_like=True, gc=False):
-    """What one writer has added, from the stamp ``began`` to the stamp ``last``."""
+    """
+    One writer's entry in a PN-counter: the sum of its increments from the time
+    ``began`` to the time ``last``, and how much of that was removed.
+    """
 
     began: int
     last: int
     total: Number
     spent_at: int = 0
     spent: Number = 0
-    """``last`` and ``total`` as the latest removal has seen them."""
+    """The part of ``total`` that the latest removal of the item has seen, and that no
+    longer counts; ``spent_at`` is the value that ``last`` had then."""
 
 
 class Cell(msgspec.Struct, array_like=True, gc=False):
-    """Shows the content of its first entry, plus what is left of its shares."""
+    """
+    The state of one CRDT item (field, member or counter): its concurrent writes and
+    each writer's increments.  Its value is the latest write plus the increments that
+    were not removed.
+    """
 
     entries: list[bytes] = []
-    """Concurrent writes, each a tag and a content; the highest tag first."""
+    """The concurrent writes to the item, each as tag (timestamp and writer) followed by
+    content; the latest first."""
     shares: dict[bytes, WriterShare] = {}
     cleared: int = 0
-    """Grows with each removal of shares."""
+    """The stamp of the last removal of the item's increments; only grows.  In a merge
+    it tells which sibling has the later removal."""
 
     def amount(self) -> Number | None:
         """Return the sum of the increments that were not removed, if there are any."""
@@ -69,7 +93,10 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
         return found
 
     def base(self, kind: ValueKind) -> Number | None:
-        """Return the number that increments are added to; None if there is a text."""
+        """
+        Return the written number to which the item's increments are added: 0 if nothing
+        was written, None if the content is not a number.
+        """
         if not self.entries:
             return 0
         if len(self.entries[0]) > 2 * TEXT_BYTES_MAX:
@@ -78,7 +105,10 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
         return parse(from_stored(content) if kind.is_string else content)
 
     def shown(self, kind: ValueKind) -> tuple[bytes | None, bool]:
-        """Return what it shows, if anything, and whether increments count in that."""
+        """
+        Return the item's value as clients see it, None if it has none; and whether
+        increments are part of that value.
+        """
         amount = self.amount()
         base = None if amount is None else self.base(kind)
         if amount is None or base is None:
@@ -87,7 +117,7 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
         return spell_score(float(total)) if kind is _ZSET else spell(total), True
 
     def add(self, amount: Number, stamp: int, writer: bytes) -> None:
-        """Add to the share of a writer."""
+        """Record an increment in the running total of ``writer``."""
         share = self.shares.get(writer)
         if share is None or share.last == share.spent_at:
             self.shares[writer] = WriterShare(stamp, stamp, amount)
@@ -95,7 +125,7 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
             share.last, share.total = max(stamp, share.last), plus(share.total, amount)
 
     def remove(self, stamp: int) -> None:
-        """Remove all that it has."""
+        """Remove the item's writes, and mark all increments seen so far as removed."""
         self.entries = []
         if self.shares:
             self.cleared = max(stamp, self.cleared + 1)
@@ -103,7 +133,10 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
             share.spent_at, share.spent = share.last, share.total
 
     def fold(self, writers: set[bytes]) -> None:
-        """Make one share of those of some writers."""
+        """
+        Combine the running totals of ``writers`` into the one of ``FOLDED``, so that a
+        counter does not grow with every process that has ever written it (R34).
+        """
         for writer in sorted(writers.intersection(self.shares)):
             share = self.shares.pop(writer)
             if share.last > share.spent_at:

@@ -1,9 +1,9 @@
 """
-What a merging value shows.
+The visible content of a CRDT value, and its stored format.
 
-It is stored as ``CRDT``, a byte for its kind, and a MessagePack array of its items
-and its history.  A read decodes only the items.  A value that a client has sent whole
-has no history yet.
+A CRDT is stored as the byte ``CRDT``, a byte for its kind, and a MessagePack array of
+its items (fields or members) and its history (the metadata for merging).  A read
+decodes only the items.  A value that a client has sent whole has no history yet.
 """
 
 from __future__ import annotations
@@ -17,18 +17,20 @@ from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.values import CRDT, merges
 
 ONLY = b""
-"""The name of the only item of a string."""
+"""The item name under which a string or counter keeps its single value in a CRDT."""
 
 Items: TypeAlias = dict[bytes, bytes]
-"""The fields of a hash; the members of a set, each with an empty content; those of a
-sorted set with their scores as text; or ``ONLY`` with a plain value as it is stored."""
+"""The visible content of a CRDT, by name: the fields of a hash; the members of a set,
+each with an empty content; those of a sorted set with their scores as text; or ``ONLY``
+with a plain value as it is stored."""
 
 
 class ValueKind(enum.Enum):
     """The kinds of values, each with the byte that stands for it in the store."""
 
     STRING = b"s"
-    """Any plain value.  It is stored as a merging one if it has replaced one."""
+    """Text, JSON or bytes.  Stored in the CRDT format only if it has replaced a
+    CRDT."""
     COUNTER = b"c"
     HASH = b"h"
     SET = b"e"
@@ -37,12 +39,15 @@ class ValueKind(enum.Enum):
     def __init__(self, byte: bytes) -> None:
         self.head = CRDT + byte
         self.type = "string" if byte == b"c" else self.name.lower()
-        """As Redis names it: a counter is a string."""
+        """The name of the type as Redis ``TYPE`` reports it: a counter is a string."""
         self.is_string = self.type == "string"
 
 
 class Content(msgspec.Struct, gc=False):
-    """What a value shows."""
+    """
+    The part of a value that clients see: its kind and its items, without the metadata
+    for merging.
+    """
 
     kind: ValueKind
     items: Items
@@ -60,13 +65,13 @@ def kind_of(value: bytes) -> ValueKind:
 
 
 def pack_content(content: Content, history: object = None) -> bytes:
-    """Return a merging value as it is stored."""
+    """Encode a CRDT's content and its merge history in the stored format."""
     return content.kind.head + _encode((content.items, history))
 
 
 def unpack_content(value: bytes) -> tuple[Content, msgspec.Raw]:
     """
-    Return what a merging value shows, and its packed history.
+    Decode a stored CRDT into its visible content and its still packed merge history.
 
     :raises ValueDamaged: if it cannot be decoded.
     """
@@ -78,7 +83,11 @@ def unpack_content(value: bytes) -> tuple[Content, msgspec.Raw]:
 
 
 def packed_history(value: bytes) -> msgspec.Raw:
-    """Do what ``unpack_content`` does, but skip the items."""
+    """
+    Return the still packed merge history of a stored CRDT, without decoding its items.
+
+    :raises ValueDamaged: if the value cannot be decoded.
+    """
     try:
         return _skip_items(memoryview(value)[2:])[1]
     except msgspec.DecodeError:
@@ -86,14 +95,20 @@ def packed_history(value: bytes) -> msgspec.Raw:
 
 
 def content_of(value: bytes) -> Content:
-    """Return what any stored value shows."""
+    """
+    Return the kind and items of any stored value; a value that is not a CRDT is a
+    string with one item.
+    """
     if merges(value):
         return unpack_content(value)[0]
     return Content(ValueKind.STRING, {ONLY: value})
 
 
 def plain_of(value: bytes) -> bytes | None:
-    """Return a string or a counter as a plain value; None for any other kind."""
+    """
+    Return a stored string or counter without its CRDT wrapping; None for a hash, set or
+    sorted set.
+    """
     if not merges(value):
         return value
     return content_of(value).items.get(ONLY) if kind_of(value).is_string else None

@@ -1,4 +1,4 @@
-"""A merging value while a step or a write changes it (R33), and its limits."""
+"""The operations that change a CRDT value, and the limits for its size (R33)."""
 
 from __future__ import annotations
 
@@ -13,21 +13,31 @@ from .numbers import Number, minus, plus
 from .state import Lifetime, State
 
 ITEMS_MAX = 10_000
-"""A command that changes all fields or members takes about 50 ms for so many."""
+"""Limit for the fields or members of one hash, set or sorted set.  A command that
+changes all of them takes about 50 ms at this size."""
 BYTES_MAX = 4 * 2**20
-"""For names and contents, whatever the limit for values is.  The rest of the protocol's
-limit is for the history, and for joins."""
+"""Limit for the names and contents of one hash, set or sorted set, whatever the
+configured limit for values is.  The rest of the protocol's limit is left for merge
+history, and for growth by merges."""
 REMOVED_MAX = 50_000
-"""Limit for counted items that were removed, and cannot be forgotten yet."""
+"""Limit for the removed items whose increments a CRDT must still remember, because not
+every member has confirmed their removal."""
 
 
 class Draft:
-    """A merging value while it is changed."""
+    """
+    A CRDT value that is being changed.  Its methods apply the changes and record the
+    history that later merges need.
+    """
 
     def __init__(
         self, state: State, tick: Callable[[], int], writer: bytes, wall_us: int
     ) -> None:
-        """:param tick: returns a new stamp."""
+        """
+        Begin to change the CRDT ``state``; an expired value starts empty.
+
+        :param tick: returns a new, higher timestamp for each change.
+        """
         self.state = state
         self.changed = False
         self.only_renewed = True
@@ -44,7 +54,10 @@ class Draft:
         return stamp
 
     def _change(self) -> int:
-        """Return the stamp of a change of items; the first one begins a new life."""
+        """
+        Return the timestamp for a change of items.  If the value is empty, it counts as
+        created now, without a TTL.
+        """
         self.only_renewed = False
         if not self.state.items:
             history = self.state.history
@@ -53,7 +66,8 @@ class Draft:
 
     def put(self, items: Items, with_cells: list[bytes] | None = None) -> None:
         """
-        Write items.  Also equal ones: a concurrent removal then spares them.
+        Set fields or members.  Unchanged ones are written, too, so that they survive a
+        concurrent removal (add wins).
 
         :param with_cells: what ``State.with_cells`` returns, if the caller has it.
         """
@@ -69,7 +83,7 @@ class Draft:
             state.store(name, cell)
 
     def count(self, name: bytes, target: Number) -> None:
-        """Add to an item, which is a number or absent, so that it shows ``target``."""
+        """Increment a numeric or absent item by the amount that makes it ``target``."""
         cell = self.state.cell(name)
         base = cell.base(self.state.kind)
         assert base is not None, "only numbers are counted"
@@ -79,7 +93,7 @@ class Draft:
         self._counted = True
 
     def remove(self, names: list[bytes]) -> None:
-        """Remove different items that are there."""
+        """Remove fields or members; ``names`` must be distinct and present."""
         if names:
             self.state.remove(names, self._change())
 
@@ -94,7 +108,8 @@ class Draft:
         if PLAIN in seen and make_tag(seen[PLAIN], PLAIN) in self.state.marks.get(
             ONLY, b""
         ):
-            # A renewal of this plain value may be a microsecond later (R31).
+            # A concurrent TTL change of this plain value may have a timestamp that is
+            # one microsecond later (R31).
             seen[PLAIN] += 1
         self.state.clear(self._change())
         if content is None:
@@ -110,7 +125,10 @@ class Draft:
             self.state.store(ONLY, cell)
 
     def redo(self, write: tuple[bytes, int] | None, *, renewed: bool) -> None:
-        """Do what a write of a whole value has done that is not minted yet."""
+        """
+        Apply to this draft an earlier write of the whole key that is not stored yet: a
+        delete (None), a TTL change (``renewed``), or a new value with its expiry.
+        """
         if write is None:
             if self.state.items:
                 self.replace(None, 0)
@@ -123,7 +141,7 @@ class Draft:
         """
         Raise ``TooLarge`` if a collection has grown beyond a limit.
 
-        One that a join has made larger can still be changed.
+        A collection that a merge has made larger than the limit can still be changed.
         """
         items, history = self.state.items, self.state.history
         if self.state.kind.is_string:
@@ -145,7 +163,10 @@ class Draft:
             )
 
     def close(self) -> bytes:
-        """Return the value as it is stored."""
+        """
+        Return the changed CRDT in stored form; raise ``TooLarge`` if it exceeds the
+        protocol's limit together with its history.
+        """
         value = self.state.pack()
         if len(value) > VALUE_BYTES_MAX:
             raise TooLarge(

@@ -1,7 +1,10 @@
 """
-Joins concurrent versions of a key, of which at least one is a merging value (R32).
+The CRDT merge (join) of a key's siblings, of which at least one is a CRDT (R32).
 
 The result depends only on their values and timestamps, so it is the same on all nodes.
+
+``cells`` explains tags, stamps and shares.  A writer is *folded* when a value no longer
+lists it on its own; the value's *horizon* is the last stamp of such writers (R34).
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from .state import History, Lifetime, State
 
 
 class Dated(NamedTuple):
-    """What a join needs of a version."""
+    """One sibling as input to the CRDT merge: its value, timestamp and expiry."""
 
     value: bytes | None
     ts: int
@@ -25,18 +28,20 @@ class Dated(NamedTuple):
 
 
 class Joined(NamedTuple):
-    """The result of a join."""
+    """The result of merging the siblings of a key as a CRDT."""
 
     state: State
     doubted: list[int]
-    """The places of the siblings of which writes may have been ignored (R34)."""
+    """The indexes of the siblings whose changes the merge may have ignored, because
+    another sibling had compacted its history past them (R34)."""
 
 
 def join_values(siblings: Sequence[Dated]) -> Joined:
     """
-    Return what siblings show together.
+    Merge the siblings of a key into the one CRDT value that reads show.
 
-    :param siblings: by their rank (R5), the highest first; at most one is plain.
+    :param siblings: in last-writer-wins order (R5), the latest first; at most one is
+        not a CRDT.
     :raises ValueDamaged: if one cannot be decoded.
     """
     kinds = {kind.type: kind for kind in [kind_of(s.value or b"") for s in siblings]}
@@ -58,7 +63,10 @@ def join_values(siblings: Sequence[Dated]) -> Joined:
 
 
 def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
-    """Return whether it had expired when a sibling began, or was written unrenewed."""
+    """
+    Return whether the sibling ``state`` counts as expired in a merge: it had expired
+    when another sibling was created, or was written without a new TTL.
+    """
     for other, ts in dated:
         lifetime = other.history.lifetime
         renews = (
@@ -73,16 +81,18 @@ def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
 
 
 def _supersedes(one: State, other: State) -> bool:
-    """Return whether one has seen the time to live of the other, and changed it."""
+    """
+    Return whether the sibling ``one`` has seen the TTL of ``other``, and changed it.
+    """
     tag = other.history.lifetime.tag
     return tag != one.history.lifetime.tag and one.history.has_seen(tag)
 
 
 def _join(kind: ValueKind, horizon: int, one: State, other: State) -> State:
     """
-    Return the items of two siblings, and what they have seen.
+    Merge the items and the histories of two CRDT siblings.
 
-    :param horizon: the highest of all siblings.
+    :param horizon: the highest ``History.horizon`` of all siblings of the key.
     """
     histories = one.history, other.history
     writers = sorted({writer for history in histories for writer in history.seen})
@@ -105,7 +115,10 @@ def _join(kind: ValueKind, horizon: int, one: State, other: State) -> State:
 def _differing(
     kind: ValueKind, one: State, other: State
 ) -> tuple[list[bytes], list[bytes]]:
-    """Return the items in which siblings differ: those with only tags, and the rest."""
+    """
+    Return the names of the items in which two CRDT siblings differ, in two lists:
+    simple items, which have one write at most, and those that need a full ``Cell``.
+    """
     own, theirs = one.records(), other.records()
     tagged: list[bytes] = []
     others: list[bytes] = []
@@ -123,9 +136,11 @@ def _differing(
 
 def _join_tags(joined: State, names: list[bytes], one: State, other: State) -> None:
     """
-    Join the items of which no sibling has more than a tag.
+    Merge, as an observed-remove set, the items that have no increments and at most one
+    write in each sibling.
 
-    Most items are such, and cells would take several times as long.
+    This is the fast path for most items; decoding cells would take several times as
+    long.
     """
     items, marks = joined.items, joined.marks
     # All items that one command has written have the same tag.
@@ -157,7 +172,9 @@ def _join_cells(
     lead: int,
 ) -> Iterator[Cell]:
     """
-    Take the shares of the sibling with the later removal, and add what it has not seen.
+    Merge pairs of cells, the items with increments or concurrent writes.  Take the
+    writers' totals (shares) from the sibling with the later removal, and add those that
+    it has not seen.
 
     Siblings may have folded different writers.  Each one has seen all that the other
     has folded, so nothing is counted twice or left out.
@@ -198,7 +215,10 @@ def _join_cells(
 
 
 def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> None:
-    """Store cells, but leave the size; a sibling may know what one of them shows."""
+    """
+    Write merged cells into ``joined``, without keeping its size up to date.  A cell
+    that equals a sibling's reuses that sibling's visible value.
+    """
     items, marks, removed = joined.items, joined.marks, joined.history.removed
     kind, has_one_item = joined.kind, joined.kind.is_string
     for name, cell in cells:
@@ -214,24 +234,36 @@ def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> 
 
 
 def _lead(one: History, other: History, horizon: int) -> int:
-    """Return 1 if only ``other`` has seen all folded writers, -1 if only ``one``."""
+    """
+    Return which of two CRDT siblings has seen all old writers that were compacted
+    (folded) up to ``horizon``: 1 if only ``other``, -1 if only ``one``, else 0.
+    """
     return _is_kin(other, horizon) - _is_kin(one, horizon)
 
 
 def _is_kin(history: History, horizon: int) -> bool:
-    """Return whether a sibling has seen the last folded writer, and so all of them."""
+    """
+    Return whether a CRDT sibling has seen all old writers that were compacted (folded)
+    up to ``horizon``; it has if it has seen the last one.
+    """
     return not horizon or horizon in (history.horizon, *history.seen.values())
 
 
 def _spared(cell: Cell, other: Cell, history: History) -> set[bytes]:
-    """Return the entries of a cell that another sibling has, too, or has not seen."""
+    """
+    Return the writes in ``cell`` that survive a merge: those that the other sibling
+    has, too, or has not seen and so cannot have removed.
+    """
     # By tag: plain values with one timestamp have the same.
     own = [entry[:TAG_BYTES] for entry in other.entries]
     return {e for e in cell.entries if e[:TAG_BYTES] in own or not history.has_seen(e)}
 
 
 def _later(one: WriterShare, other: WriterShare) -> WriterShare:
-    """Return the last total of a writer, with the last removal of it."""
+    """
+    Merge two copies of one writer's counter entry: the latest total, with the latest
+    removal.
+    """
     latest = other if other.last > one.last else one
     if one.began != other.began or one.spent_at == other.spent_at:
         return latest
@@ -242,13 +274,19 @@ def _later(one: WriterShare, other: WriterShare) -> WriterShare:
 
 
 def _has_removed_folded(cell: Cell) -> bool:
-    """Return whether nothing is left of the writers that its sibling has folded."""
+    """
+    Return whether an item has no increments left from the old writers whose totals were
+    combined into one (folded).
+    """
     folded = cell.shares.get(FOLDED)
     return folded is None or folded.last <= folded.spent_at
 
 
 def _has_counted(history: History, writer: bytes, share: WriterShare) -> bool:
-    """Return whether a sibling that lacks a share has folded or removed it."""
+    """
+    Return whether a sibling that lacks a writer's counter entry has already accounted
+    for it: combined it with those of other old writers, or removed it.
+    """
     seen = history.seen.get(writer)
     if seen is not None:
         return share.last <= seen
@@ -257,7 +295,10 @@ def _has_counted(history: History, writer: bytes, share: WriterShare) -> bool:
 
 
 def _join_lifetimes(joined: State, states: list[State]) -> None:
-    """Keep the longest time to live that no sibling has changed, as R31 does."""
+    """
+    Set the TTL of a merged CRDT: the longest one that no sibling has seen and changed,
+    as for plain values (R31).
+    """
     if joined.kind.is_string:
         shown = joined.cell(ONLY).entries[:1]
         cells = [(state, state.cell(ONLY)) for state in states if state.items]
@@ -279,7 +320,10 @@ def _join_lifetimes(joined: State, states: list[State]) -> None:
 
 
 def _doubted(histories: list[History]) -> list[int]:
-    """List the siblings with writers that another one takes for folded, but are not."""
+    """
+    Return the indexes of the siblings whose changes a merge may ignore: they have
+    writers that another sibling wrongly takes for compacted (folded), and so for seen.
+    """
     top = max(histories, key=lambda history: history.horizon)
     if not top.horizon:
         return []

@@ -1,5 +1,5 @@
 """
-The numbers in counters, fields and scores.
+Exact arithmetic for the numbers in CRDTs: counters, hash fields and scores.
 
 Fractions are added as decimals without rounding.  So a sum does not depend on the order
 of its parts, and what a removal has seen can be taken away exactly.
@@ -17,7 +17,7 @@ import msgspec
 Number: TypeAlias = int | Decimal
 
 TEXT_BYTES_MAX = 5 * 1024
-"""As in Redis; no longer text is a number."""
+"""Limit for the length of a text that is parsed as a number, as in Redis."""
 _WHOLE = re.compile(rb"0|-?[1-9][0-9]{0,17}").fullmatch
 # Four digits of exponent keep a sum below 20,000 digits.
 _REAL = re.compile(
@@ -27,7 +27,9 @@ EXACT = Context(prec=MAX_PREC)
 
 
 def parse(text: bytes) -> Number | None:
-    """Return the finite number in a text, if it is one."""
+    """
+    Parse a text as an integer or an exact decimal; None if it is not a finite number.
+    """
     if _WHOLE(text):
         return int(text)
     if len(text) < TEXT_BYTES_MAX and _REAL(text):
@@ -36,14 +38,17 @@ def parse(text: bytes) -> Number | None:
 
 
 def plus(one: Number, other: Number) -> Number:
-    """Return a sum; as a decimal if MessagePack has no such integer."""
+    """
+    Return the exact sum: an int if both are ints and it fits into 64 bits, as
+    MessagePack needs; otherwise a decimal.
+    """
     if type(one) is int is type(other) and -(2**63) <= (total := one + other) < 2**63:
         return total
     return EXACT.add(one, other)
 
 
 def minus(one: Number, other: Number) -> Number:
-    """Return a difference."""
+    """Return the exact difference ``one - other``."""
     return plus(one, -other if isinstance(other, int) else other.copy_negate())
 
 
@@ -55,7 +60,8 @@ def spell(number: Number) -> bytes:
 
 
 def spell_score(score: float) -> bytes:
-    """Return the shortest text for a score."""
-    # As ``commands/floats.py`` spells many at once; ``repr`` has other exponents.
+    """Return the shortest text that represents a score of a sorted set."""
+    # The JSON encoder, because ``commands/floats.py`` formats many scores at once with
+    # it; ``repr`` writes exponents differently.
     text = msgspec.json.encode(score) if math.isfinite(score) else repr(score).encode()
     return text.removesuffix(b".0")

@@ -1,12 +1,14 @@
 """
-A merging value with its history: all that is needed to join it with a concurrent one.
+A CRDT value with its history: all that is needed to merge it with a concurrent one.
 
-``seen`` says which tags a state has seen.  What one sibling has seen and lacks was
-removed there; what it has not seen is new.  So a join needs neither pasts nor VV.
-After Bieniusa et al., "An optimized conflict-free replicated set" (arXiv 1210.3368).
+This is an observed-remove set without tombstones.  Each write has a *tag*, its
+timestamp and writer, and ``seen`` says which tags a state has seen.  What one sibling
+has seen and lacks was removed there; what it has not seen is new.  So a merge needs no
+version vector from outside the value.  After Bieniusa et al., "An optimized
+conflict-free replicated set" (arXiv 1210.3368).
 
-Cells stay packed until they are used: a command changes few, and most are the same in
-all siblings.
+Cells, the metadata of items with increments or concurrent writes, stay packed until
+they are used: a command changes few, and most are the same in all siblings.
 """
 
 from __future__ import annotations
@@ -43,49 +45,62 @@ from .contents import (
 )
 
 SMALL_BYTES_MAX = 1024
-"""Smaller values are decoded whole: to try to skip their items would save nothing."""
+"""CRDTs up to this size are decoded whole even if only their history is needed:
+skipping their items would save nothing."""
 
 
 class Lifetime(NamedTuple):
-    """The last change of the time to live."""
+    """The TTL of a CRDT: its expiry time, and the tag of the change that set it."""
 
     tag: bytes = b""
-    """Empty if there was none."""
+    """Timestamp and writer of the last change of the TTL; empty if there was none."""
     expires: int = 0
 
 
 class Sweep(NamedTuple):
-    """What a value forgets when one of its versions has become stable (R34)."""
+    """
+    A planned garbage collection of a CRDT's history, which a later write carries out
+    once every member has the version ``dot`` (R34).
+    """
 
     dot: Dot
     ts: int
-    """Of that version."""
+    """The timestamp of the version that every member must have before the history is
+    dropped."""
     writers: list[bytes]
-    """To be folded."""
+    """The ids of the old writers whose separate entries will be combined into one."""
 
 
 class History(msgspec.Struct, array_like=True, gc=False):
-    """What a value stores beside its items."""
+    """The metadata that a CRDT stores beside its items, so that it can be merged."""
 
     marks: list[bytes] = []
-    """Only while it is packed; see ``State.marks``."""
+    """The merge metadata of each item, in the order of the items.  Valid only in the
+    stored form; in memory ``State.marks`` has it."""
     seen: dict[bytes, int] = {}
-    """The last stamp of each writer."""
+    """The CRDT's own version vector: for each writer, the timestamp of its last change
+    that this value has seen."""
     horizon: int = 0
-    """The same for all writers that were folded."""
+    """The highest timestamp of the old writers that were removed from ``seen``.
+    Changes of any unlisted writer count as seen up to this time (R34)."""
     born: int = 0
     """When the key last got a value after it had none, by the wall clock."""
     lifetime: Lifetime = Lifetime()
     size: int = 0
     """The bytes of the names and contents of all items."""
     removed: dict[bytes, bytes] = {}
-    """Cells that show nothing: the stamp of their removal, and the cell before it."""
+    """The tombstones of removed items that had increments or concurrent writes, by
+    name: the timestamp of the removal, then the packed cell as it was before."""
     leaving: dict[bytes, bytes] = {}
-    """The same; ``sweep`` drops these."""
+    """Tombstones of removed items, in the format of ``removed``, that the planned
+    garbage collection (``sweep``) will drop."""
     sweep: Sweep | None = None
 
     def has_seen(self, tag: bytes) -> bool:
-        """Return whether the value comes after a change; more may follow the tag."""
+        """
+        Return whether this value has seen the change with this tag (timestamp and
+        writer).  Bytes after the tag are ignored.
+        """
         known = self.seen.get(tag[STAMP_BYTES:TAG_BYTES], self.horizon)
         return int.from_bytes(tag[:STAMP_BYTES]) <= known
 
@@ -94,16 +109,18 @@ _unpack_history = msgspec.msgpack.Decoder(History | None).decode
 
 
 class State(Content):
-    """A merging value that can be changed."""
+    """A decoded, mutable CRDT value: its items with the metadata for merging."""
 
     marks: dict[bytes, bytes]
-    """For each item, in their order: its tag, or its packed cell if it has more."""
+    """The merge metadata of each item, in the order of the items: the tag (timestamp
+    and writer) of its write, or a packed ``Cell`` if it has increments or concurrent
+    writes."""
     history: History
 
     @classmethod
     def of(cls, value: bytes | None, ts: int = 0, expires: int = 0) -> State:
         """
-        Return the state of any version.
+        Decode any stored value, or a tombstone (None), into a CRDT state.
 
         A plain value gets the same tag on all nodes, so that it counts once.  A plain
         delete has seen the plain values that it wins against (R5).
@@ -133,10 +150,12 @@ class State(Content):
     @classmethod
     def to_clear(cls, value: bytes | None, ts: int, expires: int) -> State:
         """
-        Do what ``of`` does, for a caller that will ``clear`` the state.
+        Decode a stored value for a caller that will remove all its items; faster than
+        ``of``.
 
-        That keeps nothing of items with only a tag.  If a large value has no others,
-        one item stands for them all, which saves most of the time.
+        ``clear`` keeps nothing of items without increments or concurrent writes.  If a
+        large value has only such items, they are not decoded: one placeholder stands
+        for them all.
         """
         if value is not None and len(value) > SMALL_BYTES_MAX and merges(value):
             with suppress(msgspec.DecodeError):
@@ -147,22 +166,28 @@ class State(Content):
         return cls.of(value, ts, expires)
 
     def pack(self) -> bytes:
-        """Return the value as it is stored."""
+        """Encode the CRDT, with its history, in the stored format."""
         self.history.marks = list(self.marks.values())
         return pack_content(self, self.history)
 
     @property
     def expires(self) -> int:
-        """``Version.expires`` of the value."""
+        """
+        The expiry time for the version that stores this CRDT: that of its TTL, or
+        ``EMPTIED`` (long past) if it has no items.
+        """
         return self.history.lifetime.expires if self.items else EMPTIED
 
     def measure(self) -> None:
-        """Set the size anew."""
+        """Recompute ``history.size``, the bytes of all item names and contents."""
         items = self.items
         self.history.size = sum(map(len, items)) + sum(map(len, items.values()))
 
     def with_cells(self, names: Iterable[bytes]) -> list[bytes]:
-        """Return those of these items that have more history than a tag."""
+        """
+        Return those of ``names`` that need a full ``Cell``: items, present or removed,
+        with increments or concurrent writes.
+        """
         marks, removed, leaving = self.marks, self.history.removed, self.history.leaving
         return [
             n
@@ -171,11 +196,17 @@ class State(Content):
         ]
 
     def records(self) -> dict[bytes, bytes]:
-        """Return what is stored of each item and each removed one, to compare it."""
+        """
+        Return the packed merge metadata of every item, present or removed, to find the
+        items in which two siblings differ.
+        """
         return self.marks | self.history.leaving | self.history.removed
 
     def cell(self, name: bytes) -> Cell:
-        """Return a copy of a cell, which may be empty."""
+        """
+        Return a decoded copy of one item's writes and increments; empty if the item is
+        unknown.
+        """
         mark = self.marks.get(name)
         if mark is not None:
             is_tag = len(mark) == TAG_BYTES
@@ -189,7 +220,9 @@ class State(Content):
         return cell
 
     def store(self, name: bytes, cell: Cell) -> None:
-        """Replace a cell."""
+        """
+        Write back the changed ``Cell`` of an item, and update the item's visible value.
+        """
         history = self.history
         history.removed.pop(name, None)
         history.leaving.pop(name, None)
@@ -206,7 +239,7 @@ class State(Content):
             self.show(name, content, cell.entries[0][:TAG_BYTES])
 
     def show(self, name: bytes, content: bytes, mark: bytes) -> None:
-        """Replace an item."""
+        """Set the visible content of one item, and its merge metadata ``mark``."""
         before = self.items.get(name)
         self.history.size += len(content) - (
             -len(name) if before is None else len(before)
@@ -214,7 +247,9 @@ class State(Content):
         self.items[name], self.marks[name] = content, mark
 
     def show_all(self, items: Items, tag: bytes) -> None:
-        """Replace items, and give each the same tag."""
+        """
+        Set the visible content of several items, all written by the change ``tag``.
+        """
         old, marks, grown = self.items, self.marks, 0
         for name, content in items.items():
             grown += len(content) + (-len(old[name]) if name in old else len(name))
@@ -222,12 +257,15 @@ class State(Content):
         self.history.size += grown
 
     def drop(self, name: bytes) -> None:
-        """Remove an item without a trace, if it is there."""
+        """Remove an item, if it is present, without leaving a tombstone."""
         if self.marks.pop(name, None) is not None:
             self.history.size -= len(name) + len(self.items.pop(name))
 
     def remove(self, names: list[bytes], stamp: int) -> None:
-        """Remove what this state has seen of some of its items."""
+        """
+        Remove items as an observed-remove set does: only the writes and increments that
+        this state has seen.
+        """
         if len(names) == len(self.items):
             self.clear(stamp)
             return
@@ -239,7 +277,10 @@ class State(Content):
                 history.removed[name] = when + mark
 
     def clear(self, stamp: int) -> None:
-        """Remove all that this state has seen."""
+        """
+        Remove all items; concurrent changes, which this state has not seen, survive a
+        merge.
+        """
         when = stamp.to_bytes(STAMP_BYTES)
         self.history.removed.update(
             {n: when + mark for n, mark in self.marks.items() if len(mark) > TAG_BYTES}

@@ -1,5 +1,5 @@
 """
-What a replica may forget, and when (R9, R11, R12).
+Compaction: when a replica may drop tombstones and causal history (R9, R11, R12).
 
 A version is *stable* when every member has reported that it has the version and
 everything that the version comes after.  A report also promises that every later write
@@ -9,9 +9,9 @@ stability of Baquero, Almeida, Shoker, arXiv 1710.04469), and history can be rem
 three steps:
 
 1. The past of a stable version is dropped: every member has applied all that it names.
-2. When a deletion has won, or a value that has expired everywhere, and the whole key is
-   stable, one replica writes a *seal* over it.  From then on it no longer wins against
-   concurrent writes.
+2.  When a deletion has won, or a value that has expired everywhere, and the whole key
+   is stable, one replica writes a *seal* over it: a tombstone with the lowest
+   timestamp.  From then on the deletion no longer wins against concurrent writes.
 3. When the seal is stable it is dropped, and nothing is left of the key.
 
 The seal is needed because replicas drop things at different times.  Without it, an
@@ -41,18 +41,20 @@ from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, winner
 
 RANGE_VALUE_BYTES_MAX = 1024
-"""A row is written again when it loses its past; this limits the bytes of a range."""
+"""Only values up to this size have their causal past dropped in bulk.  That rewrites
+each row, so this limits the bytes that one range rewrites."""
 
 
 def stable(
     own: VersionVector, reports: Iterable[VersionVector | None]
 ) -> VersionVector:
     """
-    Return the stable vector: the pointwise minimum of VV and all reports (R12).
+    Return the version vector of the writes that every member has: the pointwise minimum
+    of this node's vector and those that the others have reported (R12).
 
-    :param own: the durable VV.
-    :param reports: the last one of every other member, None for a member that has not
-        reported; then nothing is stable.
+    :param own: this node's durable version vector.
+    :param reports: the last reported vector of every other member, None for a member
+        that has not reported; then nothing is stable.
     """
     low = own
     for report in reports:
@@ -66,16 +68,19 @@ def forget_stable(
     siblings: Antichain, stable: VersionVector
 ) -> tuple[Antichain, VersionVector]:
     """
-    Drop the pasts of stable versions, and stable seals (R9, R11).
+    Compact the siblings of one key: drop the causal pasts, and the seals (compaction's
+    tombstones), that every member has (R9, R11).
 
-    :returns: the antichain that is left, ``siblings`` itself if nothing changes; and
-        the vector that the floor must cover from now on.
+    :returns: the siblings that are left, ``siblings`` itself if nothing changes; and
+        the vector that the compaction floor must cover from now on.
     """
     left: list[Version] = []
     floor: VersionVector = EMPTY
-    # Passes find siblings that have emptied each other only by their pasts (R32).
+    # CRDT siblings whose merge is empty keep their pasts: compaction finds the key only
+    # by these, and still has to seal it (R32).
     awaited = len(siblings) > 1 and _is_emptied(winner(siblings))
-    # Or by a tombstone, which may stay for months (R28).
+    # Not needed if a sibling is a tombstone: compaction finds the key by that, and it
+    # may stay for months (R28).
     awaited = awaited and all(v.value is not None or v.is_seal for v in siblings)
     for version in siblings:
         upto = version.upto
@@ -89,7 +94,10 @@ def forget_stable(
 
 
 def loses_by_range(version: Version) -> bool:
-    """Return whether a version has a past that can go without a look at its key."""
+    """
+    Return whether compaction can drop a version's causal past in bulk, without reading
+    its siblings: true for small values that are not CRDTs.
+    """
     value = version.value
     small = value is not None and len(value) <= RANGE_VALUE_BYTES_MAX
     return bool(version.past) and small and not merges(value)
@@ -100,7 +108,10 @@ def _is_emptied(won: Version | None) -> bool:
 
 
 def dropped_seals(before: Antichain, after: Antichain) -> list[Version]:
-    """Return the seals that ``forget_stable`` has dropped from an antichain."""
+    """
+    Return the seals (compaction's tombstones) that ``forget_stable`` has dropped from
+    the siblings of a key.
+    """
     return [v for v in before if v.is_seal and all(v is not left for left in after)]
 
 
@@ -113,11 +124,12 @@ def awaits_seal(
     kept_from_us: int = COUNTER_MAX,
 ) -> bool:
     """
-    Return whether a key has no value any more and its antichain is stable (R9, R27).
+    Return whether compaction may write its final tombstone (a seal) over a key: the key
+    is deleted or expired, and every member has all its siblings (R9, R27).
 
     :param passed_us: a time that the wall clocks of all members have passed.
-    :param cuts: where writes were given up (R28).
-    :param kept_from_us: merging values that were emptied since then stay (R34).
+    :param cuts: the record of writes that were given up as lost (R28).
+    :param kept_from_us: CRDTs that became empty at or after this time are kept (R34).
     """
     if cuts and any(v.value is None and v.expires > passed_us for v in siblings):
         # The tombstone may be stable only because what it replaces was given up.  That

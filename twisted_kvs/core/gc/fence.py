@@ -1,10 +1,11 @@
 """
-Fences: which versions survive a full join (R10).
+Fences: which versions survive a full join, the resynchronisation of a node that has
+missed deletes whose tombstones are already compacted (R10).
 
 Replicas forget history: no replica can tell a node that was away which versions it has
 to remove.  So a full join lists the dots of *all* versions that are live at the sender,
-together with its claim (what it knows).  The receiver decides for each of its own
-versions::
+together with its claim (the sender's version vector).  The receiver decides for each of
+its own versions::
 
     above the claim               unknown to the sender:                 stays
     below the claim, listed       live at the sender:                    stays
@@ -25,10 +26,17 @@ LiveDots: TypeAlias = dict[Actor, list[int]]
 
 
 class Fence:
-    """The claim of a full join, and the dots that it lists; eight bytes each."""
+    """
+    Decides which local versions a full resynchronisation (full join) removes: those
+    that the sender's version vector covers and its list of live dots lacks.  Takes
+    eight bytes for each listed dot.
+    """
 
     def __init__(self, claim: VersionVector) -> None:
-        """Start with an empty list: every version below ``claim`` is removed."""
+        """
+        Start with no live dots listed, so that every version which the sender's vector
+        ``claim`` covers would be removed.
+        """
         self.claim = claim
         self._live: dict[Actor, array[int]] = {}
 
@@ -37,6 +45,8 @@ class Fence:
 
     def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:
         """
+        Add dots of versions that are live at the sender, and so must be kept.
+
         :param live: in ascending order for each actor, over all calls.
         :raises ValueError: if they are not.
         """
@@ -50,7 +60,10 @@ class Fence:
             known.extend(counters)
 
     def dooms(self, dot: Dot) -> bool:
-        """Return whether a version was overwritten or deleted at the sender."""
+        """
+        Return whether a local version must be removed, because the sender of a full
+        join has overwritten or deleted it.
+        """
         if not covers(self.claim, dot):
             return False
         counters = self._live.get(dot[0])

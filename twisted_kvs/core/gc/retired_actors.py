@@ -1,5 +1,6 @@
 """
-Retired actors: old writers that vectors no longer list one by one (R20).
+Retired actors: keeps version vectors short by abbreviating the entries of ended
+processes (R20).
 
 Every start of a process that writes adds an actor to the version vectors, and no actor
 can be forgotten: its writes would count as new ones.  So the cluster agrees on lists of
@@ -40,14 +41,18 @@ GENERATION_BYTES = 8
 NOTHING = ""
 """Name of the generation without retired actors."""
 MARKER = "retired#"
-"""Start of a marker; the name of the generation follows.  Cannot be an actor: the name
-of a node has a port."""
+"""The prefix of a marker, the version vector entry that stands for a whole generation
+of retired actors; the generation's name follows.  Cannot be an actor: the name of a
+node has a port."""
 _REMEMBERED_MAX = 8
 _encoder = msgspec.msgpack.Encoder(order="sorted")
 
 
 class Generation(NamedTuple):
-    """A generation, given by the entries that it adds to its parent."""
+    """
+    One agreed set of retired actors (writer identities of ended processes), stored as
+    the entries that it adds to an earlier set, its parent.
+    """
 
     name: str
     parent: str
@@ -57,21 +62,24 @@ class Generation(NamedTuple):
 class _Log(msgspec.Struct, frozen=True, array_like=True):
     head: str
     generations: list[Generation]
-    """Parents before their children."""
+    """All known generations of retired actors, parents before their children."""
 
 
 _decoder = msgspec.msgpack.Decoder(_Log)
 
 
 class Retired:
-    """The generations that a node knows, and the one that it uses; immutable."""
+    """
+    The retired actors that a node knows: writer identities of ended processes, in named
+    sets (generations) by which version vectors are abbreviated.  Immutable.
+    """
 
     def __init__(
         self, generations: Mapping[str, Generation] | None = None, head: str = NOTHING
     ) -> None:
         """
         :param generations: by name, parents before their children.
-        :param head: the one to use: the join of all.
+        :param head: the name of the current generation, which includes all others.
         """
         self._generations = dict(generations or {})
         self.head = head
@@ -81,7 +89,7 @@ class Retired:
     @cached_property
     def log(self) -> str:
         """
-        Hash of the names of all known generations.
+        Hash of the names of all known generations (sets) of retired actors.
 
         If it differs between two nodes, one of them knows a generation that the other
         lacks.  Their heads can be equal even then: they may have retired the same
@@ -91,7 +99,10 @@ class Retired:
         return hashlib.blake2b(names, digest_size=GENERATION_BYTES).hexdigest()
 
     def knows(self, generation: str) -> bool:
-        """Return whether markers of this generation can be expanded."""
+        """
+        Return whether this node knows a generation (named set) of retired actors, and
+        so can expand version vectors that were abbreviated by it.
+        """
         return generation == NOTHING or generation in self._generations
 
     def entries(self, generation: str) -> VersionVector:
@@ -112,7 +123,11 @@ class Retired:
         return found
 
     def retire(self, more: VersionVector) -> Retired:
-        """:returns: this object itself if all of them are retired already."""
+        """
+        Return the retired actors extended by ``more``, as a new current generation.
+
+        :returns: this object itself if all of them are retired already.
+        """
         before = self.entries(self.head)
         after = join(before, more)
         if after is before:
@@ -125,7 +140,10 @@ class Retired:
         return Retired({**self._generations, name: generation}, name)
 
     def join(self, other: Retired) -> Retired:
-        """Return the generations known to either, with the actors retired by either."""
+        """
+        Merge two nodes' retired actors: the generations known to either, and a current
+        one with the actors retired by either.
+        """
         if other.head == self.head and other._generations.keys() <= (
             self._generations.keys()
         ):
@@ -141,7 +159,8 @@ class Retired:
 
     def pack(self, vector: VersionVector, generation: str) -> VersionVector:
         """
-        Replace the entries of a generation by its marker, if ``vector`` covers them.
+        Shorten a version vector: replace the entries of a generation of retired actors
+        by one marker entry, if ``vector`` covers them all.
         """
         entries = self.entries(generation)
         if not entries or not leq(entries, vector):
@@ -152,9 +171,11 @@ class Retired:
 
     def unpack(self, vector: VersionVector) -> VersionVector:
         """
-        Expand markers: the reverse of ``pack``.
+        Expand a shortened version vector: replace each marker entry by the retired
+        actors that it stands for.
 
-        The marker of an unknown generation stays; no VV ever covers it.
+        The marker of an unknown generation stays; no node's version vector ever covers
+        it.
         """
         for actor in vector:
             if actor.startswith(MARKER):
@@ -171,7 +192,8 @@ class Retired:
 
     def encode(self) -> bytes:
         """
-        Return all known generations as bytes, for the disk and peers; empty if none.
+        Return all known generations of retired actors as bytes, for the disk and for
+        peers; empty if there are none.
         """
         if self._encoded is None:
             log = _Log(self.head, list(self._generations.values()))
@@ -181,7 +203,8 @@ class Retired:
     @classmethod
     def decode(cls, encoded: bytes, *, known: Retired | None = None) -> Retired:
         """
-        Return what ``encode`` has encoded, joined with ``known``.
+        Decode and verify the generations of retired actors that ``encode`` has written,
+        and add them to those of ``known``.
 
         :param known: generations that are not checked again.  Checking the name of a
             generation takes a hash of each entry that it adds.
@@ -224,16 +247,22 @@ class Retired:
 
 
 NOBODY = Retired()
-"""Knows no generation: no actor is retired."""
+"""The initial ``Retired``: no actor is retired."""
 
 
 def is_marker(actor: str) -> bool:
-    """Return whether this is a marker, which stands for a whole generation."""
+    """
+    Return whether a key of a version vector is a marker, which abbreviates a set of
+    retired actors, and not a real actor.
+    """
     return actor.startswith(MARKER)
 
 
 def has_marker(vector: Iterable[Actor]) -> bool:
-    """Return whether a vector still has a marker after ``Retired.unpack``."""
+    """
+    Return whether a version vector has a marker, an entry that abbreviates retired
+    actors.  After ``Retired.unpack`` this means that their generation is unknown.
+    """
     for actor in vector:  # noqa: SIM110  # a generator takes longer
         if actor.startswith(MARKER):
             return True
@@ -248,11 +277,13 @@ def may_retire(
     writing: Collection[Actor],
 ) -> WireVector:
     """
-    Return the actors that can be retired, with their last counters (R20).
+    Return the actors (writer identities) that version vectors need no longer list one
+    by one, with their last counters (R20).
 
     Every member has all their writes, and no member writes under them any more.
 
-    :param clock: names writes that are not here, if there are any.
+    :param clock: the vector of all writes that this node has heard of, also missing
+        ones.
     :param writing: the actors under which members write now.
     """
     return {
@@ -266,7 +297,8 @@ def may_retire(
 
 def _name(parent: str, entries: VersionVector, added: VersionVector) -> str:
     """
-    Return the name of a generation: the sum of the hashes of all its entries.
+    Return the name of a generation of retired actors: the sum of the hashes of all its
+    entries.
 
     Equal sets have equal names, in whatever steps they were built.  The time it takes
     depends on the number of added entries only.

@@ -1,17 +1,17 @@
 """
-The feed: which keys have changed since a reader was last told (R26).
+The change feed: which keys have changed since a reader's checkpoint (R26).
 
 The server keeps nothing for a reader that is away.  Each page shows the *current*
 durable state, and its checkpoint says what the reader has received with it.  Any node
 that covers the checkpoint can continue from there.
 
 A feed begins with a listing of all keys, in their order.  Then come *rounds*: each one
-reports the keys of all changes up to the VV that the node had when the round began, in
-the order of dots.
+reports the keys of all changes up to the version vector (VV) that the node had when the
+round began, in the order of dots.
 
-Invariant: once ``done`` covers a change, the reader has been told a state of its key
-that includes the change.  So when ``done`` covers VV, the copy of the reader is what
-the node shows.
+Invariant: once the checkpoint's vector ``done`` covers a change, the reader has been
+told a state of its key that includes the change.  So when ``done`` covers VV, the copy
+of the reader is what the node shows.
 """
 
 from __future__ import annotations
@@ -36,37 +36,48 @@ from twisted_kvs.core.versions import Antichain, has_any_value, visible
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
 
 EXAMINED_MAX = 500
-"""Limit for the changes that one page examines.  Each of their keys is read by itself,
-which takes 13 ms of CPU time for small values."""
+"""Limit for the changes that one page of the change feed examines.  Each of their keys
+is read by itself, which takes 13 ms of CPU time in total for small values."""
 FRUITLESS_MAX = 4
-"""A page examines up to so many times more changes if it finds few keys.  Otherwise a
-reader could not catch up while others write many keys that it does not follow."""
+"""A page of the change feed examines up to this many times ``EXAMINED_MAX`` changes if
+few of them match the reader's prefix.  Otherwise a reader could not catch up while
+others write many keys that it does not follow."""
 
 
 class FeedPage(NamedTuple):
-    """Keys for a reader, which apply them when it has received the checkpoint, too."""
+    """
+    One page of the change feed: changed keys, and the checkpoint after them.  The
+    reader applies the keys once it has received the checkpoint, too.
+    """
 
     reset: bool
-    """Whether the reader must first discard its copy."""
+    """Whether the reader must discard its copy of the keys before it applies this
+    page."""
     keys: list[tuple[str, Antichain]]
-    """Each key once, with its siblings; a deleted one shows no value."""
+    """The changed keys, each once, with its siblings; those of a deleted key show no
+    value."""
     checkpoint: Checkpoint
     live: bool
-    """Whether the copy is now what this node shows; otherwise more pages follow."""
+    """Whether the reader has caught up with this node; otherwise more pages follow."""
     upto: VersionVector
-    """The join of ``upto`` of everything examined, also of keys without a value."""
+    """The version vector for the reader's causal payload: covers every version examined
+    and its past, also those of keys without a value."""
 
 
 class Place(NamedTuple):
-    """How far a feed has come."""
+    """
+    A position in the change feed: the checkpoint, and the end of the current round of
+    changes.
+    """
 
     since: Checkpoint | None
     round: VersionVector | None
-    """The end of the round that is under way."""
+    """The version vector up to which the current round reports changes; None between
+    rounds."""
 
 
 class _Page:
-    """The keys of a page, until it is full."""
+    """Collects the keys for one page of the change feed, up to a limit in bytes."""
 
     def __init__(self, bytes_max: int) -> None:
         self.keys: dict[str, Antichain] = {}
@@ -83,7 +94,7 @@ class _Page:
 
 
 class Feed:
-    """The place of one reader in the feed of one node."""
+    """One reader's cursor in the change feed of one node; produces the pages."""
 
     def __init__(
         self,
@@ -98,10 +109,12 @@ class Feed:
         examined_max: int = EXAMINED_MAX,
     ) -> None:
         """
-        :param prefix: only keys that begin with this are reported; a marked one stands
-            for the names of its database.
+        Open the change feed for a key prefix, from the checkpoint ``since``.
+
+        :param prefix: only keys that begin with this are reported; a prefix that
+            encodes a Redis database stands for names in that database.
         :param since: None: report everything.  To report future changes only, begin
-            where ``done`` and ``seen`` are the durable VV.
+            where ``done`` and ``seen`` are the durable version vector.
         :param values: False: the reader needs none, so ``UNREAD`` may take their place.
         :param hidden: whether the listing has keys whose values a deletion hides.
         :param lists: False: the reader keeps no copy, so it is never reset.
@@ -113,9 +126,10 @@ class Feed:
         """
         self.prefix = prefix
         self.prefixes = in_all_databases(prefix) if everywhere else ranges_of(prefix)
-        """Those of the stored keys, in their order."""
+        """The prefixes of the stored keys that this feed reports, in key order."""
         self._least = "" if everywhere and not prefix else FIRST_PLAIN
-        """Where the empty prefix begins."""
+        """The first key that an empty prefix matches.  It excludes the keys that only
+        Redis clients can name, unless the feed has all databases."""
         self._marked = tuple(filter(is_marked, self.prefixes))
         self._since = since
         self._values = values
@@ -124,11 +138,13 @@ class Feed:
         self._bytes_max = bytes_max
         self._examined_max = examined_max
         self._round: VersionVector | None = None
-        """The end of the round that is under way."""
+        """The version vector up to which the current round reports changes; None
+        between rounds."""
 
     def lacks(self, vv: VersionVector) -> bool:
         """
-        Return whether a node lacks writes that the reader may have received.
+        Return whether a node with the version vector ``vv`` lacks writes that the
+        feed's reader may have received elsewhere.
 
         Pull them before you read a page, because otherwise it begins with ``reset``.
         """
@@ -136,28 +152,41 @@ class Feed:
 
     @property
     def checkpoint(self) -> Checkpoint | None:
-        """What the reader has received; None before the first page."""
+        """
+        The checkpoint after the last page that was read; before the first page, the one
+        that the feed began with, or None.
+        """
         return self._since
 
     @property
     def place(self) -> Place:
-        """Where it is; pages read at the same moment from the same place are equal."""
+        """
+        The feed's current position.  Pages read at the same moment from the same
+        position are equal, so readers can share them.
+        """
         return Place(self._since, self._round)
 
     def go_on(self, place: Place) -> None:
-        """Continue where another feed has ended that began at the same place."""
+        """
+        Jump to the position that another feed has reached from this one's position,
+        after sharing that feed's page.
+        """
         self._since, self._round = place
 
     def is_live(self, vv: VersionVector) -> bool:
-        """Return whether the copy of the reader is what a node with this VV shows."""
+        """
+        Return whether the reader has caught up with a node that has the version vector
+        ``vv``.
+        """
         since = self._since
         return since is not None and since.after is None and leq(vv, since.done)
 
     def skip(self, vv: VersionVector) -> None:
         """
-        Go on to a later VV, because no key of the feed has changed until then.
+        Advance the checkpoint to the version vector ``vv`` without reading a page,
+        because no key of this feed has changed until then.
 
-        Only while the feed is live.
+        Only while the reader has caught up.
         """
         assert self._since is not None and self._since.after is None
         self._since = self._since._replace(done=vv, seen=vv)
@@ -165,13 +194,14 @@ class Feed:
 
     def read(self, antichains: PendingSiblings, durable: Frontier) -> FeedPage:
         """
-        Return the next page, read in this turn.  Ask only a replica that serves (R15).
+        Return the next page of the change feed, read in this turn of the event loop.
+        Ask only a replica that has caught up (R15).
 
-        :param antichains: the keys of the replica.
-        :param durable: its durable vectors.
+        :param antichains: the replica's keys with their siblings.
+        :param durable: the replica's durable version vectors.
         """
         vv, since = durable.vv, self._since
-        # Above the horizon all deletions are known.
+        # A reader below the horizon may have missed compacted deletes, and starts over.
         if (
             since is None
             or self.lacks(vv)
@@ -199,7 +229,10 @@ class Feed:
     def _list(
         self, antichains: PendingSiblings, after: str, page: _Page
     ) -> tuple[str | None, VersionVector]:
-        """Add the next keys of the listing; return the last one and what was read."""
+        """
+        Fill a page from the initial listing of all keys.  Return the last key, None at
+        the end; and the version vector of what was read.
+        """
         antichains_read: list[Antichain] = []
         for key, siblings in self._following(antichains, after):
             if len(antichains_read) == self._examined_max or (
@@ -229,7 +262,10 @@ class Feed:
         vv: VersionVector,
         page: _Page,
     ) -> VersionVector:
-        """Add the keys of the next changes of the round; return what is done then."""
+        """
+        Fill a page with the keys of the next changes; return the version vector of all
+        changes reported so far.
+        """
         if self._round is None:
             self._round = vv
         upto = self._round
@@ -257,18 +293,22 @@ class Feed:
 
 def for_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint:
     """
-    Return a checkpoint as it leaves a node: it names no write that was given up (R28).
+    Return a feed checkpoint as it is sent to the reader: without the writes that were
+    given up as lost (R28).
 
-    A reader that names one has received it from a node that had it.
+    So a checkpoint that does name such a write shows that its reader has really
+    received the write.
     """
     return checkpoint.convert(lambda vector: below(vector, durable.cuts))
 
 
 def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
     """
-    Return the checkpoint of a reader that continues at a node.
+    Return a reader's checkpoint for use at this node: extended over the writes that
+    were given up as lost, so that the feed does not wait for them (R28).
 
-    :returns: None if it must begin anew: it has received writes that were given up.
+    :returns: None if the reader must start over: it has received writes that were given
+        up.
     """
     cuts, vv = durable.cuts, durable.vv
     if any(checkpoint.seen.get(actor, 0) > cut for actor, cut in cuts.items()):
@@ -282,5 +322,8 @@ def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
 
 
 def until(vector: VersionVector, last: Dot) -> VersionVector:
-    """Return the part of a vector up to a dot, in the order of dots."""
+    """
+    Return the part of a version vector up to the dot ``last``, in the order of actor,
+    then counter.
+    """
     return {a: n for a, n in vector.items() if a < last[0]} | dict([last])

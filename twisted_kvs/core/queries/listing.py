@@ -1,5 +1,5 @@
 """
-Finds one page of keys (R24).
+Key listings: finds one page of keys by prefix, or reads named keys (R24).
 
 A page shows the durable state of one instant.  The server keeps nothing between pages:
 the next one continues after the last key or folder that this one has examined.
@@ -24,32 +24,36 @@ from twisted_kvs.core.versions import Antichain, visible
 
 PAGE_BYTES_MAX = 2**20
 READ_BYTES_MAX = 4 * 2**20
-"""Limit for the values that are read for a page, also those that it does not show."""
+"""Limit for the bytes of values that are read for one page of a key listing, including
+values that the page does not show."""
 EXAMINED_MAX = 2000
 """Limit for the keys and folders that one page examines, deleted keys included."""
 _STATE_BYTES = 250
-"""What a listed key takes at most, without key and value."""
+"""The most bytes that the metadata of one listed key takes in an answer."""
 _CODE_POINT_BYTES = 4
 _LAST = chr(0x10FFFF) * KEY_CODE_POINTS_MAX
-"""Sorts after the rest of every key."""
+"""A suffix that sorts after the rest of every key; appended to a folder to skip it."""
 
 
 class KeyPage(NamedTuple):
-    """Keys that were found, and what the answer depends on."""
+    """
+    One page of a key listing, with the version vector for the client's causal payload.
+    """
 
     keys: list[tuple[str, Antichain]]
-    """Keys with a value; if the client has named the keys, also those without one."""
+    """The listed keys that have a value, with their siblings; if the client has named
+    the keys, also those without one."""
     folders: list[str]
     next: str | None
     """``Selection.after`` of the next page; None if this is the last one."""
     upto: VersionVector
-    """The join of ``upto`` of everything examined: also of deleted keys and of versions
-    that are not shown."""
+    """A version vector that covers every version examined and its causal past, also
+    tombstones and losing siblings."""
 
 
 def read_keys(antichains: PendingSiblings, selection: Selection) -> KeyPage:
     """
-    Return the keys that a client has named, at one instant.
+    Read the keys that a client has named, all at one instant.
 
     :raises TooLarge: if they exceed ``PAGE_BYTES_MAX``.
     """
@@ -84,8 +88,8 @@ def find_page(
     Return the first page of keys after ``selection.after``.
 
     :param wall_us: the wall clock; values that have expired are left out.
-    :param bytes_max: limit for its keys and values; a larger value comes alone.
-    :param examined_max: > 1.
+    :param bytes_max: limit for the page's keys and values; a larger value comes alone.
+    :param examined_max: limit for the keys and folders to examine, > 1.
     """
     keys: list[tuple[str, Antichain]] = []
     folders: list[str] = []
@@ -132,7 +136,10 @@ def find_page(
 
 
 def _start(selection: Selection) -> str:
-    """Return a text that no wanted key sorts before, and no other one after."""
+    """
+    Return the lower bound at which the scan for a page of keys begins, from the
+    selection's prefix and cursor.
+    """
     after, prefix = selection.after, selection.prefix
     if after < prefix or not after:
         return prefix or FIRST_PLAIN
@@ -165,7 +172,10 @@ def _value_bytes(siblings: Antichain) -> int:
 
 
 def join_upto(examined: Iterable[Antichain]) -> VersionVector:
-    """Return the join of ``upto`` of all versions; most have forgotten their past."""
+    """
+    Return a version vector that covers all versions in ``examined`` and their causal
+    pasts.  Fast for the usual case that compaction has dropped the pasts.
+    """
     dots: dict[Actor, int] = {}
     pasts = []
     for siblings in examined:

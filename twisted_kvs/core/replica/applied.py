@@ -1,5 +1,5 @@
 """
-The vectors of a replica, and how its changes become durable (R6).
+A replica's version vectors in memory, and how its changes become durable (R6).
 
 Changes are collected into commits for the caller to store.  A result names the commit
 that must be durable before the result may leave the node: persist first, then answer or
@@ -43,7 +43,10 @@ from .writers import Writers
 
 
 class AppliedState:
-    """The state of one process; ``Replica`` adds reads, writes and merges."""
+    """
+    A replica's state in memory, including changes that are not on disk yet, and the
+    commits that store them.  ``Replica`` adds reads, writes and merges.
+    """
 
     def __init__(
         self,
@@ -55,11 +58,12 @@ class AppliedState:
         graves_min: int,
     ) -> None:
         """
-        Start from the durable state, under a new incarnation (R1).
+        Load the durable state, and draw a new incarnation (writer identity, R1).
 
         :param stored: the state record of the last commit, or ``fresh_state``.
         :param rng: draws the incarnation, and the number of the first stage.
-        :param graves_min: the graveyard always has room for so many graves (R26).
+        :param graves_min: how many compacted deletes the change feed can always
+            remember (R26).
         """
         self.name = name
         self._reader = reader
@@ -69,7 +73,7 @@ class AppliedState:
         self.cuts = Cuts(self._commits.state_changed)
         self._graveyard = Graveyard(reader, graves_min=graves_min)
         self.staging = Staging(self._commits, rng)
-        """Deltas in parts; ``finish_stage`` makes one visible."""
+        """The multi-part deltas being received; ``finish_stage`` makes one visible."""
         self.executed = ExecutedRequests()
         self.editor = CrdtEditor(lambda: self.actor)
         self._load(stored)
@@ -77,16 +81,21 @@ class AppliedState:
 
     @property
     def actor(self) -> Actor:
-        """The actor that this node names to its peers: the first one of two."""
+        """
+        The writer identity that this node announces to peers: the first of its two
+        actors.
+        """
         return self.writers.first.actor
 
     def _load(self, stored: ReplicaState) -> None:
         self._retired = Retired.decode(stored.retired)
         known = self._retired.knows(stored.shared)
         self.shared_generation = stored.shared if known else NOTHING
-        """The last generation that every member is known to have (R20)."""
+        """The name of the last generation (agreed set) of retired actors that every
+        member is known to have (R20)."""
         self._frontiers: dict[int, Frontier] = {}
-        """By number, for the commits under way."""
+        """For each commit in flight, by number: the vectors that are durable after
+        it."""
         self.durable = frontier = self.frontier_of(stored)
         self._vv: VersionVector = frontier.vv
         self._clock = frontier.clock
@@ -102,7 +111,10 @@ class AppliedState:
 
     @property
     def applied(self) -> Frontier:
-        """The vectors and L, including changes that are not durable yet."""
+        """
+        The replica's version vectors and Lamport counter, including changes that are
+        not durable yet.
+        """
         return Frontier(
             self._vv,
             self._clock,
@@ -115,7 +127,10 @@ class AppliedState:
         )
 
     def frontier_of(self, state: ReplicaState) -> Frontier:
-        """Return the vectors and L in a state record of this node's store."""
+        """
+        Return the version vectors and the Lamport counter in a state record of this
+        node's store.
+        """
         return Frontier.of(state, self._retired)
 
     @property
@@ -129,41 +144,58 @@ class AppliedState:
 
     @property
     def last_commit(self) -> int:
-        """The commit that makes everything applied so far durable."""
+        """The number of the commit after which all changes made so far are durable."""
         return self._commits.number if self._commits.dirty else self._commits.number - 1
 
     def uncommitted(self) -> list[Version]:
-        """Return own writes in commits that were not taken yet; for checks."""
+        """
+        Return this node's own writes that were not handed to the storage yet; for
+        invariant checks.
+        """
         return self._commits.each_minted()
 
     def retire(self, more: Retired) -> None:
-        """Take over the retired actors of another node (R20)."""
+        """
+        Merge another node's retired actors (writer identities of ended processes) into
+        this node's (R20).
+        """
         both = self._retired.join(more)
         if both is not self._retired:
             self._retired = both
             self._commits.state_changed()
 
     def share(self, generation: str) -> None:
-        """Record a generation that every member knows (R20)."""
+        """
+        Record that every member knows this generation (agreed set) of retired actors,
+        so that causal payloads may be shortened by it (R20).
+        """
         if generation != self.shared_generation:
             self.shared_generation = generation
             self._commits.state_changed()
 
     def take_incarnation(self, rng: random.Random) -> None:
-        """Mint under new actors from now on (R1).  Their counters start at 0."""
+        """
+        Switch to a new random writer identity, whose counters start at 0, so that no
+        write id is used twice (R1).
+        """
         self.writers = Writers(self.name, rng)
 
     def set_holds_all(self, holds_all: bool) -> None:
-        """Begin to pull as a lagging replica, or stop pulling (R13, R15)."""
+        """
+        Switch between replica, which pulls all writes from peers, and proxy, which
+        pulls none (R13, R15).
+        """
         if holds_all != self._holds_all:
             self._holds_all = holds_all
             self._commits.state_changed()
 
     def forget_all(self, rng: random.Random) -> int:
         """
-        Drop all data but the clock, and become a proxy under a new incarnation (R15).
+        Become a proxy: drop all data and take a new writer identity.  The clock, the
+        vector of all writes heard of, is kept (R15).
 
-        Only while ``idle``, and when every replica covers what this one has.
+        Only while ``idle``, and when every replica has all the writes that this one
+        has.
         """
         assert self.idle, "versions under way would be dropped"
         self._clock = join(self._clock, self._vv)
@@ -187,7 +219,9 @@ class AppliedState:
         return self._commits.take()
 
     def committed(self, commit: Commit) -> None:
-        """Note that a commit is durable: what it holds may leave the node."""
+        """
+        Record that a commit is durable, so that clients and peers may see its changes.
+        """
         assert commit.number == self.durable_commit + 1, "durable in order (R6)"
         self.durable_commit = commit.number
         self.staging.committed(commit)
@@ -197,10 +231,11 @@ class AppliedState:
 
     def reload(self, stored: ReplicaState, rng: random.Random) -> None:
         """
-        Return to the durable state after a failed commit (R6).
+        Roll back to the durable state after a failed commit (R6).
 
-        Takes a new incarnation if this one has minted anything.  Commits that were not
-        taken yet are dropped; their numbers are not reused.
+        Takes a new writer identity if the present one has written anything.  Commits
+        that were not handed to the storage yet are dropped; their numbers are not
+        reused.
         """
         self.antichains.clear()
         self.durable_commit = self._commits.drop_all()

@@ -1,5 +1,5 @@
 """
-Collects applied changes into commits (R6).
+Group commit: collects a replica's changes in memory into numbered commits (R6).
 
 Invariant: commits are numbered from 1 in the order in which changes are applied.  The
 number of the open commit is known before a change goes into it, so the result of the
@@ -18,7 +18,10 @@ from .state import Commit, GraveyardChanges, Pasts, ReplicaState
 
 
 class CommitCollector:
-    """The open commit, and closed commits that wait to be taken."""
+    """
+    Batches a replica's changes into commits: one open commit that collects changes, and
+    a queue of closed ones that wait for the storage.
+    """
 
     def __init__(
         self,
@@ -26,11 +29,11 @@ class CommitCollector:
         close: Callable[[], tuple[ReplicaState, GraveyardChanges | None]],
     ) -> None:
         """
-        Open commit 1.
+        Start with an empty open commit, number 1.
 
         :param pending: knows what a commit changes at each key.
         :param close: called when a commit is closed; returns its state record, and what
-            it changes in the graveyard.
+            it changes in the list of compacted deletes (the graveyard).
         """
         self._pending = pending
         self._close = close
@@ -81,15 +84,24 @@ class CommitCollector:
         self._changed = True
 
     def stage(self, part: StagePart) -> None:
-        """Store a part of a stage; only while not ``filling``."""
+        """
+        Add a part of a multi-part delta to the open commit, which must not have one yet
+        (``filling``).
+        """
         self._stage_part = part
 
     def drop_stage(self, stage: int) -> None:
-        """Drop a stage; only while not ``staging``."""
+        """
+        Let the open commit discard the stored parts of a multi-part delta.  It must not
+        store or discard parts already (``staging``).
+        """
         self._drop_stage = stage
 
     def fold(self, versions: int) -> None:
-        """Fold up to ``versions`` staged versions."""
+        """
+        Let the open commit merge up to ``versions`` staged versions of a multi-part
+        delta into the ordinary versions of the store.
+        """
         self._fold_versions = versions
 
     def close(
@@ -132,18 +144,22 @@ class CommitCollector:
 
     def take(self) -> Commit | None:
         """
-        Return the oldest closed commit, which is then taken; None if there is none.
+        Remove and return the oldest closed commit, for the storage to write; None if
+        there is none.
         """
         return self._ready.pop(0) if self._ready else None
 
     def each_minted(self) -> list[Version]:
-        """Return this node's writes in all commits that were not taken."""
+        """
+        Return this node's own writes in all commits that were not handed to the storage
+        yet.
+        """
         closed = [version for commit in self._ready for version in commit.minted]
         return closed + self._minted
 
     def drop_all(self) -> int:
         """
-        Drop all commits that were not taken, after one has failed.
+        Drop all commits that were not handed to the storage yet, after one has failed.
 
         :returns: the last number that was in use; numbers are not reused.
         """

@@ -1,4 +1,7 @@
-"""Opens merging values for one process (R33), and lets them forget history (R34)."""
+"""
+Opens CRDT values for changes by this process (R33), and garbage-collects their history
+(R34).
+"""
 
 from __future__ import annotations
 
@@ -26,49 +29,74 @@ from twisted_kvs.core.versions import Antichain, doubted, winner
 
 @lru_cache(maxsize=256)
 def writer_of(actor: Actor) -> bytes:
-    """Return the name of a process in tags; both of its actors have the same."""
+    """
+    Return the 8-byte id under which a process appears in CRDT histories; the same for
+    both actors of the process.
+    """
     return (int(actor[-16:], 16) | 1).to_bytes(8)
 
 
 class Forgettable(NamedTuple):
-    """What a replica knows to be safe to forget."""
+    """
+    What a replica knows about the cluster to decide which CRDT history it may drop.
+    """
 
     stable: VersionVector = EMPTY
     passed_us: int = 0
     """A time that the wall clocks of all members have passed (R27)."""
     kept_from_us: int = COUNTER_MAX
-    """Later removals are kept for a removed node that may return."""
+    """CRDT history from this wall-clock time on is kept, for a removed node that may
+    return."""
     ended: Callable[[], Container[bytes]] = tuple
-    """Returns the writers that are retired (R20), with all of their writes stable."""
+    """Returns the CRDT writer ids of retired processes, whose writes every member has
+    (R20)."""
     writers_kept: int = Settings().writers_kept
 
 
 class CrdtEditor:
-    """Opens merging values for one process."""
+    """
+    Turns the siblings of a key into a ``Draft``, a CRDT value that this process can
+    change.  Supplies the timestamps of the changes, and drops history that is no longer
+    needed.
+    """
 
     def __init__(self, actor: Callable[[], Actor]) -> None:
-        """:param actor: returns one under which the process writes now."""
+        """
+        :param actor: returns an actor (writer identity) under which the process writes
+            now.
+        """
         self._actor = actor
         self._stamp = 2**32
-        """With lower stamps a packed cell could be as short as a tag."""
+        """The clock for CRDT changes, which never goes back.  Starts at 2**32: with
+        lower stamps a packed cell could be as short as a tag, and the two are told
+        apart by length."""
         self._known = Forgettable()
         self._doubted: dict[Dot, None] = {}
 
     @property
     def stable(self) -> VersionVector:
-        """Covers the writes whose history this process may drop."""
+        """
+        The version vector of the writes that every member has, whose CRDT history this
+        process may drop.
+        """
         return self._known.stable
 
     def learn(self, known: Forgettable) -> None:
-        """Note what may be forgotten from now on."""
+        """Update the knowledge that decides which CRDT history may be dropped."""
         self._known = known
 
     def inspect(self, siblings: Antichain) -> None:
-        """Note the siblings of which a join may have ignored writes."""
+        """
+        Record, for the log and the metrics, the CRDT siblings whose changes the merge
+        may have ignored (R34).
+        """
         self._doubted.update(dict.fromkeys(doubted(siblings)))
 
     def take_doubted(self) -> list[Dot]:
-        """Return what ``inspect`` has noted since the last call."""
+        """
+        Return and clear the dots of the CRDT siblings whose changes a merge may have
+        ignored, as ``inspect`` has recorded them.
+        """
         found, self._doubted = list(self._doubted), {}
         return found
 
@@ -76,10 +104,10 @@ class CrdtEditor:
         self, siblings: Antichain, wall_us: int, *, replaces: bool = False
     ) -> Draft:
         """
-        Begin to change a key.
+        Return a changeable CRDT draft of the value that a key's siblings show.
 
         :param replaces: whether the caller will only replace the whole value.
-        :raises ValueDamaged: if this node cannot read it.
+        :raises ValueDamaged: if this node cannot read the value.
         """
         won = winner(siblings)
         if won is None or won.is_seal:
@@ -90,7 +118,8 @@ class CrdtEditor:
         state = decode(won.value, won.ts, won.expires)
         history, kept = state.history, self._known.writers_kept
         if not (won.expires or merges(won.value)):
-            # Most likely it never had a time to live, so a concurrent one holds.
+            # A plain value without an expiry most likely never had a TTL, so a
+            # concurrent TTL holds.
             history.lifetime = Lifetime()
         if len(siblings) > 1:
             self.inspect(siblings)
@@ -101,10 +130,14 @@ class CrdtEditor:
         return self.resume(state, wall_us)
 
     def resume(self, state: State, wall_us: int) -> Draft:
-        """Go on to change a key, in the turn in which it was opened."""
+        """
+        Return a new draft for further changes to a CRDT state that was opened in this
+        turn of the event loop.
+        """
         history, writer = state.history, writer_of(self._actor())
-        # Above all that any node may fold, and else by the clock of this one.  One
-        # fast clock would otherwise decide all later conflicts of the value.
+        # The stamp must be above every stamp that any node may fold; apart from that it
+        # follows this node's clock.  Following the value's highest stamp would let one
+        # fast clock decide all later conflicts of the value.
         floor, kept = history.horizon, self._known.writers_kept
         if len(history.seen) > kept:
             floor = max(floor, sorted(history.seen.values())[-kept - 1])
@@ -118,7 +151,11 @@ class CrdtEditor:
     def replacing(
         self, siblings: Antichain, value: bytes | None, expires: int, wall_us: int
     ) -> tuple[bytes | None, int]:
-        """Return a write of a whole value as one that says what it has removed."""
+        """
+        Convert an overwrite or delete of a whole key into a CRDT value that records
+        what it removes, so that it merges with concurrent changes.  Return that value
+        and its expiry; the given ones if the conversion fails.
+        """
         try:
             draft = self.begin(siblings, wall_us, replaces=True)
             draft.replace(None if value is None else content_of(value), expires)
@@ -127,7 +164,10 @@ class CrdtEditor:
             return value, expires
 
     def _plan_sweep(self, state: State, dot: Dot, ts: int) -> None:
-        """Note what can be forgotten once every member has this version."""
+        """
+        Record in a CRDT which history can be dropped once every member has the version
+        ``dot``.
+        """
         history, known = state.history, self._known
         if history.sweep:
             return

@@ -1,13 +1,15 @@
 """
-Cuts: where the cluster has given up writes, because no member had them (R28).
+Cuts: the record of writes that the cluster has given up as lost, because no member had
+them (R28).
 
-VV covers such writes as if they had been replaced.  The *cut* of their actor is the
-last counter before them.
+A node's version vector covers such writes as if they had been overwritten.  The *cut*
+of their actor is the last counter before them.
 
-Invariant: a node that knows a cut has no version above it.  If it hears of a cut while
-it has some, these were not lost.  It then writes them again, under other dots, before
-it takes the cut over.  Nodes take versions only from nodes that know the same cuts.
-Others may have made them after giving up what is here, and would replace it.
+Invariant: a node that knows a cut has no version above it.  If a node hears of a cut
+while it has such versions, they were not lost.  It then writes them again, under other
+dots, before it adopts the cut.  A node takes versions only from nodes that know the
+same cuts: any other node may have given up versions that are here, and its later writes
+would replace them.
 """
 
 from __future__ import annotations
@@ -21,13 +23,18 @@ ID_BITS = 56
 
 
 def earliest(cuts: VersionVector, more: VersionVector) -> VersionVector:
-    """Return the join of cuts: for each actor the earlier one."""
+    """
+    Merge two records of lost writes (cuts): for each actor, keep the lower counter.
+    """
     new = {a: n for a, n in more.items() if a not in cuts or n < cuts[a]}
     return {**cuts, **new} if new else cuts
 
 
 def below(vector: VersionVector, cuts: VersionVector) -> VersionVector:
-    """Return the part of a vector that is not above the cuts."""
+    """
+    Return a version vector without the writes that were given up as lost: each counter
+    is capped at its actor's cut.
+    """
     if not cuts:
         return vector
     low = {actor: min(n, cuts.get(actor, n)) for actor, n in vector.items()}
@@ -35,7 +42,10 @@ def below(vector: VersionVector, cuts: VersionVector) -> VersionVector:
 
 
 def cuts_id(cuts: VersionVector) -> int:
-    """Return a number that identifies cuts; 0 if there are none."""
+    """
+    Return a hash by which nodes check that they have given up the same lost writes; 0
+    if there are none.
+    """
     if not cuts:
         return 0
     packed = repr(sorted(cuts.items())).encode()
@@ -44,27 +54,37 @@ def cuts_id(cuts: VersionVector) -> int:
 
 
 class Cuts:
-    """The cuts of one replica."""
+    """
+    The lost writes that one replica knows to be given up: for each actor the *cut*, the
+    last counter before them.
+    """
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         """:param on_change: called after each change, which the next commit stores."""
         self.known: VersionVector = EMPTY
         self.heard: VersionVector = EMPTY
-        """With those that this node has to take over."""
+        """All cuts (last counters before lost writes) that this node has heard of,
+        including those that it has not adopted yet."""
         self._on_change = on_change
 
     def load(self, stored: VersionVector) -> None:
-        """Return to the durable state."""
+        """Reset the record of lost writes to the one on disk."""
         self.known = self.heard = stored
 
     @property
     def settled(self) -> bool:
-        """Whether this node has taken over all cuts that it has heard of."""
+        """
+        Whether this node has adopted every cut (record of lost writes) that it has
+        heard of.
+        """
         return self.heard is self.known
 
     @property
     def new(self) -> VersionVector:
-        """The cuts that were heard of and not taken over yet."""
+        """
+        The cuts (last counters before lost writes) that this node has heard of and not
+        adopted yet.
+        """
         return {a: n for a, n in self.heard.items() if self.known.get(a) != n}
 
     def hear(self, theirs: VersionVector) -> None:
@@ -74,36 +94,44 @@ class Cuts:
         self, theirs: VersionVector, claim: VersionVector, vv: VersionVector
     ) -> bool:
         """
-        Return whether versions of another node may be taken.
+        Return whether versions from a peer may be applied, which requires that both
+        nodes have given up the same lost writes.
 
-        :param theirs: the cuts that it knows.
-        :param claim: covers these versions.
-        :param vv: covers what is here.
+        :param theirs: the cuts that the peer knows.
+        :param claim: the version vector that covers the peer's versions.
+        :param vv: this node's version vector.
         """
         if theirs != self.known:
             return False
-        # There must not be more and more to write again.
+        # Take no further versions above a new cut: each would have to be written again.
         return self.settled or not any(
             claim.get(actor, 0) > max(cut, vv.get(actor, 0))
             for actor, cut in self.new.items()
         )
 
     def above(self, dot: Dot) -> bool:
-        """Return whether a write is above a cut that this node has heard of."""
+        """
+        Return whether a write is among those given up as lost, by any cut that this
+        node has heard of.
+        """
         actor: Actor = dot[0]
         return actor in self.heard and dot[1] > self.heard[actor]
 
     def take_over(self) -> None:
-        """Take over all cuts that were heard of; there is no version above them."""
+        """
+        Adopt all cuts (records of lost writes) that this node has heard of.  It must
+        have no version above them any more.
+        """
         if not self.settled:
             self.known = self.heard
             self._on_change()
 
     def give_up(self, lost: VersionVector, vv: VersionVector) -> None:
         """
-        Cut the actors of lost writes.
+        Record writes as lost: cut each actor in ``lost`` at the last counter that this
+        node has.
 
-        :param vv: covers all that this node has.
+        :param vv: this node's version vector.
         """
         self.hear({actor: vv.get(actor, 0) for actor in lost})
         self.take_over()

@@ -1,11 +1,12 @@
 """
-Executed requests to write, so that a repeated one is not executed again (R22).
+Deduplication of retries: remembers executed write requests by their id (R22).
 
 A node learns of a request by executing it, or together with its writes: from a push or
 a delta.  It forgets all of them when its process ends.
 
-Invariant: the versions of an indexed request are in the applied state, or were replaced
-there.  Only indexed requests are sent to peers.
+A request is *indexed* by the dot of its first version, unless this node only forwarded
+it.  Invariant: this node has the versions of an indexed request, or versions that
+replaced them.  Only indexed requests are sent to peers.
 """
 
 from __future__ import annotations
@@ -18,39 +19,53 @@ from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.versions import Version
 
 CLIENTS_S = 120.0
-"""How long a request is kept that has an id of its client."""
+"""How long an executed request is remembered if its client gave it an
+``Idempotency-Key``."""
 FORWARDED_S = 8.0
-"""How long a request is kept that has an id of the node that forwarded it.  That node
-repeats it when there is a new primary, which takes more than three seconds."""
+"""How long an executed request is remembered if the forwarding node made its id.  That
+node retries after a failover, which takes more than three seconds."""
 REQUESTS_MAX = 100_000
-"""Limit for the requests of either kind; the oldest are forgotten."""
+"""Limit for remembered requests, separately for ids of clients and of forwarding nodes;
+the oldest are forgotten."""
 SENT_MAX = 10_000
-"""Limit for the writes of the requests that one delta names, 1 to 2 MB; the newest
-requests are named."""
+"""Limit for the records of executed requests that one delta carries, counted in writes;
+1 to 2 MB.  The newest requests are sent."""
 
 
 def forwarding_id(boot_id: int, number: int) -> str:
-    """Return an id for a request that a node forwards; no client can send it."""
+    """
+    Return an idempotency id for a request that a node forwards.  It begins with a
+    space, so no client can send it.
+    """
     return f" {boot_id:x}.{number}"
 
 
 def is_forwarding_id(request_id: str) -> bool:
-    """Return whether a node has made an id, which it then uses for one request."""
+    """
+    Return whether an idempotency id was made by a forwarding node, not by a client.
+    Such an id is never used for two different requests.
+    """
     return request_id.startswith(" ")
 
 
 class ExecutedRequests:
-    """The requests that one node knows, by id and by their first version."""
+    """
+    The recently executed write requests that one node knows, so that a retry is not
+    executed twice.  Looked up by id, or by the dot of the first version.
+    """
 
     def __init__(self) -> None:
         self._now = 0.0
         self._by_id: dict[str, Executed] = {}
         self._indexed: dict[Actor, dict[int, Executed]] = {}
-        """By actor and counter of the first version, in ascending order."""
+        """The executed requests by actor and counter of their first version, in
+        ascending order."""
         self._ends: tuple[deque[tuple[float, Executed]], ...] = deque(), deque()
-        """When each request is forgotten: those of clients, and forwarded ones."""
+        """Two queues of (time to forget, request): one for ids of clients, one for ids
+        of forwarding nodes."""
         self.elsewhere: VersionVector = EMPTY
-        """Covers the versions of the requests that other nodes have executed."""
+        """A version vector that covers the writes of the requests which this node has
+        forwarded and other nodes have executed."""
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -62,14 +77,15 @@ class ExecutedRequests:
         """
         Remember a request that another node has executed for this one.
 
-        :param vector: of the payload in its answer.
+        :param vector: the version vector of the causal payload in the answer.
         """
         self.add(request, indexed=False)
         self.elsewhere = join(self.elsewhere, vector)
 
     def add(self, request: Executed, *, indexed: bool = True) -> None:
         """
-        Remember a request; of two executions with the same id, ``find`` has the first.
+        Remember an executed request.  If one id was executed twice, ``find`` returns
+        the first execution.
 
         Both are sent to peers, which may get the versions of only one.
 
@@ -92,13 +108,18 @@ class ExecutedRequests:
         self._ends[forwarded].append((self._now + keep_s, request))
 
     def add_known(self, requests: Iterable[Executed], vv: VersionVector) -> None:
-        """Remember those received requests whose versions ``vv`` covers."""
+        """
+        Remember those executed requests from a peer whose writes this node's version
+        vector ``vv`` covers.
+        """
         for request in sorted(requests, key=lambda request: request.first):
             if covers(vv, request.first):
                 self.add(request)
 
     def of(self, versions: Iterable[Version]) -> list[Executed]:
-        """Return the requests that made some versions."""
+        """
+        Return the records of the requests that made ``versions``, to push with them.
+        """
         found = []
         for version in versions if self._indexed else ():
             request = self._indexed.get(version.actor, {}).get(version.counter)
@@ -108,10 +129,11 @@ class ExecutedRequests:
 
     def between(self, base: VersionVector, claim: VersionVector) -> list[Executed]:
         """
-        Return the requests whose versions ``claim`` covers and ``base`` does not.
+        Return the records of executed requests to send with a delta: those whose writes
+        ``claim`` covers and ``base`` does not.
 
-        Also those whose versions were replaced since: to repeat such a request would
-        undo what has replaced them.
+        Requests whose versions were overwritten since are included: executing one again
+        would undo the later write.
         """
         found: list[Executed] = []
         writes = 0
@@ -129,7 +151,8 @@ class ExecutedRequests:
 
     def keep(self, vv: VersionVector) -> None:
         """
-        Forget the requests that ``vv`` does not cover.
+        Forget the executed requests whose writes the version vector ``vv`` does not
+        cover.
 
         After a rollback (R6), or when a node has dropped its data (R15): without their
         versions it cannot return a payload that covers them.
@@ -144,7 +167,11 @@ class ExecutedRequests:
                     self._drop(end[1])
 
     def forget(self, now: float) -> None:
-        """:param now: monotonic seconds; new requests are kept from now on."""
+        """
+        Forget the executed requests that are too old, or too many.
+
+        :param now: monotonic seconds; new requests are kept from now on.
+        """
         self._now = now
         for ends in self._ends:
             while ends and (ends[0][0] <= now or len(ends) > REQUESTS_MAX):

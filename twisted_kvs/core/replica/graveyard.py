@@ -1,12 +1,14 @@
 """
-The graveyard: which deletions a store remembers after it dropped them (R26).
+The graveyard: compacted deletes that a store remembers for the change feed (R26).
 
-A deletion ends with a seal that is dropped (R9).  A reader of the feed that was away
-meanwhile would keep the deleted value for ever.  So the store keeps the dot and the key
-of each dropped seal, which is a *grave*, and the feed reports it like a version.
+Compaction replaces a tombstone by a *seal*, and finally drops that, too (R9).  A reader
+of the feed that was away meanwhile would keep the deleted value for ever.  So the store
+keeps the dot and the key of each dropped seal, which is a *grave*, and the feed reports
+it like a version.
 
-If there are too many graves, or if keys were removed without one, the *horizon* rises
-to the floor.  A reader whose checkpoint covers the horizon misses no deletion.
+If there are too many graves, or if keys were removed without one, the *horizon*, the
+version vector above which the graves are complete, rises to the compaction floor.  A
+reader whose checkpoint covers the horizon misses no deletion.
 
 Invariant: graves are removed one commit after the horizon has risen above them.  The
 store may show a commit before it is published, and until then the old horizon counts.
@@ -22,26 +24,30 @@ from .reader import Change, VersionReader
 from .state import GraveyardChanges, ReplicaState
 
 GRAVES_SHARE = 10
-"""The horizon rises above ``Settings.graves_min`` graves, if they are also more than a
-tenth of the visible versions."""
+"""The records of compacted deletes (graves) are discarded when they outnumber both
+``Settings.graves_min`` and the visible versions divided by this number."""
 
 
 class Graveyard:
-    """The horizon, and what the open commit changes in the graveyard."""
+    """
+    Keeps a bounded list of compacted deletes (graves) for the change feed, and the
+    horizon: the version vector above which that list is complete.
+    """
 
     def __init__(self, reader: VersionReader, *, graves_min: int) -> None:
         """
-        Start without graves; call ``load`` next.
+        Start without records of compacted deletes (graves); call ``load`` next.
 
         :param reader: counts the durable graves and versions.
-        :param graves_min: the horizon never rises because of so few graves.
+        :param graves_min: up to this many graves are never discarded for their number.
         """
         self._reader = reader
         self._graves_min = graves_min
         self.horizon: VersionVector = EMPTY
         self.packed_horizon: VersionVector = EMPTY
-        """The same as it is stored, with markers (R20).  Packed only when it rises,
-        because every commit stores it."""
+        """The horizon (the version vector above which all compacted deletes are
+        remembered) in stored form, with retired actors abbreviated (R20).  Packed only
+        when it rises, because every commit stores it."""
         self._clear(0)
 
     def _clear(self, graves: int) -> None:
@@ -51,30 +57,39 @@ class Graveyard:
 
     def load(self, stored: ReplicaState, horizon: VersionVector) -> None:
         """
-        Return to the durable state.
+        Reset the count of compacted deletes and the horizon to what is on disk.
 
-        :param horizon: that of ``stored``, with expanded markers.
+        :param horizon: the horizon of ``stored``, with its retired actors listed in
+            full.
         """
         self._clear(self._reader.count_graves())
         self.horizon = horizon
         self.packed_horizon = stored.floor if stored.horizon is None else stored.horizon
 
     def bury(self, seals: list[Version]) -> None:
-        """Note that the open commit drops seals."""
+        """
+        Remember, for the change feed, the deletes whose last tombstones (seals) the
+        open commit drops.
+        """
         # Also if other versions of the key are left: a reader may have received these
         # while the deletion won against them.
         self._new += [(seal.dot, seal.key) for seal in seals]
 
     def lose(self) -> None:
-        """Note that the open commit removes keys without a trace."""
+        """
+        Record that the open commit removes keys without remembering their deletion, so
+        that readers of the change feed who are behind must start over.
+        """
         self._traceless = True
 
     def close(self, floor: VersionVector, retired: Retired) -> GraveyardChanges | None:
         """
-        Return what the open commit changes in the store; it may also raise the horizon.
+        Return what the open commit changes in the list of compacted deletes; None if
+        nothing.  Raises the horizon if the list is too long or has become incomplete.
 
-        :param floor: after this commit; covers every seal that was dropped.
-        :param retired: packs the horizon.
+        :param floor: the compaction floor after this commit; covers every seal that was
+            dropped.
+        :param retired: the retired actors, to abbreviate the stored horizon.
         """
         if not (self._new or self._traceless or self._outdated):
             return None

@@ -1,11 +1,14 @@
 """
-The siblings that reads do not show: which a backup keeps, and how they return (R21).
+Backup and restore of hidden siblings: concurrent versions that have lost by
+last-writer-wins, and that reads do not show (R21).
 
-Invariant: a hidden version is minted after its winner, by the same actor.  So a vector
-that covers it covers the winner, and no replica ever shows it in place of that one.
+Invariant: a hidden version is restored after its winner, by the same actor.  So a
+vector that covers it covers the winner, and no replica ever shows it in place of that
+one.
 
-It is still concurrent with the winner, because its past ends before the winner's dot: a
-dotted version vector (Preguica et al., arXiv 1011.5808).  No actor is added to VV.
+The hidden version is still concurrent with the winner, because its past ends before the
+winner's dot: a dotted version vector (Preguica et al., arXiv 1011.5808).  No actor is
+added to the version vector.
 """
 
 from __future__ import annotations
@@ -25,14 +28,16 @@ from .replica import Replica
 
 def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
     """
-    Return the versions that have lost against the winner, the greatest first.
+    Return the siblings of a key that have lost against the winner, highest rank first,
+    for a backup.
 
     :returns: also how many were left out, because one message would not hold them.
     """
     won = winner(siblings)
     if won is None or len(siblings) == 1 or not has_any_value(siblings):
         return [], 0
-    # Renewals of a write (R31), and its copies (R28), count as one: the longest lived.
+    # Versions that differ only in their TTL (R31), or are copies of one write (R28),
+    # count as one: the one that expires last.
     alike = {
         (version.ts, version.value): version
         for version in sorted(siblings, key=lambda one: (not one.expires, one.expires))
@@ -60,7 +65,10 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
 
 
 def _loses(one: Hidden, won: Version) -> bool:
-    """Return whether an earlier sibling stays hidden, and is not joined (R32)."""
+    """
+    Return whether a restored sibling would lose against ``won`` and stay hidden, rather
+    than be merged with it as a CRDT (R32).
+    """
     if not (merges(one.value) or merges(won.value)):
         return True
     types = {kind_of(value or b"").type for value in (one.value, won.value)}
@@ -71,10 +79,11 @@ def put_hidden(
     replica: Replica, winners: Sequence[Minted], hidden: Mapping[str, Sequence[Hidden]]
 ) -> list[Minted]:
     """
-    Mint siblings that lose against writes which were just made together.
+    Restore the losing siblings from a backup: write versions that are concurrent with
+    the batch just written, and lose against it.
 
     :param winners: what ``Replica.put_together`` has returned, in this turn.
-    :param hidden: by key, the greatest first.
+    :param hidden: the losing siblings by key, highest rank first.
     :returns: the new versions; the payload of the last one covers all writes.
     """
     first, writers = winners[0].version, replica.writers

@@ -1,4 +1,7 @@
-"""The view and K, as a node stores them (R16)."""
+"""
+The membership that a node stores: the view, the replication factor K and the agreed
+protocol version (R16).
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,10 @@ def fresh_state(
 
 
 class Membership:
-    """The view and K of one replica, including changes that are not durable yet."""
+    """
+    One node's view, replication factor K and protocol version, including changes that
+    are not durable yet.
+    """
 
     def __init__(self, record: ViewRecord, *, on_change: Callable[[], None]) -> None:
         """:param on_change: called after each change, which the next commit stores."""
@@ -41,7 +47,7 @@ class Membership:
 
     @property
     def replica_count(self) -> ReplicaCount:
-        """The register of K."""
+        """The replication factor K, as a last-writer-wins register."""
         return self.record.replica_count
 
     @property
@@ -67,7 +73,10 @@ class Membership:
             self._change(protocol=version)
 
     def drop_assumption(self) -> None:
-        """Use no newer protocol version than the agreed one after a restart (R29)."""
+        """
+        Stop assuming that the cluster speaks the newest protocol version: after a
+        restart, too, use only the version that the members have agreed on (R29).
+        """
         self._change(assumed=0)
 
     def _change(self, **changes: object) -> None:

@@ -21,29 +21,38 @@ from .state import ReplicaState
 
 
 class Frontier(msgspec.Struct, frozen=True, gc=False):
-    """The vectors and L of a replica at one instant."""
+    """A snapshot of a replica's version vectors and Lamport counter."""
 
     vv: VersionVector
-    """The writes that are stored here, or were and have been replaced (R6)."""
+    """The replica's version vector: the writes that are stored here, or were and have
+    been replaced (R6)."""
     clock: VersionVector
-    """What the next write comes after (R3).  Unlike ``vv`` it can name writes that this
-    node has only heard of."""
+    """The version vector of all writes that this node has received or heard of.  Unlike
+    ``vv`` it can name writes that are missing here (R3)."""
     lamport: int
-    """L of R18."""
+    """The node's Lamport counter, as in causal payloads (R18)."""
     floor: VersionVector = {}
-    """Below this, history was forgotten (R10, R11)."""
+    """The compaction floor: the version vector below which causal pasts and tombstones
+    were removed (R10, R11)."""
     retired: Retired = NOBODY
-    """Retired actors (R20)."""
+    """The retired actors: writer identities of ended processes, which vectors in
+    messages and payloads abbreviate (R20)."""
     dropped: VersionVector = {}
-    """Own writes that this node dropped after all replicas had them (R15)."""
+    """The version vector of own writes that this node dropped on becoming a proxy,
+    after all replicas had them (R15)."""
     horizon: VersionVector = {}
-    """Whoever covers this finds every deletion in the feed (R26)."""
+    """The version vector above which the change feed knows every delete.  A reader
+    whose checkpoint does not cover it must start over (R26)."""
     cuts: VersionVector = {}
-    """Where writes were given up (R28)."""
+    """The writes that were given up as lost: for each actor, the last counter before
+    them (R28)."""
 
     @classmethod
     def of(cls, state: ReplicaState, retired: Retired) -> Frontier:
-        """Return the frontier of a state record, with expanded markers (R20)."""
+        """
+        Return the version vectors of a stored state record, with the abbreviated
+        retired actors listed in full (R20).
+        """
         return cls(
             state.vv,
             join(retired.unpack(state.clock), state.vv),
@@ -57,12 +66,16 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def closed(self) -> VersionVector:
-        """VV if it covers the past of each of its writes, as mostly; else nothing."""
+        """
+        The replica's version vector if it covers the causal past of each of its writes,
+        as it usually does; otherwise the empty vector.
+        """
         return self.vv if leq(self.clock, self.vv) else EMPTY
 
     def expand(self, payload: Payload) -> Payload:
         """
-        Replace the marker of retired actors in a payload by these actors (R20).
+        Return a causal payload with its marker, the entry that abbreviates a set of
+        retired actors, replaced by these actors (R20).
 
         A marker that this node does not know stays.  Reads then wait for it as for a
         missing write; a write does not come after such a payload.
@@ -73,11 +86,14 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
 
 
 class Minted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Result of a write."""
+    """
+    The result of a local write: the new version, the causal payload for the client, and
+    the commit to wait for.
+    """
 
     version: Version
     created: bool
-    """Whether the node showed no value of the key before."""
+    """Whether the write created the key: the node showed no value of it before."""
     payload: Payload
     commit: int
     """The write may be answered when this commit is durable."""
@@ -88,45 +104,57 @@ class Compacted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     commit: int
     changed: int
-    """Number of keys at which a past was forgotten, or a seal dropped or written."""
+    """The number of keys at which a causal past was dropped, or a seal (compaction's
+    tombstone) was dropped or written."""
     seals: int
-    """Number of seals written.  They are ordinary writes, to be pushed (R9)."""
+    """The number of seals (compaction's tombstones) written.  They are ordinary writes,
+    to be pushed to peers (R9)."""
 
 
 class Taken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Result of a received push."""
+    """The result of applying the writes that a peer has pushed."""
 
     commit: int
-    """The acknowledgement may leave when this commit is durable."""
+    """The number of the commit that must be durable before the push is acknowledged."""
     gap: bool
     """Whether writes are missing before a pushed one: pull from the sender (R8)."""
     taken: int
-    """Number of versions that were new."""
+    """The number of pushed versions that were new to this node."""
 
 
 @dataclass(slots=True)
 class Stage:
-    """A delta in parts that is being received (R7)."""
+    """
+    The progress of a multi-part anti-entropy delta that is being received.  Its
+    versions are stored, but invisible until the last part has arrived (R7).
+    """
 
     number: int
     base: VersionVector
     claim: VersionVector
     lamport: int
     upto: VersionVector
-    """Join of ``upto`` of its versions; joins the clock in the turn in which VV
-    moves."""
+    """A version vector that covers the received versions and their causal pasts.  It is
+    merged into the node's clock when the delta becomes visible."""
     floor: VersionVector = field(default_factory=dict)
-    """The sender's floor; joins this node's floor in the same turn."""
+    """The sender's compaction floor; merged into this node's floor when the delta
+    becomes visible."""
     fence: Fence | None = None
-    """Of a full join: which versions survive it (R10)."""
+    """For a full join: says which local versions to keep, and which the sender has
+    deleted or overwritten (R10)."""
     versions: int = 0
     executed: list[Executed] = field(default_factory=list)
-    """Requests that made these versions."""
+    """The records of the requests that made the delta's versions, to recognise
+    retries."""
     staged: dict[Actor, int] = field(default_factory=dict)
-    """Nothing that this covers has to be received any more."""
+    """The version vector of what has been received so far; a resumed delta leaves it
+    out."""
     last: Actor | None = None
-    """The actor of the last version; the sender lists one actor after the other."""
+    """The actor of the last version received; the sender lists one actor after the
+    other."""
     relists: bool = False
-    """Whether the next part begins the list of live dots anew."""
+    """Whether the next part restarts the full join's list of live dots, because the
+    delta was resumed from a new snapshot."""
     cuts: VersionVector = field(default_factory=dict)
-    """Where its sender has given up writes (R28)."""
+    """The writes that the sender has given up as lost: for each actor, the last counter
+    before them (R28)."""

@@ -1,19 +1,20 @@
 """
-Changes that are applied but not yet durable (R6).
+The siblings of each key, in memory and on disk, while commits are in flight (R6).
 
 Writes and merges use the *applied* state; everything that leaves the node shows the
 last *durable* one.  The two differ only at keys that commits under way have changed.
-Those keys are kept here as a list of steps; all others are read from the store::
+Each such key is kept here as a list of (commit number, siblings), its *steps*; all
+others are read from the store::
 
     [(0, (x,)), (7, (y,)), (8, ())]    x is durable; commit 7 replaces it by y,
                                        commit 8 removes y
 
 Here a read shows x, while a write already finds an empty key.
 
-Invariant: the first step is the durable antichain, and the numbers of the commits
+Invariant: the first step has the durable siblings, and the numbers of the commits
 ascend.  A key is kept as long as one of its steps is not durable.
 
-Durable antichains that were read or written lately are cached: to read one from the
+Durable siblings that were read or written lately are cached: to read them from the
 store takes longer than all other work on a request.
 """
 
@@ -39,13 +40,13 @@ CACHE_BYTES_MAX = 16 * 2**20
 _KEY_BYTES = 150
 _VERSION_BYTES = 330
 _ACTOR_BYTES = 80
-"""About what a key without its characters, a version without its value, and an actor in
-its past take in memory."""
+"""Approximate memory, for the cache's limit, of a key without its characters, of a
+version without its value, and of one entry in a causal past."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Validation:
-    """A stage that becomes valid with a commit that is not durable yet."""
+    """A multi-part delta (stage) that a commit in flight makes visible."""
 
     commit: int
     stage: int
@@ -54,26 +55,34 @@ class _Validation:
 
 
 class Difference(NamedTuple):
-    """What a commit changes at some keys."""
+    """The versions that a commit inserts, removes or strips of their causal past."""
 
     inserted: list[Version]
     removed: list[Version]
     without_past: list[Dot]
-    """Versions that lose their past (R11)."""
+    """The dots of the versions whose causal past compaction drops (R11)."""
     conflicts: int
-    """Keys that got a version and have siblings now."""
+    """The number of keys that got a new version and have several siblings now."""
 
 
 class PendingSiblings:
-    """The steps of every key that commits under way have changed."""
+    """
+    Looks up the siblings of keys, either as on disk (*durable*) or including the
+    commits in flight (*applied*).  Overlays these commits on a cache of the store.
+    """
 
     def __init__(self, reader: VersionReader) -> None:
-        """:param reader: reads the durable state."""
+        """
+        Start with no commit in flight and an empty cache.
+
+        :param reader: reads the durable state.
+        """
         self._reader = reader
         self._steps: dict[str, list[tuple[int, Antichain]]] = {}
         self._validations: list[_Validation] = []
         self._forgotten: int | None = None
-        """The commit under way that drops everything stored before it."""
+        """The number of the commit in flight that drops all stored data, if there is
+        one."""
         self._recent: LruCache[str, Antichain] = LruCache(CACHE_BYTES_MAX, size=_size)
 
     def __len__(self) -> int:
@@ -114,7 +123,7 @@ class PendingSiblings:
         return self._stored(key) if steps is None else steps[0][1]
 
     def pending_keys(self) -> list[str]:
-        """Return the keys that commits change which are not durable yet."""
+        """Return the keys with changes that are not durable yet."""
         return list(self._steps)
 
     def lister(
@@ -125,8 +134,8 @@ class PendingSiblings:
 
         Use it within one turn of the reactor; see ``VersionReader.listed``.
 
-        :param applied: list the applied state.
-        :raises Overloaded: if that is not possible until a commit is durable.
+        :param applied: whether to include changes that are not durable yet.
+        :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
         """
         if applied and (self._validations or self._forgotten is not None):
             raise Overloaded("this node is storing many writes of others; try again")
@@ -150,7 +159,8 @@ class PendingSiblings:
     def _listed(self, first: str, *, values: bool) -> Iterator[tuple[str, Antichain]]:
         for key, siblings in self._reader.listed(first, values=values):
             if not values and len(siblings) > 1:
-                # Only their values say what siblings show (R31, R32).
+                # Which of several siblings a read shows depends on their values (R31,
+                # R32).
                 siblings = self.durable(key)
             yield key, siblings
 
@@ -158,9 +168,10 @@ class PendingSiblings:
         self, done: VersionVector, upto: VersionVector, *, examined_max: int
     ) -> tuple[list[Change], Dot | None]:
         """
-        Return changes in the durable state; see ``VersionReader.changed``.
+        Return the dots and keys of the durable changes between two version vectors, for
+        the change feed; see ``VersionReader.changed``.
 
-        :param upto: at most the durable VV.
+        :param upto: at most the durable version vector.
         """
         found, last = self._reader.changed(done, upto, examined_max=examined_max)
         if self._steps:
@@ -215,12 +226,13 @@ class PendingSiblings:
 
     @property
     def validating(self) -> bool:
-        """Whether a commit under way makes a stage valid."""
+        """Whether a commit in flight makes a multi-part delta visible."""
         return bool(self._validations)
 
     def difference(self, keys: Iterable[str], commit: int) -> Difference:
         """
-        Return what ``commit``, the newest one, changes at some keys.
+        Return the versions that ``commit``, the newest one, inserts and removes at
+        ``keys``.
 
         A version that came and went within the commit does not appear.
         """
@@ -233,7 +245,7 @@ class PendingSiblings:
             assert steps[-1][0] == commit and len(steps) > 1
             before, after = steps[-2][1], steps[-1][1]
             if len(after) == 1 and len(before) < 2:
-                # So it is for nearly all keys.
+                # Fast path: nearly all keys have no concurrent versions.
                 dot = after[0].dot
                 if not before or before[0].dot != dot:
                     inserted += after
@@ -259,10 +271,12 @@ class PendingSiblings:
         fence: Fence | None = None,
     ) -> None:
         """
-        Make a stage valid in the applied state; its parts must be durable.
+        Make a completely received multi-part delta (stage) visible in memory, ahead of
+        the commit that does so on disk.  Its parts must be durable.
 
         :param commit: the newest commit, which makes the stage valid on disk.
-        :param fence: of a full join; the versions that it dooms are gone (R10).
+        :param fence: for a full join: says which local versions the sender has deleted
+            or overwritten; these are removed (R10).
         """
         validation = _Validation(commit, stage, covered, fence)
         for key, steps in self._steps.items():
@@ -273,17 +287,19 @@ class PendingSiblings:
         self._validations.append(validation)
 
     def forget_all(self, commit: int) -> None:
-        """Drop everything with ``commit``.  No other commit may be under way."""
+        """Record that ``commit`` drops all keys.  No other commit may be in flight."""
         assert not self._steps and not self._validations
         self._forgotten = commit
 
     def published(self, commit: int) -> None:
-        """Note that ``commit`` is durable, and all commits before it."""
+        """
+        Record that all commits up to ``commit`` are durable, so that reads show them.
+        """
         if self._forgotten is not None and self._forgotten <= commit:
             self._forgotten = None
             self._recent.clear()
         if self._validations:
-            # Their stages may hold any key.
+            # A multi-part delta may have changed any cached key.
             self._validations = [v for v in self._validations if v.commit > commit]
             self._recent.clear()
         left = {}
@@ -314,7 +330,8 @@ class PendingSiblings:
             version
             for version in self._reader.staged(validation.stage, key)
             if not covers(validation.covered, version.dot)
-            # The list may come from a later snapshot than a staged version.
+            # The full join's list of live dots may come from a later snapshot than a
+            # staged version.
             and (fence is None or not fence.dooms(version.dot))
         ]
         if not staged:

@@ -18,25 +18,28 @@ Change: TypeAlias = tuple[Dot, str]
 
 
 class VersionReader(Protocol):
-    """Shows the last durable state, never one that a crash could undo."""
+    """
+    Read access to the stored versions.  Shows the last durable state, never one that a
+    crash could undo.
+    """
 
     def versions(self, key: str) -> Antichain:
-        """Return the antichain of a key; empty if the key has no version."""
+        """Return the siblings of a key; empty if the key has no version."""
 
     def versions_of(self, keys: Sequence[str]) -> Mapping[str, Antichain]:
         """
-        Return the antichains of different keys; faster than one by one.
+        Return the siblings of several distinct keys; faster than one by one.
 
-        Keys with a large value may be left out, which limits the memory that it takes.
+        Keys with a large value may be left out, to limit memory.
         """
 
     def listed(
         self, first: str, *, values: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
         """
-        Return the keys from ``first`` on, with their antichains, in the order of UTF-8.
+        Iterate over the keys from ``first`` on, with their siblings, in UTF-8 order.
 
-        An antichain may be empty.  Keys are read one by one, so stop when you have
+        A key may have no siblings.  Keys are read one by one, so stop when you have
         enough; use and close the iterator in one turn of the reactor.
 
         :param values: whether to read the values; else ``UNREAD`` takes their place.
@@ -46,22 +49,27 @@ class VersionReader(Protocol):
         self, done: VersionVector, upto: VersionVector, *, examined_max: int
     ) -> tuple[list[Change], Dot | None]:
         """
-        Return the visible versions and the graves between two vectors (R26).
+        Return the changes between two version vectors, for the change feed: visible
+        versions, and compacted deletes (graves) (R26).
 
-        :param done: leaves out what it covers.
-        :param upto: leaves out what it does not cover.
+        :param done: changes that this vector covers are left out.
+        :param upto: only changes that this vector covers are returned.
         :param examined_max: the most versions and graves to examine, > 0.
-        :returns: their dots, in ascending order, with their keys; and the last dot that
-            was examined, None if there are no more.
+        :returns: the dots of the changes, in ascending order, with their keys; and the
+            last dot that was examined, None if there are no more.
         """
 
     def count(self) -> int:
-        """Return the number of visible versions, unfolded ones included; cheap."""
+        """
+        Return the number of visible versions, including those of a completed multi-part
+        delta that are not merged into the store yet; cheap.
+        """
 
     def count_graves(self) -> int:
-        """Return the number of graves."""
+        """Return the number of graves: compacted deletes kept for the change feed."""
 
     def staged(self, stage: int, key: str) -> Antichain:
         """
-        Return the versions of a key in a stage that is not valid yet, as an antichain.
+        Return the siblings of a key within a multi-part delta that is stored under the
+        number ``stage`` and not visible yet.
         """

@@ -1,13 +1,21 @@
 """
-The state of one replica: what it knows, what it writes, what it takes from peers.
+The replication logic of one replica: reads, local writes, merging the writes of peers,
+and compaction.
+
+VV is the replica's version vector: the writes whose effect is in its store.  The
+*clock* is a second version vector that also names writes which the replica has only
+heard of.  Below the *floor*, a third one, compaction has removed history.  To *mint* a
+version is to create it under a new dot (write id).
 
 No I/O: methods take messages and return results.  ``AppliedState`` collects the changes
 into commits.
 
-Invariants (R3, R6), checked by ``simulation.checks.invariants`` after every step:
+Invariants (R3, R6), checked by ``simulation.checks.invariants`` after every step of a
+simulation:
 
 * Closure: a write that VV covers is live here, or dominated by a live version, or was
-  reaped: the history of its key ended in a seal below the floor.
+  removed by compaction: the history of its key ended in a seal (compaction's tombstone)
+  below the floor.
 * Nothing early: VV covers every live version.
 * Antichain: the live versions of a key are pairwise concurrent.
 * Closed: a vector that is minted or handed out covers, with every write, its past.
@@ -58,18 +66,22 @@ from .writers import Writer
 
 
 class Replica(AppliedState):
-    """The replication state of one process; a program may hold several."""
+    """
+    One node's copy of the data, with the operations of the replication protocol: read,
+    write, merge the writes of peers, compact.  A program may hold several.
+    """
 
     def read(self, key: str, payload: Payload, *, wall_us: int = 0) -> Read:
         """
-        Read the durable state of a key (R14).  Counts L up.
+        Read a key from the committed state, and advance the Lamport counter (R14).
 
-        The payload covers all siblings, also the losers (H3), and the floor, for keys
-        that are gone (H16) and pasts that were forgotten.
+        The returned causal payload covers all siblings, also the losers (H3).  It also
+        covers the compaction floor, which stands for removed keys (H16) and removed
+        causal history.
 
         :param wall_us: the wall clock, by which values expire (R27).
         :returns: the winner unless that is a tombstone or has expired, and a payload
-            greater than the one that came.
+            greater than the client's.
         """
         siblings = self.antichains.durable(key)
         upto = [version.upto for version in siblings]
@@ -90,13 +102,16 @@ class Replica(AppliedState):
         )
 
     def has_value(self, key: str) -> bool:
-        """Return whether a key has a value, durable or applied, expired or not."""
+        """Return whether a key has a value, committed or not, expired or not."""
         return any(
             map(visible, (self.antichains.durable(key), self.antichains.applied(key)))
         )
 
     def lacks(self, key: str, vector: VersionVector) -> VersionVector:
-        """Return the part of a payload that a read of ``key`` has to wait for."""
+        """
+        Return the entries of a causal payload's vector that name writes missing here,
+        which a read of ``key`` has to wait for.
+        """
         if leq(vector, self.durable.vv):
             return EMPTY
         siblings = self.antichains.durable(key)
@@ -104,14 +119,20 @@ class Replica(AppliedState):
         return {a: n for a, n in vector.items() if known.get(a, 0) < n}
 
     def applied_lacks(self, key: str, vector: VersionVector) -> bool:
-        """Return whether even the applied state does not cover a payload at ``key``."""
+        """
+        Return whether a read of ``key`` would miss writes that ``vector`` names even
+        after the pending commits are on disk.
+        """
         if leq(vector, self._vv):
             return False
         siblings = self.antichains.applied(key)
         return not leq(vector, join(self._vv, *(version.upto for version in siblings)))
 
     def etag(self, key: str, *, wall_us: int) -> str:
-        """Return the ETag of a key in the applied state; empty if it has no value."""
+        """
+        Return the ETag of a key, including uncommitted changes; empty if the key has no
+        value.
+        """
         siblings = self.antichains.applied(key)
         return siblings_etag(siblings) if visible(siblings, wall_us=wall_us) else ""
 
@@ -119,9 +140,10 @@ class Replica(AppliedState):
         self, keys: Sequence[str], payload: Payload, *, repeated: bool = False
     ) -> Payload:
         """
-        Return a payload that covers a client's payload and all durable writes of keys.
+        Return the causal payload for an answer that shows no version: it covers the
+        client's payload and all committed writes of ``keys``.
 
-        Like that of a read, for answers that show no version.  Counts L up.
+        Advances the Lamport counter, as a read does.
 
         :param repeated: whether the request was executed before, here or elsewhere.
         """
@@ -131,7 +153,10 @@ class Replica(AppliedState):
         return Payload(vector, self._lamport)
 
     def has(self, keys: Sequence[str]) -> VersionVector:
-        """Return a closed vector that covers all durable versions of some keys."""
+        """
+        Return a version vector that covers all committed versions of ``keys`` and their
+        causal pasts.
+        """
         if not self.durable.vv:
             return EMPTY
         if len(keys) > 1:
@@ -142,7 +167,9 @@ class Replica(AppliedState):
     def put(
         self, key: str, value: bytes | None, payload: Payload, *, wall_us: int
     ) -> Minted:
-        """Mint one write; see ``put_together``."""
+        """
+        Write one key locally, or delete it if ``value`` is None; see ``put_together``.
+        """
         [written] = self.put_together([(key, value, 0)], payload, wall_us=wall_us)
         return written
 
@@ -156,7 +183,8 @@ class Replica(AppliedState):
         edited: Collection[str] = (),
     ) -> list[Minted]:
         """
-        Mint writes (R2, R3), which replace what this node has and the client knows.
+        Write several keys locally as one atomic batch.  Each new version replaces the
+        versions of its key that this node has or the client knows (R2, R3).
 
         Writes of one call come after each other, too, so that a node which shows one of
         them has all (R21).
@@ -164,8 +192,10 @@ class Replica(AppliedState):
         :param writes: different keys, each with its new value and when that expires.
             None deletes, by a tombstone (R9).
         :param wall_us: the wall clock, microseconds since the epoch.
-        :param renewed: the keys whose values stay, each with its timestamp (R31).
-        :param edited: the keys whose merging values were made of what is here (R33).
+        :param renewed: the keys of which only the TTL changes, each with the timestamp
+            that it keeps (R31).
+        :param edited: the keys whose new CRDT values were derived from the siblings
+            here (R33).
         """
         self._lamport = max(self._lamport, payload.lamport) + 1
         ts = min(max(wall_us, 0), COUNTER_MAX)
@@ -178,7 +208,7 @@ class Replica(AppliedState):
             past = join(self._floor, *[one for one in upto if leq(one, self._vv)])
         knew, keeps_siblings = past, derived and past is not self._vv
         writer, past = self.writers.begin(past, self._vv, writes=len(writes))
-        # Covers all of them: so does the past of each.
+        # The payload covers the whole batch, as the past of each of its writes does.
         last = writer.actor, writer.counter + len(writes)
         payload = Payload(including(past, last), self._lamport)
         minted, commit = [], self._commits.number
@@ -204,7 +234,11 @@ class Replica(AppliedState):
         return minted
 
     def has_all(self, *vectors: VersionVector) -> bool:
-        """Return whether the past of a write that comes after these is just VV (R3)."""
+        """
+        Return whether this node has every write that ``vectors`` name or that it has
+        heard of.  The causal past of a new write is then simply its version vector
+        (R3).
+        """
         vv = self._vv
         for vector in vectors:
             if vector and not leq(vector, vv):
@@ -213,9 +247,11 @@ class Replica(AppliedState):
 
     def replaced(self, keys: Iterable[str]) -> VersionVector:
         """
-        Return a closed vector that covers all versions of some keys.
+        Return the causal past for a new write of ``keys``: a version vector that covers
+        all their versions here, and the pasts of these.
 
-        It covers none of these keys that this node has only heard of (hole H21).
+        The vector covers no version of these keys that this node has only heard of,
+        which the write would replace unseen (hole H21).
         """
         if leq(self._clock, self._vv):
             return self._vv
@@ -224,39 +260,49 @@ class Replica(AppliedState):
         return join(self._floor, *upto)
 
     def _add(self, version: Version, siblings: Antichain) -> None:
-        """Add an own write, which replaces ``siblings``: all versions of its key."""
+        """Add a local write, which replaces ``siblings``: all versions of its key."""
         self.antichains.change(
             version.key, (version,), self._commits.number, before=siblings
         )
         self._commits.minted(version)
 
     def _advance(self, writer: Writer, knew: VersionVector) -> None:
-        """Let the vectors cover the last writes of an actor, made after ``knew``."""
+        """
+        Extend version vector and clock by the latest writes of ``writer``, whose causal
+        past was ``knew``.
+        """
         vv, upto = self._vv, writer.upto
-        # Mostly all are the same, and then one object: nothing needs to be joined.
+        # Usually ``knew``, VV and the clock are one object, and no join is needed.
         self._vv = upto if knew is vv else including(vv, (writer.actor, writer.counter))
         self._clock = upto if self._clock is vv else join(upto, self._clock)
 
     def hear_lamport(self, lamport: int) -> None:
         """
-        Raise L to the one in a message (R18, hole H19).
+        Raise this node's Lamport counter to the one in a peer's message (R18, hole
+        H19).
 
-        It is stored with the versions that came with it, or with the next commit.
+        The counter is stored with the versions of that message, or with the next
+        commit.
         """
         if self._lamport < lamport < COUNTER_MAX:
             self._lamport = lamport
 
     def hear_clock(self, vector: VersionVector) -> None:
-        """Join a *closed* vector from a peer into the clock of a proxy (R12)."""
+        """
+        Merge a peer's version vector into a proxy's clock, the vector of all writes
+        that it has heard of.  ``vector`` must cover the causal past of each of its
+        writes (R12).
+        """
         self._clock = join(self._clock, vector)
 
     @property
     def reported_clock(self) -> VersionVector:
         """
-        The clock that peers may rely on (R12).
+        The vector of all writes that this node has heard of, as it may be reported to
+        peers for compaction (R12).
 
-        It names nothing that this node has heard after a write that is not durable yet
-        (hole H20).
+        While a commit is pending, this is the vector of the last commit: it must name
+        nothing that was heard after a local write that is not on disk yet (hole H20).
         """
         return self._clock if self.idle else self.durable.clock
 
@@ -264,9 +310,10 @@ class Replica(AppliedState):
         self, versions: list[Version], lamport: int, executed: Sequence[Executed] = ()
     ) -> Taken:
         """
-        Apply pushed versions that are the next of their actor (R8).
+        Apply the versions that a peer has pushed, as far as each is the next write of
+        its actor (R8).
 
-        Later ones are left to a pull.  A proxy takes none.
+        Versions after a gap are left to a pull.  A proxy takes no versions.
 
         :param executed: the requests that made these versions (R22).
         """
@@ -291,11 +338,11 @@ class Replica(AppliedState):
 
     def apply_delta(self, delta: Delta) -> int | None:
         """
-        Apply a delta of one part as a whole, or not at all (R7).
+        Apply a single-part anti-entropy delta, as a whole or not at all (R7).
 
         :returns: the commit that makes it durable; None if the delta was discarded:
-            VV does not cover its base (hole H5), the sender knows other cuts (R28), or
-            this is a proxy.
+            this node lacks writes that its base assumes (hole H5), the sender has given
+            up other lost writes (R28), or this is a proxy.
         :raises BadPeerMessage: if the delta contradicts itself (``refuse_early``,
             ``refuse_floor``); nothing is changed.
         """
@@ -317,7 +364,8 @@ class Replica(AppliedState):
 
     def finish_stage(self, stage: Stage) -> int | None:
         """
-        Make all parts visible in one turn: VV, clock and L move with them (R7).
+        Finish receiving a multi-part delta: make all its staged versions visible, and
+        advance the version vectors and the Lamport counter in the same turn (R7).
 
         All parts must be durable.
 
@@ -345,20 +393,27 @@ class Replica(AppliedState):
         )
 
     def fold(self, versions: int) -> None:
-        """Fold up to ``versions`` staged versions with the next commit."""
+        """
+        Let the next commit merge up to ``versions`` staged versions of a received
+        multi-part delta into the ordinary versions of the store (R7).
+        """
         self._commits.fold(versions)
 
     @property
     def compactable(self) -> bool:
-        """Whether this is a replica at which no stage is becoming valid right now."""
+        """
+        Whether compaction may run: this node is a replica, and no pending commit is
+        making a multi-part delta visible.
+        """
         return self._holds_all and not self.antichains.validating
 
     @property
     def may_seal(self) -> bool:
         """
-        Whether this node has everything that a seal would come after.
+        Whether this node has every write that it has heard of, and so may write seals,
+        the tombstones by which compaction ends a deleted key.
 
-        Else the seal would overwrite writes that it has only heard of (hole H18).
+        Otherwise a seal would replace writes that this node has never seen (hole H18).
         """
         return leq(self._clock, self._vv)
 
@@ -372,14 +427,17 @@ class Replica(AppliedState):
         kept_from_us: int = COUNTER_MAX,
     ) -> Compacted:
         """
-        Forget pasts, drop seals and write seals, as far as possible (R9, R11).
+        Compact ``keys``: drop causal history that every member has, replace tombstones
+        and expired values by seals (tombstones that lose every conflict), and drop the
+        seals that every member has (R9, R11).
 
         Only while ``compactable``.
 
-        :param stable: what every member has reported (R12).
+        :param stable: the version vector that every member has reported (R12).
         :param seal: whether this node is the one that writes seals.
         :param passed_us: a time that the wall clocks of all members have passed (R27).
-        :param kept_from_us: merging values that were emptied since then stay (R34).
+        :param kept_from_us: CRDTs that became empty at or after this time are kept
+            (R34).
         """
         assert self.compactable, "staged versions may need the pasts"
         seal = seal and self.may_seal
@@ -412,10 +470,12 @@ class Replica(AppliedState):
 
     def forget_pasts(self, pasts: Pasts) -> None:
         """
-        Forget a range of pasts, if the floor covers them (R11).
+        Drop the stored causal pasts of a range of versions, if the compaction floor
+        covers these pasts (R11).
 
-        That must be durable: the store shows a commit before its floor is published.
-        Versions in the cache keep their pasts, which does no harm.
+        That floor must already be on disk: a read may see the rows of a commit before
+        the node has published the commit's floor.  Versions in the cache keep their
+        pasts, which does no harm.
         """
         assert self.compactable, "staged versions may need the pasts"
         if leq(pasts.upto, meet(self.durable.floor, self._floor)):
@@ -423,10 +483,11 @@ class Replica(AppliedState):
 
     def give_up(self, named: VersionVector) -> VersionVector:
         """
-        Cover writes that no member has, as if they had been replaced (R28).
+        Give up lost writes, which no member has: extend the version vector over them as
+        if they had been overwritten, so that nothing waits for them (R28).
 
-        :param named: covers them; closed, so VV then covers the past of each one, too.
-        :returns: what VV lacked.
+        :param named: covers the lost writes, and the causal past of each.
+        :returns: the entries of ``named`` that this node lacked.
         """
         lost = {a: n for a, n in named.items() if self._vv.get(a, 0) < n}
         self.cuts.give_up(lost, self._vv)
@@ -434,13 +495,16 @@ class Replica(AppliedState):
         return lost
 
     def add_concurrent(self, version: Version) -> None:
-        """Add an own write that does not replace all versions of its key."""
+        """Add a local write that leaves the versions concurrent with it as siblings."""
         self._accept(version)
         self._commits.minted(version)
         self._vv = including(self._vv, version.dot)
 
     def raise_floor(self, upto: VersionVector) -> None:
-        """Let peers that do not cover ``upto`` take a full join (R10); VV does."""
+        """
+        Raise the compaction floor to ``upto``, which this node's version vector must
+        cover.  Peers below the floor then resynchronise by a full join (R10).
+        """
         self._know(self._vv, upto)
 
     def _accept(self, version: Version) -> None:

@@ -1,9 +1,9 @@
 """
-Writes that were given up and are not lost after all (R28).
+Recovers writes that the cluster gave up as lost, but that a node still has (R28).
 
-Their node was removed while it was partitioned, or its old disk was put back.  All
-other nodes cover the dots of these writes, and would ignore them.  So their node writes
-them again, under new dots.
+Their node was removed while it was partitioned, or its old disk was restored.  The
+version vectors of all other nodes already cover the dots (ids) of these writes, so
+these nodes would ignore them.  So their node writes them again, under new dots.
 """
 
 from __future__ import annotations
@@ -19,37 +19,44 @@ from .writers import Writer, Writers
 
 
 class ReturnedWrites:
-    """Writes versions again, each with its value, timestamp and expiry."""
+    """
+    Rewrites versions that the cluster gave up as lost under new dots (write ids), so
+    that other nodes accept them.  Each keeps its value, timestamp and expiry.
+    """
 
     def __init__(self, replica: Replica, rng: random.Random) -> None:
         """
-        Write under actors of their own.
+        Prepare to rewrite given-up versions of ``replica`` under fresh actors.
 
-        :param rng: draws them.
+        :param rng: draws these actors (writer identities).
         """
         self._replica = replica
         self._rng = rng
         self._writers: dict[tuple[bool, int], Writer] = {}
-        """By whether VV covers the past of a version, and its place among siblings."""
+        """The actors for the copies, by whether this node has the whole causal past of
+        the key, and by the version's position among its siblings."""
 
     @property
     def dots(self) -> VersionVector:
-        """The last writes that this has made."""
+        """The version vector of all copies written so far."""
         return {writer.actor: writer.counter for writer in self._writers.values()}
 
     def write(self, key: str) -> list[Version]:
         """
-        Write all versions of a key again, if one of them is above a cut.
+        Rewrite all siblings of a key under new dots, if one of them was given up as
+        lost.
 
-        They stay concurrent with each other, and replace what they had replaced.
+        The copies stay concurrent with each other, and replace what the originals had
+        replaced.
 
-        :returns: the new ones.
+        :returns: the copies.
         """
         replica, copies = self._replica, list[Version]()
         siblings, past = replica.antichains.applied(key), replica.replaced([key])
         if not any(replica.cuts.above(version.dot) for version in siblings):
             return copies
-        # Or all later copies would replace the missing writes that one past names (R3).
+        # Keys whose past names missing writes get separate actors.  Otherwise all later
+        # copies would replace these missing writes (R3).
         whole = leq(past, replica.applied.vv)
         for place, version in enumerate(siblings):
             # The writes of an actor come after each other, so each version has its own.
@@ -64,15 +71,18 @@ class ReturnedWrites:
 
     def end(self) -> None:
         """
-        Let the others remove what these writes had deleted.
+        Finish the recovery of given-up writes: make the other nodes apply the deletes
+        among them.
 
-        Nothing may be left of such a delete here.  A seal that replaces nothing raises
-        the floor, and so the others take a full join (R10).
+        Compaction may have left no trace of such a delete here.  So this writes a seal
+        (a tombstone) that replaces nothing, and raises the compaction floor over it.
+        The others must then resynchronise by a full join (R10).
         """
         replica, writer = self._replica, self._draw()
-        # A push of it has a gap, so it comes with everything else that is here (R8).
+        # Skip a counter: a peer then refuses a push of the seal, and pulls it together
+        # with everything else that is here (R8).
         writer.counter = 1
-        # Under a client's key it would replace the versions below the floor.
+        # Under a client's key the seal would replace the versions below the floor.
         seal = writer.mint((NO_KEY, None, 0), ts=SEAL_TS, past=replica.applied.floor)
         replica.add_concurrent(seal)
         replica.raise_floor(seal.upto)

@@ -1,5 +1,6 @@
 """
-What a commit does with a delta in parts: store a part, or make all visible (R7).
+What a commit does with a multi-part anti-entropy delta: store one part invisibly, or
+make all parts visible.  The stored parts of one delta are a *stage* (R7).
 """
 
 from __future__ import annotations
@@ -14,27 +15,35 @@ from twisted_kvs.core.wire import WireVector
 @dataclass(frozen=True, slots=True)
 class StagePart:
     """
-    Versions of a delta in parts.  Stored, but invisible until their stage is valid.
+    One part of a multi-part delta, to be stored.  Its versions stay invisible until all
+    parts have arrived.
     """
 
     stage: int
-    """Number of the stage, above 0 and below 2**49.  Counts from a random start, so
-    that a restarted process does not reuse the number of an old stage."""
+    """The number under which all parts of the delta are stored (its stage), above 0 and
+    below 2**49.  Counts from a random start, so that a restarted process does not reuse
+    the number of an old stage."""
     versions: tuple[Version, ...]
     live: LiveDots = field(default_factory=dict)
-    """Of a full join: more dots of its list, stored with the stage (R10)."""
+    """In a full join: more dots of versions that are live at the sender, stored with
+    the delta's parts (R10)."""
     relists: bool = False
-    """Whether the list begins anew: what was stored of it is removed."""
+    """Whether the sender's list of live dots starts again, so that the dots stored so
+    far are removed."""
 
 
 @dataclass(frozen=True, slots=True)
 class ValidateStage:
-    """Makes a whole stage visible, in the transaction that moves VV (R7)."""
+    """
+    The instruction to make a completely received multi-part delta visible, in the
+    transaction that advances the version vector (R7).
+    """
 
     stage: int
     covered: WireVector
-    """VV before that.  Staged versions that it covers are dropped: they were applied or
-    overwritten while the delta was on its way."""
+    """The node's version vector before this delta.  Staged versions that it covers are
+    dropped: they were applied or overwritten while the delta was in transit."""
     fence: Fence | None = None
-    """Of a full join: the versions that it dooms become invisible now, and are removed
-    as the stage is folded (R10).  Its dots were stored with the parts of the stage."""
+    """For a full join: says which local versions the sender has deleted or overwritten.
+    These become invisible now, and are removed while the delta is merged into the store
+    (R10).  The fence's dots were stored with the delta's parts."""

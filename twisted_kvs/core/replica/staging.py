@@ -1,5 +1,9 @@
 """
-Deltas in parts that are being received: stage numbers, and what is on disk (R7).
+Receives anti-entropy deltas that are too large for one message (R7).
+
+The parts of one delta are stored invisibly, as a numbered *stage*.  When all have
+arrived, one commit makes the stage *valid* (visible).  Later commits *fold* it: they
+merge its versions into the ordinary ones.
 
 Invariants: no stage number is used twice, not even after a restart while an old stage
 is still being folded.  Stages that take disk space and will never become valid are
@@ -31,11 +35,15 @@ from .state import Commit
 
 STAGE_BITS = 48
 COUNTER_PROBE = DOT_COUNTER_MAX + 1
-"""No write reaches this counter: it marks the version of ``try_space``."""
+"""The counter of the dummy version by which ``try_space`` tests for free disk space; no
+real write reaches it."""
 
 
 class Staging:
-    """The stages of one replica."""
+    """
+    Tracks the multi-part deltas that a replica is receiving, and stores their parts
+    invisibly until each delta is complete.
+    """
 
     def __init__(self, commits: CommitCollector, rng: random.Random) -> None:
         """:param rng: draws the number of the first stage."""
@@ -43,13 +51,16 @@ class Staging:
         self._last = rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
         self._stored: set[int] = set()
-        """Stages that take disk space and are not valid."""
+        """The numbers of multi-part deltas that have parts on disk and are not visible
+        yet."""
         self._forgotten = 0
-        """Stages up to this number were dropped together with all other data."""
+        """Multi-part deltas up to this number were dropped together with all other
+        data."""
 
     def begin(self, delta: Delta) -> Stage:
         """
-        Start receiving a delta; it stays invisible until ``Replica.finish_stage``.
+        Start receiving a multi-part delta; it stays invisible until
+        ``Replica.finish_stage``.
 
         :raises BadPeerMessage: if the delta contradicts itself (``refuse_floor``).
         """
@@ -71,7 +82,8 @@ class Staging:
 
     def resume(self, stage: Stage, delta: Delta) -> None:
         """
-        Go on with a delta from a later snapshot, which leaves out ``stage.staged``.
+        Continue an interrupted multi-part delta from a later snapshot of the sender,
+        which leaves out what was already received (``stage.staged``).
 
         :raises BadPeerMessage: if the delta contradicts itself, or comes from a store
             that knows or has forgotten less than before.  Drop the stage then.
@@ -91,12 +103,13 @@ class Staging:
         self, stage: Stage, versions: list[Version], live: LiveDots | None = None
     ) -> int:
         """
-        Store a part; it stays invisible.
+        Store one part of a multi-part delta; its versions stay invisible.
 
-        :param live: more dots of the list of a full join (R10).
+        :param live: in a full join, more dots of versions that are live at the sender
+            (R10).
         :returns: the commit that makes it durable.
-        :raises BadPeerMessage: if a version is above the claim, or the list is not in
-            order.  Drop the stage then.
+        :raises BadPeerMessage: if a version is not covered by the delta's claim, or the
+            list is not in order.  Drop the stage then.
         """
         refuse_early(versions, stage.claim)
         if live:
@@ -118,10 +131,10 @@ class Staging:
 
     def void(self, stage: Stage, vv: VersionVector) -> bool:
         """
-        Return whether a stage must not become valid any more.
+        Return whether a multi-part delta must be discarded instead of made visible.
 
-        Either VV does not cover its base any more, because this node has lost data
-        (hole H5), or all data was dropped meanwhile.
+        Either this node has lost writes that the delta's base assumes (hole H5), or it
+        has dropped all its data meanwhile.
         """
         return stage.number <= self._forgotten or not leq(stage.base, vv)
 
@@ -131,7 +144,10 @@ class Staging:
         self._receiving.discard(stage.number)
 
     def drop_leftovers(self) -> None:
-        """Drop stages that could not be dropped while the disk was full (R6)."""
+        """
+        Drop the parts of abandoned multi-part deltas that could not be dropped while
+        the disk was full (R6).
+        """
         for number in sorted(self._stored - self._receiving):
             self._drop(number)
 
@@ -144,9 +160,9 @@ class Staging:
         """
         Test whether the disk has room: store an invisible version, then drop it.
 
-        A node whose disk was full does this before it mints again (R6).
+        A node whose disk was full does this before it accepts writes again (R6).
 
-        :param actor: under which it writes.
+        :param actor: the writer identity for the dummy version.
         :returns: the commit after which there is certainly room for such a value.
         """
         value = bytes(max(value_bytes, 1))
@@ -160,7 +176,9 @@ class Staging:
         return self._commits.close()
 
     def forget_all(self) -> None:
-        """Note that all parts are dropped together with all other data."""
+        """
+        Record that the parts of all multi-part deltas are dropped with all other data.
+        """
         self._forgotten = self._last
 
     def committed(self, commit: Commit) -> None:
@@ -177,7 +195,8 @@ class Staging:
 
 def refuse_early(versions: list[Version], claim: VersionVector) -> None:
     """
-    Check that the claim of a delta covers all its versions: nothing early (R6).
+    Check that the version vector which a delta claims covers all versions in it; a
+    replica must store no version that its vector does not cover (R6).
 
     :raises BadPeerMessage: if it does not.
     """
@@ -190,7 +209,8 @@ def refuse_early(versions: list[Version], claim: VersionVector) -> None:
 
 def refuse_floor(delta: Delta) -> None:
     """
-    Check that a delta is a full join if its base is below the sender's floor (R10).
+    Check that a delta cannot hide compacted deletes: if its base is below the sender's
+    compaction floor, it must be a full join, which lists all live versions (R10).
 
     :raises BadPeerMessage: if it is not.
     """

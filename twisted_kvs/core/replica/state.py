@@ -15,56 +15,76 @@ from .stage_changes import StagePart, ValidateStage
 
 
 class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The state record, which every commit rewrites together with its versions."""
+    """
+    The replica's metadata on disk: version vectors, Lamport counter and membership.
+    Every commit rewrites this record together with its versions.
+    """
 
     vv: WireVector
     clock: WireVector
     lamport: Natural
     holds_all: bool
-    """False for a proxy (R13)."""
+    """Whether this node replicates all keys; False for a proxy (R13)."""
     membership: ViewRecord = NO_MEMBERSHIP
     floor: WireVector = {}
-    """Below this, pasts were forgotten and seals dropped (R10, R11); at most VV."""
+    """The compaction floor: the version vector below which causal pasts and tombstones
+    were removed; at most ``vv`` (R10, R11)."""
     retired: bytes = b""
-    """Generations of retired actors (R20).  Markers of them may stand in ``clock`` and
-    ``floor``, but not in ``vv``, which says what is stored."""
+    """The encoded generations (agreed sets) of retired actors (R20).  One marker entry
+    may replace a generation in ``clock`` and ``floor``, but not in ``vv``, which says
+    what is stored."""
     shared: str = ""
-    """The last generation that every member is known to have."""
+    """The name of the last generation of retired actors that every member is known to
+    have, so that causal payloads may be shortened by it (R20)."""
     dropped: WireVector = {}
-    """Own writes that were dropped after all replicas had them (R15)."""
+    """The version vector of own writes that this node dropped on becoming a proxy,
+    after all replicas had them (R15)."""
     horizon: WireVector | None = None
-    """There is a grave of each seal that was dropped above this (R26).  None in a store
-    of an older program, which left no graves: then it is the floor."""
+    """The version vector above which the store remembers every compacted delete for the
+    change feed (R26).  None in a store of an older release, which remembered none: the
+    floor is used then."""
     cuts: Cuts = {}
-    """For each actor of which writes were given up: the last counter before them
-    (R28)."""
+    """The writes that were given up as lost: for each actor, the last counter before
+    them (R28)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GraveyardChanges:
-    """What a commit changes in the graveyard (R26)."""
+    """
+    What a commit changes in the graveyard, the list of compacted deletes that is kept
+    for the change feed (R26).
+    """
 
     emptied: bool
-    """Whether it removes all earlier graves first."""
+    """Whether the commit first removes all earlier records of compacted deletes."""
     graves: tuple[tuple[Dot, str], ...]
-    """The dots and keys of the seals that it drops."""
+    """The records to add: dot and key of each seal (compaction's tombstone) that the
+    commit drops."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pasts:
-    """The pasts of those versions in a range of dots that ``loses_by_range`` (R11)."""
+    """
+    A range of one actor's versions whose causal pasts compaction drops in bulk.  Only
+    versions for which ``loses_by_range`` holds are affected (R11).
+    """
 
     actor: Actor
     above: int
     last: int
-    """The range has the counters above one, up to this one."""
+    """The last counter in the range, inclusive; ``above`` is the exclusive lower
+    bound."""
     count: int
     upto: VersionVector
-    """Of the last version.  It comes after the others, so this covers their pasts."""
+    """The dot and causal past of the range's last version.  That version comes after
+    the others, so this vector covers their pasts, too."""
 
     @classmethod
     def until(cls, last: Version, *, above: int, count: int) -> Pasts:
-        """Return the range that ends with a version."""
+        """
+        Return the range of versions after the counter ``above``, up to the version
+        ``last``.
+        """
         actor, counter = last.dot
         return cls(actor=actor, above=above, last=counter, count=count, upto=last.upto)
 
@@ -74,43 +94,51 @@ class Commit:
     """One atomic change of the store: applied as a whole or not at all."""
 
     number: int
-    """Counts from 1 at every process start.  Commits become durable in this order."""
+    """The sequence number of the commit, from 1 at every process start.  Commits become
+    durable in this order."""
     state: ReplicaState
     insert: tuple[Version, ...] = ()
-    """New versions, which the store does not show yet.  Each replaces a staged version
-    with the same dot."""
+    """The versions to insert, which the store does not show yet.  Each replaces a copy
+    with the same dot that a multi-part delta has staged."""
     remove: tuple[Dot, ...] = ()
-    """Versions that are dominated by an insert of this or an earlier commit, or reaped.
-    A dot may be absent from the store."""
+    """The dots of the versions to remove: replaced by an insert of this or an earlier
+    commit, or removed by compaction.  A dot may be absent from the store."""
     removed: tuple[Version, ...] = ()
-    """Those that ``remove`` names, in its order; empty if they are not known.  A store
-    without stages contains all of them, so it need not look."""
+    """The versions whose dots are in ``remove``, in the same order; empty if they are
+    not known.  A store without staged deltas contains all of them, so it need not look
+    them up."""
     forget_pasts: tuple[Dot, ...] = ()
-    """Stored versions that lose their past (R11)."""
+    """The dots of stored versions whose causal past compaction drops (R11)."""
     forget_ranges: tuple[Pasts, ...] = ()
-    """More of them; only while no stage is valid."""
+    """Ranges of stored versions whose causal pasts compaction drops.  Only while no
+    multi-part delta is still being merged into the store."""
     stage: StagePart | None = None
     validate: ValidateStage | None = None
     drop_stage: int | None = None
     fold_versions: int = 0
-    """Fold up to this many versions of the oldest valid stage: drop those that are
-    dominated within their key, turn the others into ordinary versions."""
+    """How many staged versions of the oldest completed multi-part delta to merge into
+    the store (*fold*): those that another version of their key replaces are dropped,
+    the others become ordinary versions."""
     forget_all: bool = False
-    """Drop every version, stage and grave first (a demoted replica, R15)."""
+    """Whether to drop all versions, staged deltas and records of compacted deletes
+    first, because the replica becomes a proxy (R15)."""
     burials: GraveyardChanges | None = None
     conflicts: int = 0
     """Number of keys at which a new version has siblings, so that timestamps decide
     which one is shown.  For metrics; the store ignores it."""
     minted: tuple[Version, ...] = ()
-    """Own writes in the order of their counters, including those that were overwritten
-    within the commit.  To be pushed when it is durable; the store ignores them."""
+    """This node's own new writes in the order of their counters, including those that
+    were overwritten within the commit.  They are pushed to peers when the commit is
+    durable; the store ignores them."""
 
 
 class CommitResult(msgspec.Struct, frozen=True, gc=False):
     """What the store reports after a commit, read in the same transaction."""
 
     live_hash: int
-    """XOR of ``version_hash`` over all visible versions (R17), 64 bits."""
+    """The store's checksum: the 64-bit XOR of ``version_hash`` over all visible
+    versions (R17)."""
     unfolded: int
-    """Versions of valid stages that are still to be folded.  Also above 0 while
-    versions that a full join doomed are still to be removed."""
+    """How many staged versions of completed multi-part deltas are still to be merged
+    into the store.  Also above 0 while versions that a full join has ruled out are
+    still to be removed."""

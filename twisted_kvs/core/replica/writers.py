@@ -1,10 +1,11 @@
 """
-The two actors under which one process writes (R1, R3).
+The two actors (writer identities) under which one process writes (R1, R3).
 
-A write comes after the one before of its actor, and so after everything that this one
-came after.  If a client names writes that are missing here, its own writes come after
-these.  They get an actor of their own.  Otherwise all later writes, also those of other
-clients, would replace the missing ones without a trace.
+Each write of an actor causally follows the actor's previous write, and so everything
+that the previous one followed.  If a client's payload names writes that are missing
+here, the client's writes follow these missing ones, and get the second actor.
+Otherwise all later writes, also those of other clients, would replace the missing ones
+without a trace.
 """
 
 from __future__ import annotations
@@ -27,22 +28,24 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.versions import Version
 
 DELETE_KEPT_US = 90 * 86_400 * 1_000_000
-"""How long a delete of missing writes hides them, if they are given up and return
-(R28).  A node may be away for weeks; the limit frees the space if it never returns."""
+"""How long a tombstone that replaced missing writes is kept, so that it still hides
+them if they are given up as lost and then return (R28).  A node may be away for weeks;
+the limit frees the space if it never returns."""
 
 
 @dataclass(slots=True)
 class Writer:
-    """One of the two actors, with its last write."""
+    """Creates versions under one actor (writer identity), with consecutive counters."""
 
     actor: Actor
     counter: int = 0
     upto: VersionVector = field(default_factory=dict)
-    """The dot and the past of the last write."""
+    """The version vector of this actor's last write and its causal past."""
     known: int = 0
-    """The last write that a peer has."""
+    """The counter of this actor's last write that a peer is known to have."""
     after_missing: bool = False
-    """Whether its writes come after ones that are missing here."""
+    """Whether this is the process's second actor, whose writes causally follow writes
+    that are missing at this node."""
 
     def mint(
         self,
@@ -52,10 +55,11 @@ class Writer:
         past: VersionVector,
     ) -> Version:
         """
-        Return a new version.
+        Create a version with this actor's next counter as its dot.
 
         :param write: the key, its new value and when that expires; see ``Version``.
-        :param past: covers ``upto``.
+        :param past: the causal past of the version; must cover this actor's last write
+            (``upto``).
         """
         key, value, expires = write
         if value is None and self.after_missing:
@@ -69,13 +73,15 @@ class Writer:
 
 class Writers:
     """
-    The actors of one incarnation.
+    The two actors (writer identities) of one process start: the first for normal
+    writes, the second for writes that depend on writes missing at this node.
 
-    Invariant: VV covers everything that the writes of the first actor come after.
+    Invariant: the node's version vector covers the causal past of every write of the
+    first actor.
     """
 
     def __init__(self, name: Name, rng: random.Random) -> None:
-        """Draw the incarnation of the node ``name``."""
+        """Draw a new random pair of writer identities for the node ``name``."""
         drawn = make_actor(name, rng.getrandbits(INCARNATION_BITS))
         first, second = both_actors(drawn)
         self.first, self.second = Writer(first), Writer(second, after_missing=True)
@@ -84,21 +90,23 @@ class Writers:
         self, past: VersionVector, vv: VersionVector, *, writes: int
     ) -> tuple[Writer, VersionVector]:
         """
-        Return the actor for writes that are made together, and their past.
+        Choose the actor for a batch of writes, and return it with the batch's causal
+        past.
 
-        :param past: what they have to come after.
-        :param vv: covers what is here.
+        :param past: the writes that the batch must causally follow.
+        :param vv: this node's version vector.  If it lacks some of ``past``, the second
+            actor is chosen.
         """
         writer = self.first if leq(past, vv) else self.second
         past = join(past, writer.upto)
         if writes > 1:
-            # They come after each other, too (R21).
+            # The writes of a batch come after each other, too (R21).
             past = including(past, (writer.actor, writer.counter + writes))
         return writer, past
 
     @property
     def used(self) -> bool:
-        """Whether anything was written."""
+        """Whether either actor of this process has written anything."""
         return self.first.counter > 0 or self.second.counter > 0
 
     def is_unsent(self, version: Version) -> bool:
@@ -110,14 +118,15 @@ class Writers:
 
     def clash(self, vv: VersionVector) -> VersionVector:
         """
-        Look for writes of these actors that were never made here.
+        Detect that another process writes under this one's identity: a peer knows
+        writes of these actors that were never made here.
 
-        Another process has made them: a clone of this one, or this one before its
-        machine was set back.
+        That process is a clone of this one, or this one before its machine was restored
+        from a snapshot.
 
-        :param vv: of a peer.
-        :returns: for each such actor its last write that is certainly the same one
-            everywhere.
+        :param vv: the peer's version vector.
+        :returns: for each such actor, the counter of its last write that is certainly
+            the same one everywhere.
         """
         clashes = {}
         for writer in (self.first, self.second):
