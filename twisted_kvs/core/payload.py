@@ -141,7 +141,11 @@ class PayloadCodec:
     def __init__(
         self, secrets: Secrets, *, cache_bytes_max: int = CACHE_BYTES_MAX
     ) -> None:
-        """:param secrets: the first one signs, all verify."""
+        """
+        Make a codec that signs and verifies tokens with the cluster's secrets.
+
+        :param secrets: the first one signs, all verify.
+        """
         self._macs = [MessageMac(key) for key in secrets.token_keys]
         self._recent: LruCache[str, Payload] = LruCache(
             cache_bytes_max, size=lambda token, _: len(token) + _PAYLOAD_BYTES

@@ -28,7 +28,7 @@ JSON = "application/json"
 TEXT = "text/plain; charset=utf-8"
 OCTETS = "application/octet-stream"
 MEDIA_TYPE_MAX = 100
-"""Characters of the media type of a binary value."""
+"""Limit for the characters in the media type of a binary value."""
 _BINARY = b"\0"
 """Begins a binary value and ends its media type.  JSON text never contains this
 byte."""
@@ -157,7 +157,7 @@ def from_stored(value: bytes) -> bytes:
 
 
 def media_type_of(value: bytes) -> str:
-    """Return the media type of what ``from_stored`` returns."""
+    """Return the media type under which a stored value, not a CRDT, is served raw."""
     if value.startswith(_BINARY):
         return value[1 : value.index(_BINARY, 1)].decode()
     return TEXT if value.startswith(b'"') else JSON

@@ -85,7 +85,8 @@ class AuthSecrets(NamedTuple):
     """The secrets by line number, in the order of the file.  Blank lines are not
     counted; comments are, so that the numbers stay when a secret is commented out."""
     former: tuple[int, ...]
-    """The line numbers of comments that were secrets up to release 0.3.0."""
+    """The numbers of the auth file's lines that are comments now, but counted as
+    secrets up to release 0.3.0."""
 
     @property
     def secrets(self) -> tuple[bytes, ...]:

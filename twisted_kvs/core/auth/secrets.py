@@ -36,6 +36,8 @@ class Secrets:
 
     def __init__(self, secrets: Sequence[bytes], label: int = 1) -> None:
         """
+        Derive the signing keys and fingerprints from the cluster's secrets.
+
         :param secrets: the signing one first; duplicates are ignored.
         :param label: clusters with the same secrets and different labels have
             independent keys and fingerprints.
@@ -91,7 +93,10 @@ class MessageMac:
     """
 
     def __init__(self, key: bytes, beginning: bytes = b"") -> None:
-        """Hash the key, of at most 64 bytes, and what all messages begin with."""
+        """
+        Precompute the HMAC state for ``key``, of at most 64 bytes, and for the prefix
+        that all messages share.
+        """
         block = hashlib.sha256().block_size
         assert len(key) <= block
         padded = key.ljust(block, b"\0")

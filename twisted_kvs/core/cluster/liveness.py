@@ -56,6 +56,8 @@ class Liveness:
 
     def __init__(self, me: Name, *, dead_after_s: float, probe_after_s: float) -> None:
         """
+        Make the failure detector of the node ``me``, without any peers yet.
+
         :param dead_after_s: silence after which a member is believed dead, > 0.
         :param probe_after_s: silence after which a member should be dialled, > 0.
         """

@@ -22,7 +22,8 @@ from typing import TypeAlias
 from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers
 
 LiveDots: TypeAlias = dict[Actor, list[int]]
-"""Counters of live versions by actor, in ascending order."""
+"""The ids (dots) of all live versions that a full resynchronisation lists: for each
+actor, the counters in ascending order."""
 
 
 class Fence:

@@ -39,7 +39,7 @@ from twisted_kvs.core.wire import WireVector
 
 GENERATION_BYTES = 8
 NOTHING = ""
-"""Name of the generation without retired actors."""
+"""The name of the empty generation (set) of retired actors."""
 MARKER = "retired#"
 """The prefix of a marker, the version vector entry that stands for a whole generation
 of retired actors; the generation's name follows.  Cannot be an actor: the name of a

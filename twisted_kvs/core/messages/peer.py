@@ -118,7 +118,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     uses: Natural = 0
     """The protocol version that the sender uses, agreed or assumed (R29)."""
     redis: RedisAddress | None = None
-    """None if the sender has no port for Redis clients, or is about to close it."""
+    """The address at which Redis clients reach the sender; None if it has no Redis
+    port, or is about to close it."""
     release: Annotated[str, msgspec.Meta(max_length=32)] = ""
     """The release number of the sender's program."""
     auth: Annotated[bytes, msgspec.Meta(max_length=16)] | None = None
@@ -137,7 +138,8 @@ class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tr
     clock: WireVector
     view: dict[Name, Member]
     replica_count: ReplicaCount | None
-    """None if the sender has no view."""
+    """The replication factor K as the sender knows it; None if the sender has no
+    view."""
     retired: bytes = b""
     """All generations of retired actors, encoded, that the sender knows; empty if the
     receiver knows the same (R20)."""
@@ -167,7 +169,8 @@ class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True
     """The sender's catch-up state when it took the snapshot for this delta."""
     versions: list[Version]
     session: Natural = 0
-    """Number to request the next part with; 0: this is the whole delta."""
+    """The id under which the receiver requests the further parts of a multi-part delta;
+    0: this is the whole delta."""
     floor: WireVector = {}
     """The version vector below which the sender has compacted causal history and
     tombstones (R10, R11)."""
@@ -335,7 +338,10 @@ class Join(PeerMessage, frozen=True, tag="Join"):
 
 
 class JoinAnswer(PeerMessage, frozen=True, tag="JoinAnswer"):
-    """Answers Join after the new view was sent to the members, and so to the asker."""
+    """
+    Confirms a node's request to join the cluster, after the new view was sent to all
+    members, including that node.
+    """
 
     header: Header
 
@@ -355,7 +361,10 @@ class Publish(PeerMessage, frozen=True, kw_only=True, tag="Publish"):
 
 
 class PublishAnswer(PeerMessage, frozen=True, tag="PublishAnswer"):
-    """Answers Publish when the subscribers have been sent its messages."""
+    """
+    Acknowledges a batch of pub/sub messages, after the receiving node has sent them to
+    its subscribers.
+    """
 
     counts: list[Natural]
     """For each pub/sub message, how many subscriptions got it; empty if the batch was

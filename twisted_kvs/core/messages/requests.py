@@ -145,8 +145,8 @@ class Selection(
     """The cursor: list only what sorts after this key or folder.  With neither cursor
     nor prefix, the keys that only Redis clients can name are left out (R35)."""
     delimiter: Annotated[str, msgspec.Meta(max_length=DELIMITERS_MAX)] = ""
-    """Keys that contain one of its characters after the prefix are grouped into
-    folders."""
+    """The folder separators of a key listing: keys that contain one of these characters
+    after the prefix are grouped into folders."""
     limit: Annotated[int, msgspec.Meta(ge=1, le=LISTED_MAX)] = 100
     """The page size: limit for keys and folders together."""
     values: bool = True

@@ -74,7 +74,7 @@ class Listed(_Result, frozen=True, kw_only=True, tag="Listed"):
     entries: list[Entry]
     folders: list[str]
     next: str | None
-    """``Selection.after`` of the next page; None if this is the last one."""
+    """The cursor for the next page (``Selection.after``); None on the last page."""
 
 
 class Sibling(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -98,7 +98,8 @@ class Examined(_Result, frozen=True, kw_only=True, tag="Examined"):
     CRDT.  If ``etag`` is empty, reads show none of them."""
     etag: str
     fate: FateName | None = None
-    """What has become of the write that the client has asked about."""
+    """What has become of the write that the client asked about: shown, hidden by a
+    concurrent write, replaced, or unknown to this node."""
     held_by: list[Natural] = []
     """The numbers of the replicas known to have the write that the client asked
     about."""

@@ -45,7 +45,7 @@ class KeyPage(NamedTuple):
     the keys, also those without one."""
     folders: list[str]
     next: str | None
-    """``Selection.after`` of the next page; None if this is the last one."""
+    """The cursor for the next page (``Selection.after``); None on the last page."""
     upto: VersionVector
     """A version vector that covers every version examined and its causal past, also
     tombstones and losing siblings."""

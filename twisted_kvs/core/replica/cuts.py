@@ -60,7 +60,11 @@ class Cuts:
     """
 
     def __init__(self, on_change: Callable[[], None]) -> None:
-        """:param on_change: called after each change, which the next commit stores."""
+        """
+        Start with no writes given up as lost.
+
+        :param on_change: called after each change, which the next commit stores.
+        """
         self.known: VersionVector = EMPTY
         self.heard: VersionVector = EMPTY
         """All cuts (last counters before lost writes) that this node has heard of,

@@ -40,7 +40,11 @@ class Membership:
     """
 
     def __init__(self, record: ViewRecord, *, on_change: Callable[[], None]) -> None:
-        """:param on_change: called after each change, which the next commit stores."""
+        """
+        Start from the membership record that is on disk.
+
+        :param on_change: called after each change, which the next commit stores.
+        """
         self.record = self.durable = record
         self.view = View(record.entries)
         self._on_change = on_change

@@ -96,7 +96,7 @@ class Minted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """Whether the write created the key: the node showed no value of it before."""
     payload: Payload
     commit: int
-    """The write may be answered when this commit is durable."""
+    """The number of the commit that must be durable before the write is answered."""
 
 
 class Compacted(msgspec.Struct, frozen=True, gc=False, kw_only=True):

@@ -14,7 +14,7 @@ from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.versions import Antichain
 
 Change: TypeAlias = tuple[Dot, str]
-"""The dot of a write, and its key."""
+"""One entry of the change feed: the dot (id) of a write, and its key."""
 
 
 class VersionReader(Protocol):

@@ -433,7 +433,7 @@ class Replica(AppliedState):
 
         Only while ``compactable``.
 
-        :param stable: the version vector that every member has reported (R12).
+        :param stable: the version vector of the writes that every member has (R12).
         :param seal: whether this node is the one that writes seals.
         :param passed_us: a time that the wall clocks of all members have passed (R27).
         :param kept_from_us: CRDTs that became empty at or after this time are kept

@@ -46,7 +46,11 @@ class Staging:
     """
 
     def __init__(self, commits: CommitCollector, rng: random.Random) -> None:
-        """:param rng: draws the number of the first stage."""
+        """
+        Start with no multi-part delta being received.
+
+        :param rng: draws the number under which the first one is stored.
+        """
         self._commits = commits
         self._last = rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
