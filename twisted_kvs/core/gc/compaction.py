@@ -9,7 +9,7 @@ stability of Baquero, Almeida, Shoker, arXiv 1710.04469), and history can be rem
 three steps:
 
 1. The past of a stable version is dropped: every member has applied all that it names.
-2.  When a deletion has won, or a value that has expired everywhere, and the whole key
+2. When a deletion has won, or a value that has expired everywhere, and the whole key
    is stable, one replica writes a *seal* over it: a tombstone with the lowest
    timestamp.  From then on the deletion no longer wins against concurrent writes.
 3. When the seal is stable it is dropped, and nothing is left of the key.
