@@ -21,7 +21,6 @@ from twisted_kvs.client import Client
 from twisted_kvs.core.causality import Name
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.bodies import to_json
-from twisted_kvs.web.status_api import describe
 
 
 class _WithNodes(SynchronousTestCase):
@@ -319,7 +318,9 @@ class MemberTests(_WithNodes):
         # The commands read the status, to learn whether there are groups.
         self.world.serve(
             self.names[0],
-            match_of(node, status=lambda _: Answer(200, to_json(describe(node)))),
+            match_of(
+                node, status=lambda _: Answer(200, to_json(node.reports.status()))
+            ),
         )
         self.patch(clock, "seconds", self.world.cluster.clock.seconds)
         self.patch(time, "sleep", self.world.cluster.advance)

@@ -27,7 +27,6 @@ from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.bodies import stamp
-from twisted_kvs.web.status_api import describe
 
 from .make_store import (
     ANSWERS,
@@ -126,7 +125,7 @@ class ReleasedStoreTests(SynchronousTestCase):
         for name in map(Name, NAMES):
             for opened in self.open(name):
                 node, stored = opened.nodes[name], opened.answers["stores"][name]
-                status = describe(node)
+                status = node.reports.status()
                 self.assertEqual({**status, **stored["status"]}, status)
                 self.assert_answers(opened, name, stored["keys"])
                 early, last = map(node.tokens.decode, stored["payloads"])

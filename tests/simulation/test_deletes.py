@@ -14,7 +14,6 @@ from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.storage.api import Cursor
-from twisted_kvs.web.status_api import describe
 
 REST_S = 20.0
 """Long enough to compact, seal, drop and retire."""
@@ -165,7 +164,7 @@ class CompactionTests(DeleteCase):
         for node in self.nodes():
             self.assertEqual(node.compactor.blocked_by(), {})
             self.assertEqual(node.compactor.missing(), {gone: 1})
-            self.assertIn(gone, repr(describe(node)["compaction"]))
+            self.assertIn(gone, repr(node.reports.status()["compaction"]))
 
     def test_what_waits_for_others_is_not_looked_at_all_the_time(self) -> None:
         """

@@ -18,7 +18,7 @@ from twisted_kvs.web.api import Answer
 from twisted_kvs.web.health_api import HealthApi
 from twisted_kvs.web.metrics_api import MetricsApi
 from twisted_kvs.web.port.request import HttpRequest
-from twisted_kvs.web.status_api import describe, describe_groups
+from twisted_kvs.web.status_api import describe_groups
 
 
 class OperatorRouteTests(SynchronousTestCase):
@@ -91,7 +91,7 @@ class StatusFieldTests(ClusterCase):
         """The status has all of them; the command would not notice a missing one."""
         self.start(4)
         self.cluster.advance(1)
-        status = json.loads(msgspec.json.encode(describe(self.node(0))))
+        status = json.loads(msgspec.json.encode(self.node(0).reports.status()))
         clock = self.cluster.clock
         counts = GroupCounts(SlotRange(1, 2), clock, PublicPorts(clock, None).ask)
         status |= describe_groups(counts)
@@ -111,7 +111,7 @@ class StatusFieldTests(ClusterCase):
             self.cluster.kill(name)
         self.cluster.start(self.names[:2], view=self.names)
         self.cluster.advance(2)
-        status = json.loads(msgspec.json.encode(describe(self.node(0))))
+        status = json.loads(msgspec.json.encode(self.node(0).reports.status()))
         shown = [status["peers"][name]["release"] for name in self.names[1:3]]
         self.assertEqual([status["release"], *shown], [RELEASE, RELEASE, None])
 
@@ -122,7 +122,7 @@ class StatusFieldTests(ClusterCase):
         self.simulation.injector.kill(2, True)
         self.client().delete(self.names[0], "k")
         self.cluster.advance(15)
-        compaction = json.loads(msgspec.json.encode(describe(self.node(0))))[
+        compaction = json.loads(msgspec.json.encode(self.node(0).reports.status()))[
             "compaction"
         ]
         self.assertGreater(compaction["blocked_s"][self.names[2]], 10)

@@ -24,7 +24,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.requests import NOW, WatchOptions
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.feed.watching import CATCH_UP_S, CHECKPOINT_S, Watch
 from twisted_kvs.web.bodies import CheckpointLine, ResetLine, to_json
 from twisted_kvs.web.feed import FeedLines
@@ -66,7 +66,7 @@ CLOSE: Procedure[str, None] = Procedure("close feed", str, None)
 class GroupFeeds:
     """Lets all processes read the feed of this group."""
 
-    def __init__(self, links: Links, node: Node) -> None:
+    def __init__(self, links: Links, node: NodeApi) -> None:
         self._node, self._lines = node, FeedLines(node.tokens)
         self._watches: dict[str, Watch | None] = {}
         """None while it is being opened."""

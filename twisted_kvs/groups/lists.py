@@ -24,7 +24,7 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.messages.results import Entry, Listed, Rejected
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.slots import SlotRange, slot_of_key
 from twisted_kvs.web.load_target import BatchResult, NodeTarget
 
@@ -51,7 +51,7 @@ LOAD: Procedure[LoadedBatch, tuple[BatchResult, str, bool]] = Procedure(
 )
 
 
-def serve_lists(links: Links, node: Node) -> None:
+def serve_lists(links: Links, node: NodeApi) -> None:
     """Let all processes list and load the keys of this group."""
 
     async def look(asked: tuple[str, RequestOptions]) -> tuple[Listed, str]:

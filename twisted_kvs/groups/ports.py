@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.messages.requests import WatchOptions
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.slots import slot_of_key
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.feed import LINES
@@ -66,7 +66,7 @@ class LinkedGroups(NamedTuple):
         return Stream(feed, LINES)
 
 
-def make_ports(node: Node, site: Site, links: Links) -> tuple[Site, Site]:
+def make_ports(node: NodeApi, site: Site, links: Links) -> tuple[Site, Site]:
     """
     Return the sites for the port of the group and for the public port.
 

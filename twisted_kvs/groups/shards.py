@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.errors import TooLarge, Unanswered
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.peer import CountSubscribers
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.resp.master import PROBE_KEPT_S, QUESTION_S, Address, Master
 from twisted_kvs.resp.session import RedisSession
 from twisted_kvs.resp.shards import Shard, Shards
@@ -44,7 +44,7 @@ class LinkedShards(Shards):
     """Asks the siblings what each of them would answer for its own group."""
 
     def __init__(
-        self, links: Links, node: Node, master: Master, session: RedisSession
+        self, links: Links, node: NodeApi, master: Master, session: RedisSession
     ) -> None:
         super().__init__(node, master, session)
         self._links, self.slot_range = links, links.slot_range
@@ -158,7 +158,7 @@ class LinkedShards(Shards):
         return waiting
 
 
-def shards_of(links: Links | None) -> Callable[[Node, Master, RedisSession], Shards]:
+def shards_of(links: Links | None) -> Callable[[NodeApi, Master, RedisSession], Shards]:
     """Return what ``RedisPort`` needs; ``links`` is None without groups."""
     return partial(LinkedShards, links) if links else Shards
 

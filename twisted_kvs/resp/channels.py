@@ -14,7 +14,7 @@ from twisted_kvs.commands.globs import Matcher, matcher
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
 from twisted_kvs.core.messages.peer import CountSubscribers, SubscriberCounts
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 
 from .notifications import Notifications
 from .session import RedisSession
@@ -33,7 +33,7 @@ Deliver = Callable[[Reply], None]
 class Channels:
     """The subscriptions at one node."""
 
-    def __init__(self, node: Node, session: RedisSession, turn: TurnBudget) -> None:
+    def __init__(self, node: NodeApi, session: RedisSession, turn: TurnBudget) -> None:
         """Begin without any, and hear what clients publish at any node."""
         self._session, self._turn = session, turn
         self._names: dict[bytes, dict[Deliver, None]] = {}

@@ -18,7 +18,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.core.names import is_name, split_name
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 
 from .channels import Channels, Deliver
 
@@ -48,7 +48,7 @@ class Master:
     """The answers of one node to clients that ask for the master."""
 
     def __init__(
-        self, node: Node, state: PortState, channels: Channels, own: RedisAddress
+        self, node: NodeApi, state: PortState, channels: Channels, own: RedisAddress
     ) -> None:
         """Announce ``own`` as the Redis address of this node, until it drains."""
         self._node, self._state, self._channels = node, state, channels
@@ -60,7 +60,7 @@ class Master:
         self._present: set[tuple[Name, bool]] = set()
         self._has_lost = False
         """Whether subscribers are yet to hear that a node went away."""
-        node.messenger.announce(lambda: None if state.draining else own)
+        node.peers.announce(lambda: None if state.draining else own)
 
     def obstacle(self) -> str | None:
         """Return why this node names no master; None if it names one."""
@@ -103,7 +103,7 @@ class Master:
     def _usable(self, reached: Address) -> dict[Name, Address]:
         """Return this node, and the live members that its client may be sent to."""
         members = self._node.members
-        usable = {members.me: self.address(reached)}
+        usable = {self._node.me: self.address(reached)}
         for name in members.alive() & members.peers:
             other = self._destination(name)
             if other is not None and self._may_send(other, reached):
@@ -115,7 +115,7 @@ class Master:
         now = self._node.runtime.now
         until, answered = self._probed.get(peer, (0.0, False))
         if now() >= until:
-            answered = await self._node.probes.answers(peer, QUESTION_S)
+            answered = await self._node.peers.probe(peer, QUESTION_S)
             self._probed = {n: x for n, x in self._probed.items() if x[0] > now()}
             kept_s = PROBE_KEPT_S if answered else SILENCE_KEPT_S
             self._probed[peer] = now() + kept_s, answered
@@ -154,7 +154,7 @@ class Master:
         node, own = self._node, self.own
         if node.settings.redis_local or name == node.me:
             return None
-        theirs = node.replica_set.of(name).redis
+        theirs = node.peers.redis_address(name)
         if theirs is None or theirs.name is None or not is_name(theirs.name):
             return None
         if (own.plain and not theirs.plain) or (own.tls and not theirs.tls):
@@ -169,7 +169,7 @@ class Master:
 
         A node is believed dead only after seconds; its clients ask at once.
         """
-        answered = await self._node.probes.answers(primary.name, limit_s)
+        answered = await self._node.peers.probe(primary.name, limit_s)
         return primary if answered and primary == self._primary() else None
 
     def check(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
@@ -178,10 +178,10 @@ class Master:
 
         :param clients: returns the local address of each client's connection.
         """
-        members, replica_set = self._node.members, self._node.replica_set
+        members, peers = self._node.members, self._node.peers
         alive = members.alive() & members.peers
         present = {(name, False) for name in alive}
-        present |= {(name, True) for name in alive if replica_set.of(name).redis}
+        present |= {(name, True) for name in alive if peers.redis_address(name)}
         # Any node may have named itself, and cannot tell its clients that it is gone.
         self._has_lost |= not self._present <= present
         self._present = present

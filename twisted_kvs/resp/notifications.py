@@ -21,7 +21,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import NOW, ExpiryPlace, WatchOptions
 from twisted_kvs.core.messages.results import EventName, KeyEvent, Watched
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.feed.watching import Watch
 
 RETRY_S = 0.1
@@ -60,7 +60,7 @@ class Notifications:
     _log = Logger()
 
     def __init__(
-        self, node: Node, say: Callable[[bytes, bytes, Payload], Awaitable[int]]
+        self, node: NodeApi, say: Callable[[bytes, bytes, Payload], Awaitable[int]]
     ) -> None:
         """:param say: delivers a message to the subscribers at this node."""
         self._node, self._say = node, say

@@ -34,7 +34,7 @@ from twisted_kvs.core.messages.results import Changed, Listed, Rejected, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.versions import Version, visible
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft, KeyRequest
 from twisted_kvs.requests.steps import Routing
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
@@ -100,7 +100,7 @@ class _Leaving:
 class RedisSession:
     """Reads and writes for the clients of one port."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeApi) -> None:
         self._node, self._replica = node, node.replica
         self.past: Payload = EMPTY_PAYLOAD
         """Covers all that the clients have seen."""

@@ -7,7 +7,7 @@ from collections.abc import Awaitable
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import CountSubscribers
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.slots import WHOLE
 
 from .master import Address, Master
@@ -23,7 +23,7 @@ class Shards:
     slot_range = WHOLE
     """The slots of this process."""
 
-    def __init__(self, node: Node, master: Master, session: RedisSession) -> None:
+    def __init__(self, node: NodeApi, master: Master, session: RedisSession) -> None:
         self._node, self._master, self._session = node, master, session
 
     async def describe(self, reached: Address) -> list[Shard]:

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.metrics import Kind, RequestMetrics
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 
 from .api import Answer
 from .bodies import Success, to_json
@@ -72,7 +72,7 @@ class _Totals(NamedTuple):
 class ActivityApi:
     """Keeps the samples of one node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeApi) -> None:
         self._node = node
         self._last: _Totals | None = None
         self._samples: deque[tuple[float, ActivitySample]] = deque(maxlen=SAMPLES_KEPT)
@@ -84,13 +84,13 @@ class ActivityApi:
         if last is None or now.at <= last.at:
             return
         seconds = now.at - last.at
-        lags = map(node.replica_set.lag_s, node.members.peers)
+        lags = node.reports.lags_s().values()
         sample = ActivitySample(
             ago_s=0.0,
             reads=round((now.reads - last.reads) / seconds, 1),
             writes=round((now.writes - last.writes) / seconds, 1),
             failed=round((now.failed - last.failed) / seconds, 1),
-            lag_s=max([round(s, 3) for s in lags if s is not None], default=None),
+            lag_s=max([round(s, 3) for s in lags], default=None),
         )
         self._samples.append((now.at, sample))
 

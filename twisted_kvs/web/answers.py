@@ -44,7 +44,7 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.values import from_stored, media_type_of, unpack
 from twisted_kvs.core.versions import etag_of_name
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 
 from .api import Answer, Stream
 from .bodies import Ran, listing_of, stamp, to_json, versions_of
@@ -104,7 +104,7 @@ class Answers:
     ``request_s``; do not cancel it, not even when the client hangs up.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeApi) -> None:
         self._node = node
         self._header_bytes_max = node.settings.payload_header_sent_bytes_max
         self._header_bytes_accepted = node.settings.payload_header_bytes_max

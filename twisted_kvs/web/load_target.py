@@ -15,7 +15,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Changed, Listed, Rejected
 from twisted_kvs.core.payload import Payload, join_payloads
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 
 
 class BatchResult(NamedTuple):
@@ -55,7 +55,7 @@ class NodeTarget:
 
     def __init__(
         self,
-        node: Node,
+        node: NodeApi,
         payload: Payload,
         client_left: Callable[[], bool] | None = None,
     ) -> None:

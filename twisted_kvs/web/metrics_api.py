@@ -26,8 +26,9 @@ from prometheus_client.utils import floatToGoString
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Histogram, Traffic
-from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
+from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.requests.reports import Figures
 from twisted_kvs.service.group_counts import GroupCounts
 from twisted_kvs.service.turns import TurnProbe
 from twisted_kvs.slots import WHOLE, SlotRange
@@ -35,7 +36,6 @@ from twisted_kvs.slots import WHOLE, SlotRange
 from .answers import Answers
 from .api import Answer
 from .port.request import HttpRequest
-from .status_api import compare_auth_file
 
 _GROUP_UP = "kvs_group_up"
 _FAMILY = re.compile(
@@ -50,7 +50,7 @@ class NodeCollector(Collector):
 
     def __init__(
         self,
-        node: Node,
+        node: NodeApi,
         *,
         answers: Answers,
         port: PortState,
@@ -69,12 +69,13 @@ class NodeCollector(Collector):
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        yield from self._requests()
-        yield from self._gossip()
-        yield from self._data()
-        yield from self._cluster()
-        yield from self._compaction()
-        yield from self._commits()
+        figures = self._node.reports.figures()
+        yield from self._requests(figures)
+        yield from self._gossip(figures)
+        yield from self._data(figures)
+        yield from self._cluster(figures)
+        yield from self._compaction(figures)
+        yield from self._commits(figures)
         yield GaugeMetricFamily(
             "kvs_reactor_turn_longest_seconds",
             "Longest time in the last minute for which the event loop was blocked, by "
@@ -89,7 +90,7 @@ class NodeCollector(Collector):
                 self._certificates.expires(),
             )
 
-    def _requests(self) -> Iterator[Metric]:
+    def _requests(self, figures: Figures) -> Iterator[Metric]:
         port = self._port
         total = CounterMetricFamily(
             "kvs_requests",
@@ -129,29 +130,28 @@ class NodeCollector(Collector):
         yield GaugeMetricFamily(
             "kvs_bulk_loads", "Bulk loads in progress.", port.loads.requests.used
         )
-        watches = self._node.watches
         yield CounterMetricFamily(
-            "kvs_watch_lines", "Lines sent to readers of the feed.", watches.lines
+            "kvs_watch_lines", "Lines sent to readers of the feed.", figures.watch_lines
         )
         yield CounterMetricFamily(
             "kvs_watch_resets",
             "Readers that had to discard their copy, new ones included.",
-            watches.resets,
+            figures.watch_resets,
         )
         yield GaugeMetricFamily(
             "kvs_watch_lag_seconds",
             "How long ago the slowest reader had received everything.",
-            watches.lag_s(),
+            figures.watch_lag_s,
         )
 
-    def _gossip(self) -> Iterator[Metric]:
-        node, traffic = self._node, self._traffic
+    def _gossip(self, figures: Figures) -> Iterator[Metric]:
+        traffic = self._traffic
         yield _labelled(
             CounterMetricFamily,
             "kvs_exchanges",
             "Gossip exchanges that this node has started, by outcome.",
             "outcome",
-            {one.value: n for one, n in node.exchanges.outcomes.items()},
+            figures.exchanges,
         )
         yield CounterMetricFamily(
             "kvs_peer_sent_bytes",
@@ -169,33 +169,32 @@ class NodeCollector(Collector):
             "Versions received from other nodes and applied: pushed right after the "
             "write, or fetched later in a delta.",
             "by",
-            {"push": node.exchanges.pushed, "delta": node.receiver.applied},
+            figures.versions_applied,
         )
         yield CounterMetricFamily(
             "kvs_pulls",
             "Deltas that this node has requested outside regular gossip, to fetch "
             "missing versions at once.",
-            node.pulls.pulls,
+            figures.pulls,
         )
         yield CounterMetricFamily(
             "kvs_causal_fetches",
             "Requests that waited for writes that their client had seen and this node "
             "had not received.",
-            node.fetch.fetches,
+            figures.causal_fetches,
         )
 
-    def _data(self) -> Iterator[Metric]:
-        node = self._node
+    def _data(self, figures: Figures) -> Iterator[Metric]:
         yield GaugeMetricFamily(
             "kvs_keys",
             "Stored versions: one for each key, plus concurrent versions, overwritten "
             "ones that are not removed yet, and deletions that are not compacted yet.",
-            node.replica_set.storage.count(),
+            figures.store.versions,
         )
         yield GaugeMetricFamily(
             "kvs_store_bytes",
             "Size of the store on disk; for a store in memory, of its keys and values.",
-            node.replica_set.storage.size_bytes,
+            figures.store.size_bytes,
         )
         yield CounterMetricFamily(
             "kvs_stale_answers",
@@ -206,35 +205,34 @@ class NodeCollector(Collector):
             "kvs_conflicts",
             "Writes that were concurrent with another one of the same key, so that the "
             "timestamp decides which is shown; without those in large deltas.",
-            node.committer.metrics.conflicts,
+            figures.store.commits.conflicts,
         )
         yield CounterMetricFamily(
             "kvs_hash_mismatches",
             "Times that a peer had received the same writes but had different data: a "
             "broken disk or a bug; see the log.",
-            node.replica_set.hash_mismatches,
+            figures.hash_mismatches,
         )
         yield GaugeMetricFamily(
             "kvs_damaged_values",
             "Stored values that the disk has changed, as far as they were read since "
             "the start; see the log.",
-            node.replica_set.storage.damaged,
+            figures.store.damaged_values,
         )
         yield GaugeMetricFamily(
             "kvs_disk_full",
             "1 while the disk is full and this node takes no writes.",
-            node.committer.disk_full,
+            figures.store.disk_full,
         )
 
-    def _cluster(self) -> Iterator[Metric]:
+    def _cluster(self, figures: Figures) -> Iterator[Metric]:
         node = self._node
         members = node.members.view.members or {node.me}
         yield GaugeMetricFamily("kvs_members", "Members of the cluster.", len(members))
-        compared = [compare_auth_file(node, peer) for peer in node.members.peers]
         yield GaugeMetricFamily(
             "kvs_auth_file_mismatches",
             "Members whose auth file has other secrets than this one, or is missing.",
-            sum(one not in {"same", None} for one in compared),
+            figures.auth_file_mismatches,
         )
         yield GaugeMetricFamily(
             "kvs_members_alive",
@@ -264,58 +262,46 @@ class NodeCollector(Collector):
             "(catching up, forwards requests), provisional (answers may be stale) or "
             "serving.",
             "standing",
-            {one.name.lower(): one is node.standing.level for one in Standing},
+            {one.name.lower(): one is figures.standing for one in Standing},
         )
         yield GaugeMetricFamily(
             "kvs_ready",
             "1 while this node is ready for clients, as /health/ready says.",
             self._ready(),
         )
-        lags = {
-            peer: node.replica_set.lag_s(peer) for peer in sorted(node.members.peers)
-        }
         yield _labelled(
             GaugeMetricFamily,
             "kvs_replication_lag_seconds",
             "Age of the oldest write of this node that a replica has not confirmed.",
             "peer",
-            {peer: lag for peer, lag in lags.items() if lag is not None},
+            figures.lags_s,
         )
-
         yield _labelled(
             GaugeMetricFamily,
             "kvs_clock_ahead_seconds",
             "How far the wall clock of a member is ahead of this node's, about.",
             "peer",
-            {
-                peer: node.replica_set.of(peer).clock_ahead_s
-                for peer in sorted(node.members.peers)
-            },
+            figures.clocks_ahead_s,
         )
 
-    def _compaction(self) -> Iterator[Metric]:
-        compactor = self._node.compactor
+    def _compaction(self, figures: Figures) -> Iterator[Metric]:
         yield CounterMetricFamily(
             "kvs_compacted_keys",
             "Keys that compaction has changed: it dropped metadata, or worked on a "
             "deletion.",
-            compactor.compacted,
+            figures.compacted_keys,
         )
         yield CounterMetricFamily(
             "kvs_seals",
             "Deletions that this node has prepared for removal from all replicas.",
-            compactor.seals,
+            figures.seals,
         )
         yield CounterMetricFamily(
             "kvs_doubted_merges",
             "Versions of counters and collections of which increments or members may "
             "have been ignored; see the log.",
-            compactor.doubted,
+            figures.doubted_merges,
         )
-        blocked: dict[str, float] = {
-            peer: compactor.blocked_by().get(peer, 0.0)
-            for peer in sorted(self._node.members.peers)
-        }
         # The second one is its first name, which dashboards may still use.
         for name in "kvs_compaction_blocked_seconds", "kvs_compaction_held_up_seconds":
             yield _labelled(
@@ -324,23 +310,23 @@ class NodeCollector(Collector):
                 "How long a member has blocked compaction by not confirming writes, or "
                 "0; deleted keys keep using space meanwhile.",
                 "peer",
-                blocked,
+                figures.compaction_blocked_s,
             )
         yield GaugeMetricFamily(
             "kvs_missing_writers",
             "Writers with missing writes that later writes depend on; blocks "
             "compaction; see the log.",
-            len(compactor.missing()),
+            figures.missing_writers,
         )
         yield CounterMetricFamily(
             "kvs_lost_writes",
             "Writes that this node has given up, because no member had them any more; "
             "see the log.",
-            self._node.lost_writes.given_up,
+            figures.lost_writes,
         )
 
-    def _commits(self) -> Iterator[Metric]:
-        metrics = self._node.committer.metrics
+    def _commits(self, figures: Figures) -> Iterator[Metric]:
+        metrics = figures.store.commits
         for name, what, histogram in (
             ("kvs_commit_versions", "Versions stored by a commit.", metrics.versions),
             (

@@ -21,9 +21,9 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.peer import PeerAnswer
 from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
-from twisted_kvs.node import Node
 from twisted_kvs.peers.envelope import Envelope, peer_path
 from twisted_kvs.peers.gate import PeerGate
+from twisted_kvs.requests.api import NodeApi
 
 from .answers import error_answer
 from .api import Answer
@@ -34,7 +34,7 @@ from .port.request import HttpRequest
 class PeerApi:
     """Answers the messages of peers."""
 
-    def __init__(self, node: Node, *, gate: PeerGate) -> None:
+    def __init__(self, node: NodeApi, *, gate: PeerGate) -> None:
         """Answer for ``node``; ``gate`` is the one that the port uses, too."""
         self._node = node
         self._gate = gate

@@ -11,10 +11,12 @@ import hashlib
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.protocol import TOKEN_IDS_PROTOCOL
-from twisted_kvs.node import Node
+from twisted_kvs.requests.api import NodeApi
 
 
-def request_id(node: Node, key: str, token: AccessToken, *, has_results: bool) -> str:
+def request_id(
+    node: NodeApi, key: str, token: AccessToken, *, has_results: bool
+) -> str:
     """
     Return the id under which the nodes remember a request.
 
@@ -30,5 +32,6 @@ def request_id(node: Node, key: str, token: AccessToken, *, has_results: bool) -
         return own
     # Older nodes use the key alone.  The cluster may change its protocol version
     # between two tries, and one node before another.
-    ids = (own, key) if node.protocol.version >= TOKEN_IDS_PROTOCOL else (key, own)
+    version = node.peers.protocol_version
+    ids = (own, key) if version >= TOKEN_IDS_PROTOCOL else (key, own)
     return next((one for one in ids if node.replica.executed.find(one)), ids[0])

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Traffic
-from twisted_kvs.node import Node
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.gate import PeerGate
+from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.service.group_counts import GroupCounts
 from twisted_kvs.service.turns import TurnProbe
@@ -27,11 +27,11 @@ from .port.client_gate import ClientGate
 from .port.request import HttpRequest
 from .port.site import Site
 from .routes import Operators, Routes
-from .status_api import describe, describe_groups
+from .status_api import describe_groups
 
 
 def make_port(
-    node: Node,
+    node: NodeApi,
     *,
     gate: PeerGate,
     traffic: tuple[Traffic, ...],
@@ -69,7 +69,7 @@ def make_port(
     def status(request: HttpRequest) -> Answer:
         """Return the state of this node, for operators."""
         parse_group(request.query, counts.own)
-        return Answer(200, to_json(describe(node) | describe_groups(counts)))
+        return Answer(200, to_json(node.reports.status() | describe_groups(counts)))
 
     collector = NodeCollector(
         node,

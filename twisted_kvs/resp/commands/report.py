@@ -71,15 +71,15 @@ def _memory(client: RedisClient) -> Fields:
 
 
 def _persistence(client: RedisClient) -> Fields:
-    replica_set = client.shared.node.replica_set
+    store = client.shared.node.reports.store()
     return {
         "loading": 0,
         "async_loading": 0,
         "rdb_bgsave_in_progress": 0,
         "aof_enabled": 1,
         "aof_rewrite_in_progress": 0,
-        "aof_last_write_status": "err" if replica_set.committer.full else "ok",
-        "aof_current_size": replica_set.storage.size_bytes,
+        "aof_last_write_status": "err" if store.commits_fail else "ok",
+        "aof_current_size": store.size_bytes,
     }
 
 

@@ -23,12 +23,11 @@ async def _master(client: RedisClient) -> Reply:
     if obstacle := master.obstacle():
         raise NotServing(f"{obstacle}; ask another node")
     name, (host, port) = await master.find(client.own_address)
-    process = node.runtime if name == node.me else node.members.peer(name)
     fields = {
         "name": SERVICE.decode(),
         "ip": host,
         "port": port,
-        "runid": f"{process.boot_id:040x}",
+        "runid": f"{node.peers.boot_id(name):040x}",
         "flags": "master",
         "link-pending-commands": 0,
         "link-refcount": 1,

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from twisted.internet.task import deferLater
-
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.replies import (
     OK,
     RedisError,
     Reply,
 )
-from twisted_kvs.core.causality import join, leq, own_writes
 from twisted_kvs.resp.client import RedisClient
 
-LOOK_S, LOOK_MAX_S = 0.002, 0.05
 WAIT_MAX_S = 30.0
 """Limit for WAIT, which takes the place of another request meanwhile."""
 
@@ -27,25 +23,12 @@ async def wait(client: RedisClient, args: Args) -> Reply:
     node, wanted, limit_s = client.shared.node, args.integer(), args.integer() / 1000
     if limit_s < 0:
         raise RedisError("ERR timeout is negative")
-    now, me = node.runtime.now, node.me
-    until, pause_s = now() + min(limit_s or WAIT_MAX_S, WAIT_MAX_S), LOOK_S
-    own = own_writes(node.replica.durable.vv, me)
-    vector = join(own, client.shared.session.written)
-    while True:
-        replicas = node.members.replicas()
-        behind = [
-            name for name in replicas if not leq(vector, node.replica_set.vv_of(name))
-        ]
-        have = max(len(replicas) - len(behind) - 1, 0)
-        has_left = client.number not in client.shared.clients
-        if have >= wanted or now() >= until or has_left:
-            return have
-        # Replicas confirm writes only to the node that has made them.
-        for name in behind if vector != own else ():
-            if name != me and name not in node.exchanges.under_way:
-                node.exchanges.start(name)
-        await deferLater(node.runtime.clock, max(0, min(pause_s, until - now())))
-        pause_s = min(2 * pause_s, LOOK_MAX_S)
+    return await node.peers.wait_for_copies(
+        client.shared.session.written,
+        wanted,
+        limit_s=min(limit_s or WAIT_MAX_S, WAIT_MAX_S),
+        client_left=lambda: client.number not in client.shared.clients,
+    )
 
 
 async def move_session(client: RedisClient, args: Args) -> Reply:

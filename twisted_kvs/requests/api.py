@@ -1,0 +1,137 @@
+"""
+The interface of a node for its ports: HTTP, Redis, and the links between groups.
+
+``Node`` implements ``NodeApi`` without an adapter, so the interface adds no call to a
+request.  mypy keeps the ports to the names below, and an import contract keeps them
+from importing ``node``, ``replication`` or ``cluster``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from twisted.internet.defer import Deferred
+
+from twisted_kvs.clock import Stalls
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.view import View
+from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
+from twisted_kvs.core.messages.requests import WatchOptions
+from twisted_kvs.core.payload import Payload, PayloadCodec
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.lua.process import LuaProcess
+
+from .feed.watching import Watch
+from .in_flight import InFlight
+from .key_counts import KeyCounter
+from .peers import Peers
+from .pubsub import PubSub
+from .reads import ReadRequests
+from .reports import Reports
+from .steps import StepRequests
+from .tokens import ClientTokens
+from .view import ViewResult
+from .write.writes import WriteRequests
+
+
+class MembersApi(Protocol):
+    """What a port may read of the cluster's membership; see ``Members``."""
+
+    @property
+    def view(self) -> View:
+        """The members that this node goes by."""
+
+    @property
+    def peers(self) -> frozenset[Name]:
+        """All other members, including those believed dead."""
+
+    @property
+    def removed(self) -> bool:
+        """Whether this node was removed from the cluster."""
+
+    @property
+    def joining(self) -> bool:
+        """Whether this node still waits to be added to its cluster."""
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether this node is a replica, and not a proxy."""
+
+    @property
+    def replicas_wanted(self) -> int:
+        """K, or the number of members if that is smaller; at least 1."""
+
+    def alive(self) -> frozenset[Name]:
+        """Return the members that this node believes alive, itself included."""
+
+    def replicas(self) -> tuple[Name, ...]:
+        """Return the members that hold the data."""
+
+
+class PrimaryApi(Protocol):
+    """What a port may read of the order of primaries; see ``PrimaryOrder``."""
+
+    @property
+    def is_primary(self) -> bool:
+        """Whether this node is the primary."""
+
+    def queue(self) -> list[Name]:
+        """List the replicas in the order in which they become the primary."""
+
+
+class NodeApi(Protocol):
+    """All that a port may use of its node."""
+
+    me: Name
+    runtime: Runtime
+    stalls: Stalls
+    in_flight: InFlight
+    payloads: PayloadCodec
+    tokens: ClientTokens
+    reads: ReadRequests
+    writes: WriteRequests
+    steps: StepRequests
+    pubsub: PubSub
+    key_counter: KeyCounter
+    lua: LuaProcess
+    peers: Peers
+    reports: Reports
+    replica: Replica
+    """To read only.  The fast path of GET and SET looks keys up here."""
+
+    @property
+    def settings(self) -> Settings:
+        """The limits and timeouts of this node."""
+
+    @property
+    def members(self) -> MembersApi:
+        """The members of the cluster and their roles."""
+
+    @property
+    def primary_order(self) -> PrimaryApi:
+        """Which replica is the primary, and which ones would follow it."""
+
+    def obstacle(self, *, draining: bool) -> str | None:
+        """Return why clients should use another node; None if this one is ready."""
+
+    def watch(
+        self, options: WatchOptions, payload: Payload, *, ends: bool
+    ) -> Deferred[Watch]:
+        """Open the change feed for one reader."""
+
+    def update_view(self, kind: str, name: Name) -> Deferred[ViewResult]:
+        """Add, remove or move a member."""
+
+    def answer_peer(
+        self,
+        sender: Name,
+        boot_id: int,
+        request: PeerRequest,
+        *,
+        version: int,
+        asker_left: Callable[[], bool],
+    ) -> Deferred[PeerAnswer]:
+        """Answer a verified message of a peer; never fails: errors become refusals."""

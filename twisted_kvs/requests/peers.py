@@ -1,0 +1,89 @@
+"""What the ports need of other nodes: for Sentinel and cluster clients, and WAIT."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name, VersionVector, join, leq, own_writes
+from twisted_kvs.core.messages.peer import RedisAddress
+from twisted_kvs.replication.exchange import Exchanges
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.probes import Probes
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+LOOK_S, LOOK_MAX_S = 0.002, 0.05
+"""The first and the longest pause between two checks of ``wait_for_copies``."""
+
+
+class Peers:
+    """Answers the questions of ports about the other members of the cluster."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        *,
+        protocol: CommonProtocol,
+        messenger: Messenger,
+        probes: Probes,
+        exchanges: Exchanges,
+    ) -> None:
+        self._runtime, self._members, self._replica_set = runtime, members, replica_set
+        self._protocol, self._exchanges = protocol, exchanges
+        self.announce = messenger.announce
+        """Tell peers where this node takes Redis clients."""
+        self.probe = probes.answers
+        """Return whether a peer answers a probe in time."""
+
+    @property
+    def protocol_version(self) -> int:
+        """The protocol version that the cluster uses (R29)."""
+        return self._protocol.version
+
+    def redis_address(self, peer: Name) -> RedisAddress | None:
+        """Return where a peer takes Redis clients; None if it announces no address."""
+        return self._replica_set.of(peer).redis
+
+    def boot_id(self, name: Name) -> int:
+        """Return the random id of a member's process, as last heard of."""
+        runtime = self._runtime
+        return (runtime if name == runtime.me else self._members.peer(name)).boot_id
+
+    async def wait_for_copies(
+        self,
+        written: VersionVector,
+        wanted: int,
+        *,
+        limit_s: float,
+        client_left: Callable[[], bool],
+    ) -> int:
+        """
+        Wait until enough replicas have the durable writes of this node, and others.
+
+        :param written: the other writes, which any node may have made.
+        :returns: how many replicas have them, less one; fewer than ``wanted`` if the
+            time is up or the client has left.
+        """
+        runtime, replica_set = self._runtime, self._replica_set
+        now, me = runtime.now, runtime.me
+        until, pause_s = now() + limit_s, LOOK_S
+        own = own_writes(replica_set.replica.durable.vv, me)
+        vector = join(own, written)
+        while True:
+            replicas = self._members.replicas()
+            behind = [n for n in replicas if not leq(vector, replica_set.vv_of(n))]
+            have = max(len(replicas) - len(behind) - 1, 0)
+            if have >= wanted or now() >= until or client_left():
+                return have
+            # Replicas confirm writes only to the node that has made them.
+            for name in behind if vector != own else ():
+                if name != me and name not in self._exchanges.under_way:
+                    self._exchanges.start(name)
+            await deferLater(runtime.clock, max(0, min(pause_s, until - now())))
+            pause_s = min(2 * pause_s, LOOK_MAX_S)

@@ -1,0 +1,247 @@
+"""
+What a node reports about itself: the fields of ``GET /kvs/status``, and its metrics.
+
+The status is not part of the API for clients: fields may be added at any time.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.release import RELEASE
+from twisted_kvs.metrics import CommitMetrics
+from twisted_kvs.replication.compactor import Compactor
+from twisted_kvs.replication.deltas import DeltaReceiver, Pulls
+from twisted_kvs.replication.exchange import Exchanges
+from twisted_kvs.replication.lost_writes import LostWrites
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.replication.seed_join import SeedJoin
+from twisted_kvs.replication.standing import OwnStanding
+
+from .causal_fetch import CausalFetch
+from .feed.watching import Watches
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreFigures:
+    """The size and health of a node's store."""
+
+    versions: int
+    size_bytes: int
+    damaged_values: int
+    disk_full: bool
+    commits_fail: bool
+    """The disk is full, or the store is locked."""
+    commits: CommitMetrics
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Figures:
+    """The counters and gauges of a node; ``web/metrics_api.py`` describes each."""
+
+    store: StoreFigures
+    watch_lines: int
+    watch_resets: int
+    watch_lag_s: float
+    exchanges: dict[str, int]
+    versions_applied: dict[str, int]
+    pulls: int
+    causal_fetches: int
+    hash_mismatches: int
+    auth_file_mismatches: int
+    standing: Standing
+    lags_s: dict[str, float]
+    clocks_ahead_s: dict[str, float]
+    compacted_keys: int
+    seals: int
+    doubted_merges: int
+    compaction_blocked_s: dict[str, float]
+    missing_writers: int
+    lost_writes: int
+
+
+class Reports:
+    """Collects the state of a node's parts for operators; it changes nothing."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        *,
+        standing: OwnStanding,
+        protocol: CommonProtocol,
+        seed_join: SeedJoin,
+        exchanges: Exchanges,
+        receiver: DeltaReceiver,
+        pulls: Pulls,
+        compactor: Compactor,
+        lost_writes: LostWrites,
+        fetch: CausalFetch,
+        watches: Watches,
+    ) -> None:
+        self._runtime, self._members, self._replica_set = runtime, members, replica_set
+        self._standing, self._protocol, self._seed_join = standing, protocol, seed_join
+        self._exchanges, self._receiver, self._pulls = exchanges, receiver, pulls
+        self._compactor, self._lost_writes = compactor, lost_writes
+        self._fetch, self._watches = fetch, watches
+
+    def store(self) -> StoreFigures:
+        """Return the size and health of the store."""
+        storage, committer = self._replica_set.storage, self._replica_set.committer
+        return StoreFigures(
+            versions=storage.count(),
+            size_bytes=storage.size_bytes,
+            damaged_values=storage.damaged,
+            disk_full=committer.disk_full,
+            commits_fail=committer.full,
+            commits=committer.metrics,
+        )
+
+    def lags_s(self) -> dict[str, float]:
+        """Return for each other replica the age of the oldest unconfirmed write."""
+        peers = sorted(self._members.peers)
+        lags = {peer: self._replica_set.lag_s(peer) for peer in peers}
+        return {peer: lag for peer, lag in lags.items() if lag is not None}
+
+    def figures(self) -> Figures:
+        """Return the values of the node's metrics."""
+        replica_set, compactor = self._replica_set, self._compactor
+        exchanges, watches = self._exchanges, self._watches
+        peers, blocked = sorted(self._members.peers), compactor.blocked_by()
+        compared = map(self._compare_auth_file, peers)
+        return Figures(
+            store=self.store(),
+            watch_lines=watches.lines,
+            watch_resets=watches.resets,
+            watch_lag_s=watches.lag_s(),
+            exchanges={one.value: n for one, n in exchanges.outcomes.items()},
+            versions_applied={
+                "push": exchanges.pushed,
+                "delta": self._receiver.applied,
+            },
+            pulls=self._pulls.pulls,
+            causal_fetches=self._fetch.fetches,
+            hash_mismatches=replica_set.hash_mismatches,
+            auth_file_mismatches=sum(one not in {"same", None} for one in compared),
+            standing=self._standing.level,
+            lags_s=self.lags_s(),
+            clocks_ahead_s={peer: replica_set.of(peer).clock_ahead_s for peer in peers},
+            compacted_keys=compactor.compacted,
+            seals=compactor.seals,
+            doubted_merges=compactor.doubted,
+            compaction_blocked_s={peer: blocked.get(peer, 0.0) for peer in peers},
+            missing_writers=len(compactor.missing()),
+            lost_writes=self._lost_writes.given_up,
+        )
+
+    def status(self) -> dict[str, object]:
+        """
+        Return the state of the node and what it knows of its peers, to encode as JSON.
+
+        Names of fields are stable.  Durations are by the monotonic clock.  ``lag_s`` is
+        the age of the oldest write of this node that a peer has not confirmed: 0 if
+        there is none, null for a proxy.  ``compaction.blocked_s`` maps the members that
+        block compaction to seconds, and has its first name, ``held_up_s``, too;
+        ``compaction.missing`` maps writers to the counter of their last missing write
+        that later writes depend on.  ``protocol.held_back_by`` lists the members that
+        keep the cluster from using the version that this node speaks (R29).  The
+        ``release`` of a peer is null until this node has heard from it.  ``joining``
+        says why the node has not joined its cluster yet (R37), or is null.
+        """
+        members, replica_set, compactor = (
+            self._members,
+            self._replica_set,
+            self._compactor,
+        )
+        replica, committer = replica_set.replica, replica_set.committer
+        durable, view = replica.durable, members.view
+        blocked = compactor.blocked_by().items()
+        blocked_s = {name: round(seconds, 1) for name, seconds in blocked}
+        return {
+            "name": members.me,
+            "release": RELEASE,
+            "actor": replica.actor,
+            "boot_id": f"{self._runtime.boot_id:016x}",
+            "role": "replica" if members.is_replica else "proxy",
+            "removed": members.removed,
+            "joining": self._seed_join.obstacle,
+            "standing": self._standing.level.name.lower(),
+            "replica_count": members.k,
+            "replicas": list(members.replicas()),
+            "view": list(view.order) or [members.me],
+            "numbers": dict(view.numbers) or {members.me: 0},
+            "alive": sorted(members.alive()),
+            "version_vector": dict(durable.vv),
+            "clock": dict(replica.reported_clock),
+            "lamport": durable.lamport,
+            "versions": replica_set.storage.count(),
+            "size_bytes": replica_set.storage.size_bytes,
+            "unfolded": committer.result.unfolded,
+            "floor": dict(durable.floor),
+            "compaction": {
+                "stable": dict(compactor.stable),
+                "passes": compactor.passes,
+                "compacted": compactor.compacted,
+                "seals": compactor.seals,
+                "blocked_s": blocked_s,
+                "held_up_s": blocked_s,
+                "missing": compactor.missing(),
+            },
+            "protocol": {
+                "version": self._protocol.version,
+                "speaks": self._protocol.speaks,
+                "held_back_by": self._protocol.held_back_by,
+            },
+            "commits": committer.commits,
+            "disk_full": committer.disk_full,
+            "hash_mismatches": replica_set.hash_mismatches,
+            "peers": {peer: self._peer(peer) for peer in sorted(members.peers)},
+        }
+
+    def _peer(self, peer: Name) -> dict[str, object]:
+        state, durable = (
+            self._replica_set.of(peer),
+            self._replica_set.replica.durable.vv,
+        )
+        heard = self._members.liveness.last_heard_s(peer, self._runtime.now())
+        behind = self._replica_set.lag_s(peer)
+        return {
+            "alive": peer in self._members.alive(),
+            "release": state.release,
+            "auth_file": self._compare_auth_file(peer),
+            "heard_s_ago": None if heard is None else round(heard, 3),
+            "clock_ahead_s": None if heard is None else round(state.clock_ahead_s, 3),
+            "standing": state.standing.name.lower(),
+            "lag_s": None if behind is None else round(behind, 3),
+            "writes_behind": _writes_behind(durable, state.vv)
+            if state.holds_all
+            else None,
+            "equal": leq(durable, state.vv) and leq(state.vv, durable),
+        }
+
+    def _compare_auth_file(
+        self, peer: Name
+    ) -> Literal["same", "different", "missing"] | None:
+        """
+        Return whether a peer accepts the same tokens as this node.
+
+        :returns: ``missing`` if only this node has an auth file; None if the peer has
+            not said it, as release 0.3.0 does not.
+        """
+        mark = self._replica_set.of(peer).auth
+        if mark is None:
+            return None
+        if mark in self._runtime.auth_marks():
+            return "same"
+        return "different" if mark else "missing"
+
+
+def _writes_behind(mine: VersionVector, theirs: VersionVector) -> int:
+    return sum(max(0, n - theirs.get(a, 0)) for a, n in mine.items())
