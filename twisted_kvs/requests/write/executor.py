@@ -149,6 +149,30 @@ class WriteExecutor:
             # The sender has asked another replica by now, or has written itself.  If
             # this node executed the write, too, it could overwrite a newer one.
             raise Overloaded("the sender no longer waits for this write")
+        shares = self._make_way(request)
+        digest = _digest(request) if options.id else b""
+        earlier = self.find(request) if options.id else None
+        unique = left is not None and is_forwarding_id(options.id)
+        verdict = self._unwritten.get(options.id) if unique and not earlier else None
+        if verdict is None:
+            verdict = self._decide(Accepted(request, result, digest, []), earlier)
+            if verdict is None:
+                if not shares:
+                    self._close()
+                return
+            if unique:
+                self._remember(request, verdict)
+        # This may start a commit, and that may find the disk full.
+        self._close()
+        self._settle(request, *verdict).chainDeferred(result)
+
+    def _make_way(self, request: KeyRequest) -> bool:
+        """
+        Close the open batch, unless a request may join it.
+
+        :returns: whether the request may share a batch with others.
+        """
+        options = request.options
         shares = not (options.steps or options.hidden) and (
             self._replica_set.replica.has_all(request.payload.vector, request.upto)
         )
@@ -157,37 +181,44 @@ class WriteExecutor:
             request.read_first()
         elif self._open is not None and not (shares and self._open.admits(request)):
             self._close()
-        digest = _digest(request) if options.id else b""
-        found: Executed | KVSError | None = self.find(request) if options.id else None
-        unique = left is not None and is_forwarding_id(options.id)
-        if unique and found is None and (verdict := self._unwritten.get(options.id)):
-            self._close()
-            self._settle(request, *verdict).chainDeferred(result)
-            return
-        if isinstance(found, Executed) and found.digest != digest:
-            found = IdempotencyMismatch(
-                "this Idempotency-Key belongs to another request; use a new one"
-            )
-        elif found is None and request.needs_primary:
-            # With a full disk it writes nothing, and the client hears of the disk.
-            if not (self._primary_order.is_primary or self._replica_set.committer.full):
-                raise NotPrimary(f"{self._members.me} is not the primary any more")
-            if request.conditional:
-                found = self._check_repeat(request) or self._check_conditions(request)
-        if found is None:
-            accepted = Accepted(request, result, digest, [])
-            if (self._run_steps if options.steps else self._write)(accepted):
-                if not shares:
-                    self._close()
-                return
-            replies = accepted.replies
-        else:
-            replies = found.replies if isinstance(found, Executed) else None
-        if unique and (isinstance(found, KVSError) or (options.steps and not found)):
-            self._unwritten.put(options.id, (found, replies or []))
-        # This may start a commit, and that may find the disk full.
-        self._close()
-        self._settle(request, found, replies or []).chainDeferred(result)
+        return shares
+
+    def _decide(self, accepted: Accepted, earlier: Executed | None) -> _Verdict | None:
+        """
+        Add a request to a batch and return None, or return why it writes nothing.
+
+        :param earlier: an execution of a request with the same id.
+        """
+        request = accepted.request
+        if earlier is not None:
+            if earlier.digest == accepted.digest:
+                return earlier, earlier.replies or []
+            text = "this Idempotency-Key belongs to another request; use a new one"
+            return IdempotencyMismatch(text), []
+        if request.needs_primary and (error := self._check_as_primary(request)):
+            return error, []
+        if (self._run_steps if request.options.steps else self._write)(accepted):
+            return None
+        return None, accepted.replies or []
+
+    def _check_as_primary(self, request: KeyRequest) -> KVSError | None:
+        """
+        Return the error with which the primary rejects a request, if there is one.
+
+        :raises NotPrimary: if another replica has taken over.
+        """
+        # With a full disk it writes nothing, and the client hears of the disk.
+        if not (self._primary_order.is_primary or self._replica_set.committer.full):
+            raise NotPrimary(f"{self._members.me} is not the primary any more")
+        if request.conditional:
+            return self._check_repeat(request) or self._check_conditions(request)
+        return None
+
+    def _remember(self, request: KeyRequest, verdict: _Verdict) -> None:
+        """Keep the verdict on a forwarded request, if a copy could get another one."""
+        found, _ = verdict
+        if isinstance(found, KVSError) or (request.options.steps and not found):
+            self._unwritten.put(request.options.id, verdict)
 
     def _check_repeat(self, request: KeyRequest) -> Unanswered | None:
         """
