@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import (
-    AsyncIterator,
     Callable,
     Coroutine,
     Iterable,
-    Mapping,
     Sequence,
 )
 from typing import Any, AnyStr, TypeVar, cast
@@ -34,17 +32,15 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from . import batch as writes
-from . import calls, listing, merging
+from . import listing
 from .arguments import Duration, Text
-from .awaiting import AsyncWatchStream, PendingResponse, all_pages, raise_late, run
-from .base import _BaseClient
+from .async_methods import StepsMethod, _AsyncMethods
+from .awaiting import AsyncWatchStream, PendingResponse, raise_late, run
 from .http1 import Response
-from .merging import Word, Words
 from .mirror import Mirror
 from .nodes import NodeAddress
 from .pool import reason
-from .results import Changes, Found, Value, Versions, Written
+from .results import Value
 from .session import (
     TIMEOUT_S,
     NoResponse,
@@ -54,14 +50,21 @@ from .session import (
     Step,
     Steps,
 )
-from .updating import Merge, update
-from .watching import ChangeFeed
 
 _T = TypeVar("_T")
 _C = TypeVar("_C", bound="TwistedConnection")
 
 
-class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
+def _as_deferred(steps: StepsMethod, result: Any) -> tuple[Callable[..., Any], Any]:
+    def method(self: TwistedClient, /, *args: Any, **kwargs: Any) -> Deferred[Any]:
+        return self._run(steps(self, *args, **kwargs))
+
+    return method, Deferred[result]
+
+
+class TwistedClient(
+    _AsyncMethods["TwistedConnection", DeferredSemaphore], wrap=_as_deferred
+):
     """
     ``Client`` for Twisted: the same methods, which return Deferreds.
 
@@ -102,173 +105,9 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
             db=db,
         )
 
-    def get(self, key: Text, default: Value = None) -> Deferred[Value]:
-        """Return the value of a key, or ``default`` if it has none."""
-        return self._run(calls.get(self._session, key, default))
-
-    def read(self, key: Text) -> Deferred[Found | None]:
-        """Return the value of a key with its ETag and more; None if it has none."""
-        return self._run(calls.read(self._session, key))
-
-    def put(
-        self,
-        key: Text,
-        value: Value,
-        *,
-        if_etag: str | None = None,
-        if_new: bool = False,
-        ttl_s: Duration | None = None,
-        acks: int = 1,
-    ) -> Deferred[Written]:
-        """Write a key; see ``Client.put``."""
-        write = writes.put(key, value, if_etag, if_new, ttl_s)
-        return self._run(calls.put(self._session, write, acks))
-
-    def delete(
-        self, key: Text, *, if_etag: str | None = None, acks: int = 1
-    ) -> Deferred[bool]:
-        """Delete a key; return whether it had a value."""
-        write = writes.delete(key, if_etag)
-        return self._run(calls.delete(self._session, write, acks))
-
-    def update(
-        self,
-        key: Text,
-        function: Merge,
-        *,
-        ttl_s: Duration | None = None,
-        acks: int = 1,
-    ) -> Deferred[Value]:
-        """Replace a value by one that is made from it; see ``Client.update``."""
-        steps = update(self._session, key, function, ttl_s=ttl_s, acks=acks)
-        return self._run(steps)
-
-    def batch(self, *, acks: int = 1) -> writes.AsyncBatch:
-        """Write several keys, all or nothing, at the end of an ``async with`` block."""
-        return writes.AsyncBatch(
-            lambda each: self._run(calls.write_batch(self._session, each, acks))
-        )
-
-    def incr(
-        self, key: Text, by: float = 1, *, ttl_s: Duration | None = None, acks: int = 1
-    ) -> Deferred[Value]:
-        """Add to a counter, and return the sum."""
-        steps = merging.incr(self._session, key, (), by, ttl_s=ttl_s, acks=acks)
-        return self._run(steps)
-
-    def add_members(
-        self, key: Text, *members: Word, ttl_s: Duration | None = None, acks: int = 1
-    ) -> Deferred[int]:
-        """Add members to a set; return how many are new."""
-        steps = merging.change(
-            self._session, "SADD", key, members, ttl_s=ttl_s, acks=acks
-        )
-        return self._run(steps)
-
-    def remove_members(self, key: Text, *members: Word, acks: int = 1) -> Deferred[int]:
-        """Remove members from a set; return how many were there."""
-        return self._run(merging.change(self._session, "SREM", key, members, acks=acks))
-
-    def members(self, key: Text) -> Deferred[set[Value]]:
-        """Return the members of a set: ``str``, or ``bytes`` if it is no text."""
-        return self._run(merging.members(self._session, key))
-
-    def set_fields(
-        self,
-        key: Text,
-        fields: Mapping[Value, Word],
-        *,
-        ttl_s: Duration | None = None,
-        acks: int = 1,
-    ) -> Deferred[int]:
-        """Write fields of a hash; return how many are new."""
-        steps = merging.change(
-            self._session, "HSET", key, fields, ttl_s=ttl_s, acks=acks
-        )
-        return self._run(steps)
-
-    def get_field(
-        self, key: Text, field: Word, default: Value = None
-    ) -> Deferred[Value]:
-        """Return a field of a hash, or ``default``; ``get`` returns all."""
-        return self._run(merging.get_field(self._session, key, field, default))
-
-    def delete_fields(self, key: Text, *fields: Word, acks: int = 1) -> Deferred[int]:
-        """Delete fields of a hash; return how many were there."""
-        return self._run(merging.change(self._session, "HDEL", key, fields, acks=acks))
-
-    def incr_field(
-        self,
-        key: Text,
-        field: Word,
-        by: float = 1,
-        *,
-        ttl_s: Duration | None = None,
-        acks: int = 1,
-    ) -> Deferred[Value]:
-        """Add to a field of a hash, and return the sum."""
-        steps = merging.incr(self._session, key, (field,), by, ttl_s=ttl_s, acks=acks)
-        return self._run(steps)
-
-    def set_scores(
-        self,
-        key: Text,
-        scores: Mapping[Value, float],
-        *,
-        ttl_s: Duration | None = None,
-        acks: int = 1,
-    ) -> Deferred[int]:
-        """Write members of a sorted set; return how many are new."""
-        steps = merging.change(
-            self._session, "ZADD", key, scores, ttl_s=ttl_s, acks=acks
-        )
-        return self._run(steps)
-
-    def incr_score(
-        self, key: Text, member: Word, by: float = 1, *, acks: int = 1
-    ) -> Deferred[float]:
-        """Add to the score of a member, and return the sum."""
-        return self._run(merging.incr_score(self._session, key, member, by, acks))
-
-    def delete_scores(self, key: Text, *members: Word, acks: int = 1) -> Deferred[int]:
-        """Remove members from a sorted set; return how many were there."""
-        return self._run(merging.change(self._session, "ZREM", key, members, acks=acks))
-
-    def scores(self, key: Text) -> Deferred[dict[Value, float]]:
-        """Return the members of a sorted set with their scores, the lowest first."""
-        return self._run(merging.scores(self._session, key))
-
-    def run(self, *commands: Words, acks: int = 1) -> Deferred[list[Value]]:
-        """Run commands of Redis, all or nothing, and return their results."""
-        return self._run(merging.run(self._session, commands, acks))
-
-    def keys(self, prefix: Text = "", *, delimiter: str = "") -> AsyncIterator[str]:
-        """Yield the keys with this prefix; see ``Client.keys``."""
-        return all_pages(
-            lambda after: listing.names(self._session, prefix, delimiter, after),
-            self._run,
-        )
-
-    def items(self, prefix: Text = "") -> AsyncIterator[tuple[str, Value]]:
-        """Yield the keys with this prefix and their values, in the same order."""
-        return all_pages(
-            lambda after: listing.items(self._session, prefix, after), self._run
-        )
-
     def get_many(self, keys: Iterable[AnyStr]) -> Deferred[dict[AnyStr, Value]]:
         """Return the values of these keys, without the keys that have none."""
         return self._run(listing.get_many(self._session, keys))
-
-    def versions(self, key: Text, *, dot: str | None = None) -> Deferred[Versions]:
-        """Return all concurrent versions of a key, and why one of them won."""
-        return self._run(calls.versions(self._session, key, dot))
-
-    def watch(
-        self, prefix: Text = "", *, since: str | None = None, values: bool = True
-    ) -> AsyncIterator[Changes]:
-        """Yield the content of a prefix, then every change; see ``Client.watch``."""
-        feed = ChangeFeed(self._session, prefix, since=since, values=values)
-        return AsyncWatchStream(self._carry_out, self._listen).watch(feed)
 
     def mirror(self, prefix: Text = "") -> Deferred[Mirror]:
         """Return a copy that keeps itself up to date; see ``Client.mirror``."""
@@ -279,12 +118,6 @@ class TwistedClient(_BaseClient["TwistedConnection", DeferredSemaphore]):
             return await stream.fill(mirror, _begin)
 
         return ensureDeferred(fill())
-
-    def ask(
-        self, method: str, path: str, fields: dict[str, Value] | None = None
-    ) -> Deferred[dict[str, Value]]:
-        """Ask for something else; see ``Client.ask``."""
-        return self._run(calls.ask(self._session, method, path, fields))
 
     async def __aenter__(self) -> TwistedClient:
         return self
