@@ -1,9 +1,9 @@
 """
-Executes requests to write at this node (R3, R9, R21 to R23, R30).
+Executes write requests at this node (R3, R9, R21 to R23, R30).
 
-That takes one turn of the reactor: this node looks whether a request was executed
-before, checks its conditions or runs its steps, and mints the versions.  Nothing that
-concerns its keys can come between these.
+That takes one turn of the reactor: this node checks whether the request is a retry of
+an executed one, checks its conditions or runs its Redis commands, and creates (mints)
+the new versions.  No other change of its keys can come in between.
 """
 
 from __future__ import annotations
@@ -66,16 +66,22 @@ from .batch import Accepted, BatchWriter, OpenBatch, fail_all, with_rest
 
 Arrived: TypeAlias = tuple[KeyRequest, Deferred[Result]]
 _Verdict: TypeAlias = tuple[Executed | KVSError | None, list[bytes]]
-"""Why a request writes nothing, and the replies of its steps."""
+"""Why a write request writes nothing now (an earlier execution, an error, or None if it
+changes nothing), and the replies of its Redis commands."""
 UNWRITTEN_BYTES_MAX = 2**20
 ON_THE_WAY_S = 0.5
-"""Allowed for the transfer of a forwarded request."""
+"""The time allowed for a forwarded request to be in transit, when a replica judges
+whether it would still remember an earlier try."""
 _VERDICT_BYTES, _REPLY_BYTES = 500, 50
-"""About what these take in memory, beside the text of replies."""
+"""About how much memory the cached outcome of a request that wrote nothing takes, and
+each of its replies beside the text."""
 
 
 class WriteExecutor:
-    """Writes to the replica of this node."""
+    """
+    Executes write requests on this node's replica: detects retries, checks conditions,
+    runs Redis commands, and batches the writes.
+    """
 
     def __init__(
         self,
@@ -101,15 +107,20 @@ class WriteExecutor:
         self._pending_acks = pending_acks
         self._batch_writer = batch_writer
         self._open: OpenBatch | None = None
-        """What the next request may join; None outside of ``execute``."""
+        """The batch of writes that the next request may join; None outside of
+        ``execute``."""
         self._unwritten: LruCache[str, _Verdict] = LruCache(
             UNWRITTEN_BYTES_MAX, size=_size
         )
-        """Forwarded requests that wrote nothing, by id.  A copy must not write: the
-        client may have got the first answer (R22)."""
+        """The outcomes of forwarded requests that wrote nothing, by id.  A duplicate of
+        such a request must not write: the client may have got the first answer
+        (R22)."""
 
     def lacks(self, request: KeyRequest) -> bool:
-        """Whether writes are missing that the result of a request depends on."""
+        """
+        Whether this node lacks writes that a request's causal payload names and its
+        result depends on.
+        """
         replica, vector = self._replica_set.replica, request.payload.vector
         if leq(vector, replica.durable.vv):
             return False
@@ -124,9 +135,10 @@ class WriteExecutor:
 
     def execute(self, arrived: Sequence[Arrived]) -> Sequence[Arrived]:
         """
-        Execute requests in their order, unless that was done before.
+        Execute write requests in their order; a retry of an executed one gets the
+        earlier result.
 
-        :returns: those for which this turn has no time; never the first one.
+        :returns: the requests for which this reactor turn has no time; never the first.
         """
         keys = [w.key for request, _ in arrived for w in request.writes[:WRITES_MAX]]
         if len(keys) > 1:
@@ -168,7 +180,7 @@ class WriteExecutor:
 
     def _make_way(self, request: KeyRequest) -> bool:
         """
-        Close the open batch, unless a request may join it.
+        Write out the open batch of writes, unless ``request`` may join it.
 
         :returns: whether the request may share a batch with others.
         """
@@ -185,7 +197,7 @@ class WriteExecutor:
 
     def _decide(self, accepted: Accepted, earlier: Executed | None) -> _Verdict | None:
         """
-        Add a request to a batch and return None, or return why it writes nothing.
+        Add a write request to a batch and return None, or return why it writes nothing.
 
         :param earlier: an execution of a request with the same id.
         """
@@ -207,7 +219,7 @@ class WriteExecutor:
 
         :raises NotPrimary: if another replica has taken over.
         """
-        # With a full disk it writes nothing, and the client hears of the disk.
+        # With a full disk nothing is written, and the client gets the disk's error.
         if not (self._primary_order.is_primary or self._replica_set.committer.full):
             raise NotPrimary(f"{self._members.me} is not the primary any more")
         if request.conditional:
@@ -215,16 +227,21 @@ class WriteExecutor:
         return None
 
     def _remember(self, request: KeyRequest, verdict: _Verdict) -> None:
-        """Keep the verdict on a forwarded request, if a copy could get another one."""
+        """
+        Cache the outcome of a forwarded request that wrote nothing, if a duplicate of
+        it could get a different one.
+        """
         found, _ = verdict
         if isinstance(found, KVSError) or (request.options.steps and not found):
             self._unwritten.put(request.options.id, verdict)
 
     def _check_repeat(self, request: KeyRequest) -> Unanswered | None:
         """
-        Return an error if this store may have the result of an earlier try (R33).
+        Return an error if this node cannot rule out that an earlier, unanswered try of
+        a request was executed (R33).
 
-        Its id would show that, but a restart of any node, or time, loses ids.
+        The request's id would show that, but ids expire, and are lost when any node
+        restarts.
         """
         if request.unanswered_at is None:
             return None
@@ -242,12 +259,13 @@ class WriteExecutor:
         return OpenBatch(*self._split(request.payload), wall_us=self._runtime.wall_us())
 
     def _accept(self, batch: OpenBatch, accepted: Accepted) -> bool:
-        """Let a request join a batch; return False if it has nothing to write."""
+        """Add a write request to a batch; return False if it has nothing to write."""
         if not accepted.values:
             return False
         size, holds = 0, self._runtime.holds
         for key, value, _ in accepted.values:
-            # The ports send keys elsewhere.  If one did not, no read would find them.
+            # The ports route keys of other groups (shards) elsewhere.  If one failed
+            # to, no read would find such a key.
             if holds is not None and not holds(key):
                 raise BadRequest(f"{in_words(key)} does not belong to this node")
             size += len(value or b"")
@@ -267,7 +285,8 @@ class WriteExecutor:
 
     def _split(self, payload: Payload) -> tuple[Payload, VersionVector]:
         """
-        Return a payload that a write may come after, and the unread rest (R20).
+        Split a causal payload into the part that a write may come after, and the rest
+        that this node cannot use because of an unknown marker of retired actors (R20).
 
         The client gets the rest back along with its new payload.
         """
@@ -282,7 +301,8 @@ class WriteExecutor:
 
     def _check_conditions(self, request: KeyRequest) -> ConditionFailed | None:
         """
-        Check all conditions against everything that was applied here (R23).
+        Check a request's conditions against this node's in-memory state, which includes
+        uncommitted writes (R23).
 
         :returns: the error if one of them does not hold.
         :raises NotServing: if this node may lack writes.
@@ -328,7 +348,10 @@ class WriteExecutor:
         return self._accept(batch, accepted)
 
     def _run_steps(self, accepted: Accepted) -> bool:
-        """Run steps on the applied state; return whether they write anything."""
+        """
+        Run a request's Redis commands on the in-memory state, and add their writes to a
+        batch; return whether they write anything.
+        """
         request = accepted.request
         batch = self._begin(request)
         replica, rng = self._replica_set.replica, self._runtime.rng
@@ -365,10 +388,11 @@ class WriteExecutor:
 
     def _may_renew(self, version: Version) -> bool:
         """
-        Whether no delete of a value can have been compacted without this node (R31).
+        Whether this node may write a value again with a new TTL, without the risk of
+        reviving one whose delete was compacted (R31).
 
         One of the first K members always pulls, so compaction waits until it has the
-        delete.  Any other node may have kept a value without hearing more of it.
+        delete.  Any other node may have kept a value without hearing of its delete.
         """
         return (
             self._standing.serves
@@ -392,14 +416,16 @@ class WriteExecutor:
         replies: list[bytes],
     ) -> Deferred[Result]:
         """
-        Answer a request that writes nothing now.
+        Answer a write request that writes nothing now: a retry, a failed condition, or
+        one that changes nothing.
 
         The answer waits until everything that it depends on is durable.  There is
         nothing to wait for if a DELETE has found no value: it is a read of the durable
         state, which may show a new value later.
 
-        :param found: an earlier execution, or why there is none.
-        :param replies: of its steps.
+        :param found: an earlier execution of the request, the error that rejects it, or
+            None.
+        :param replies: the replies of its Redis commands.
         """
         if request.operation is Operation.DELETE and found is None:
             return succeed(self._reads.show(request.key, request.payload))
@@ -410,7 +436,7 @@ class WriteExecutor:
             if isinstance(found, KVSError):
                 seen = with_rest(replica.seen(keys, payload), unread)
                 if not isinstance(found, ConditionFailed):
-                    # Its client may not even have the right to read.
+                    # No ETag: the client may not even have the right to read.
                     return Rejected.of(found, seen)
                 wall_us = self._runtime.wall_us()
                 read = replica.read(keys[found.at or 0], payload, wall_us=wall_us)
@@ -445,7 +471,10 @@ class WriteExecutor:
         return settled.addTimeout(limit_s, self._runtime.clock, too_slow)
 
     def _was_served(self, found: Executed) -> bool:
-        """Whether a serving replica has executed a request, or has its writes."""
+        """
+        Whether a caught-up replica has executed a request or has its writes, so that
+        the answer to a retry needs no stale mark.
+        """
         if actor_name(found.first[0]) != self._members.me:
             return True
         holders = self._replica_set.holders(found.first)
@@ -453,7 +482,7 @@ class WriteExecutor:
 
     def _rolled_back(self, failure: Failure) -> Failure:
         failure.trap(DiskFull)
-        # They may have been judged by writes that no longer exist.
+        # The cached outcomes may rest on writes that were rolled back.
         self._unwritten.clear()
         return Failure(StorageFull(str(failure.value)))
 
@@ -463,7 +492,10 @@ def _size(_: str, verdict: _Verdict) -> int:
 
 
 def _digest(request: KeyRequest) -> bytes:
-    """Hash what a request writes; only needed if its client has chosen the id."""
+    """
+    Hash what a request writes, to detect an idempotency key that is reused for another
+    request; empty for an id that a forwarding node has made.
+    """
     if is_forwarding_id(request.options.id):
         return b""
     # Not whole steps: their token, and the limits of their node, may differ next time.
