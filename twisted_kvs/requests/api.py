@@ -42,7 +42,9 @@ class MembersApi(Protocol):
 
     @property
     def view(self) -> View:
-        """The members that this node goes by."""
+        """
+        The view: the ordered list of the cluster's members, as this node knows it.
+        """
 
     @property
     def peers(self) -> frozenset[Name]:
@@ -62,7 +64,10 @@ class MembersApi(Protocol):
 
     @property
     def replicas_wanted(self) -> int:
-        """K, or the number of members if that is smaller; at least 1."""
+        """
+        How many replicas the cluster should have: the replication factor K, or the
+        number of members if that is smaller; at least 1.
+        """
 
     def alive(self) -> frozenset[Name]:
         """Return the members that this node believes alive, itself included."""
@@ -72,7 +77,10 @@ class MembersApi(Protocol):
 
 
 class PrimaryApi(Protocol):
-    """What a port may read of the order of primaries; see ``PrimaryOrder``."""
+    """
+    What a port (HTTP or Redis) may read of the primary and the failover order; see
+    ``PrimaryOrder``.
+    """
 
     @property
     def is_primary(self) -> bool:
@@ -83,7 +91,7 @@ class PrimaryApi(Protocol):
 
 
 class NodeApi(Protocol):
-    """All that a port may use of its node."""
+    """The whole interface that a port (HTTP or Redis) may use of its node."""
 
     me: Name
     runtime: Runtime
@@ -100,7 +108,8 @@ class NodeApi(Protocol):
     peers: Peers
     reports: Reports
     replica: Replica
-    """To read only.  The fast path of GET and SET looks keys up here."""
+    """This node's copy of the data, for reading only.  The fast path of GET and SET
+    looks keys up here."""
 
     @property
     def settings(self) -> Settings:
@@ -123,7 +132,7 @@ class NodeApi(Protocol):
         """Open the change feed for one reader."""
 
     def update_view(self, kind: str, name: Name) -> Deferred[ViewResult]:
-        """Add, remove or move a member."""
+        """Add or remove a member of the cluster, or move it to the end of the view."""
 
     def answer_peer(
         self,

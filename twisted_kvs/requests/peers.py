@@ -1,4 +1,7 @@
-"""What the ports need of other nodes: for Sentinel and cluster clients, and WAIT."""
+"""
+What a node's ports need to know of other nodes: the protocol version, addresses for
+clients of Sentinel and Redis Cluster, and copies of writes for ``WAIT``.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,8 @@ from twisted_kvs.replication.probes import Probes
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 LOOK_S, LOOK_MAX_S = 0.002, 0.05
-"""The first and the longest pause between two checks of ``wait_for_copies``."""
+"""The first and the longest pause between two checks whether enough replicas have the
+writes that ``WAIT`` waits for."""
 
 
 class Peers:
@@ -64,11 +68,13 @@ class Peers:
         client_left: Callable[[], bool],
     ) -> int:
         """
-        Wait until enough replicas have the durable writes of this node, and others.
+        Wait, for Redis' ``WAIT``, until enough replicas have this node's durable writes
+        and those of ``written``.
 
-        :param written: the other writes, which any node may have made.
-        :returns: how many replicas have them, less one; fewer than ``wanted`` if the
-            time is up or the client has left.
+        :param written: a version vector of further writes, which any node may have
+            made.
+        :returns: how many replicas have the writes, less one; fewer than ``wanted`` if
+            the time is up or the client has left.
         """
         runtime, replica_set = self._runtime, self._replica_set
         now, me = runtime.now, runtime.me

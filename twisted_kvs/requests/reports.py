@@ -37,7 +37,7 @@ class StoreFigures:
     damaged_values: int
     disk_full: bool
     commits_fail: bool
-    """The disk is full, or the store is locked."""
+    """Whether commits fail, because the disk is full or the store is locked."""
     commits: CommitMetrics
 
 
@@ -105,7 +105,10 @@ class Reports:
         )
 
     def lags_s(self) -> dict[str, float]:
-        """Return for each other replica the age of the oldest unconfirmed write."""
+        """
+        Return the replication lag of each other replica: the age of this node's oldest
+        write that it has not confirmed.
+        """
         peers = sorted(self._members.peers)
         lags = {peer: self._replica_set.lag_s(peer) for peer in peers}
         return {peer: lag for peer, lag in lags.items() if lag is not None}
