@@ -281,7 +281,7 @@ RULES = (
     Mutation(
         "R12",
         "the last writes of removed members are ignored",
-        (("for n in members.leaving()", "for n in ()"),),
+        (("for n in members.leaving(reported_at)", "for n in ()"),),
     ),
     Mutation(
         "R12",

@@ -137,3 +137,16 @@ class FoundTests(SynchronousTestCase):
             keys=2,
             brief=True,
         )
+
+    def test_hello_from_before_a_rollback(self) -> None:
+        """A node does not catch up by a message that is older than its start (R15)."""
+        self.assert_passes(
+            "change_crdts_at_all 0; overwrite_crdt 0 0; delay 150; update 1; "
+            "list_crdts 1 846; move_crdt_session 3 0 0; list_crdts 4 903; "
+            "move_crdt_session 0 0 0; busy 6 200 166; rollback 3; rollback 0",
+            seed=5200587,
+            nodes=2,
+            k=2,
+            older=True,
+            brief=True,
+        )

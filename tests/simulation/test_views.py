@@ -464,3 +464,22 @@ class LastMemberTests(ClusterCase):
         self.cluster.advance(10)
         self.client().put(gone, "k0", "its own")
         self.assertFalse(self.cluster.nodes[gone].members.view)
+
+
+class RemovalAndCompactionTests(ClusterCase):
+    """Compaction waits for the last writes of a removed member (R12)."""
+
+    def test_a_report_from_before_the_removal_does_not_count(self) -> None:
+        """Its member may have fetched those writes since."""
+        self.start(3)
+        self.client().put(self.names[0], "k", "v")
+        self.cluster.advance(3)
+        compactor = self.node(0).compactor
+        self.assertNotEqual(compactor.stable, {})
+        self.simulation.injector.partition(0b001)
+        self.change_view(0, "remove", self.names[2])
+        self.cluster.advance(self.cluster.settings.leaving_s + 1)
+        self.assertEqual(compactor.stable, {})
+        self.simulation.injector.heal()
+        self.cluster.advance(5)
+        self.assertNotEqual(compactor.stable, {})

@@ -266,13 +266,16 @@ class Members:
         ]
         return sorted(names, key=lambda n: (-view.entries[n].n, n))[:LEAVERS_MAX]
 
-    def leaving(self) -> list[Name]:
+    def leaving(self, at: float | None = None) -> list[Name]:
         """
         List removed members whose last writes may still be on their way (R12).
 
         The time of a removal is not stored, so each start of this node counts as one.
+
+        :param at: the moment to ask about, in monotonic seconds; None: now.
         """
-        view, since = self.view, self._runtime.now() - self._runtime.settings.leaving_s
+        at = self._runtime.now() if at is None else at
+        view, since = self.view, at - self._runtime.settings.leaving_s
         return [
             name
             for name in view.entries

@@ -104,19 +104,16 @@ class Compactor:
         The version vector of the writes that every member has confirmed; compaction
         works only below it (R12).
         """
-        replica_set, members, vv = (
-            self._replica_set,
-            self._members,
-            self._replica_set.replica.durable.vv,
-        )
-        unaware = members.unaware()
+        members, of = self._members, self._replica_set.of
+        vv, unaware = self._replica_set.replica.durable.vv, members.unaware()
+        peers = [of(peer) for peer in sorted(members.peers)]
+        # A member may have fetched a removed node's writes after its last report.
+        reported_at = min((peer.reported_at for peer in peers), default=None)
         if any(
-            n in unaware or not leq(replica_set.of(n).vv, vv) for n in members.leaving()
+            n in unaware or not leq(of(n).vv, vv) for n in members.leaving(reported_at)
         ):
             return EMPTY
-        return stable(
-            vv, [replica_set.of(peer).report for peer in sorted(members.peers)]
-        )
+        return stable(vv, [peer.report for peer in peers])
 
     def blocked_by(self) -> dict[Name, float]:
         """

@@ -271,7 +271,9 @@ class Exchanges:
         state hashes are equal.
         """
         mine = self.messenger.header()
-        if request.header.digest == mine.digest:
+        # Before any answer, the Hello may be older than this process and its disk.
+        has_answered = self.members.peer(peer).answered_at > -math.inf
+        if has_answered and request.header.digest == mine.digest:
             vv = self.replica_set.replica.durable.vv
             self._equal(peer, mine, request.header, vv, self.members.reported_view)
 
@@ -395,7 +397,8 @@ class Exchanges:
         self.messenger.learn_vv(peer, vv)
         # This node may have just begun to drop its data.
         if theirs.whole and replica_set.keeps(vv):
-            replica_set.of(peer).report = vv
+            state = replica_set.of(peer)
+            state.report, state.reported_at = vv, self.runtime.now()
         checkable = mine.live_hash is not None and theirs.live_hash is not None
         if checkable and mine.live_hash != theirs.live_hash:
             replica_set.hash_mismatches += 1

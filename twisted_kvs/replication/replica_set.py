@@ -5,6 +5,7 @@ peer has.
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 
 from twisted.logger import Logger
@@ -99,6 +100,8 @@ class PeerState:
     report: VersionVector | None = None
     """The writes that the peer has confirmed, for compaction (R12).  None if it has
     confirmed none since any peer restarted."""
+    reported_at: float = -math.inf
+    """When this node accepted the peer's last report, in monotonic seconds."""
 
     acknowledged: CaughtUp = field(default_factory=CaughtUp)
     """Until when this node has all writes that the peer had acknowledged to clients;
@@ -302,7 +305,7 @@ class ReplicaSet:
         """
         if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
             state = self.of(peer)
-            state.report = vectors.vv
+            state.report, state.reported_at = vectors.vv, self._runtime.now()
             # Only a proxy that stores nothing reports its clock: one that stores writes
             # would build on them, however old they are (R34).
             if not state.holds_all and not vectors.vv:

@@ -87,9 +87,11 @@ class LateWrites:
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
         new = timeline.touched(Cause.NOT_ADDED, since=0.0)
         held = [(p.name, p.node.replica.applied.vv) for p in cluster.processes]
-        # A node may be down while it is removed, or while another one has its name.
+        # Such a node may be down, with its writes on its disk.
         down = [
-            name for name in (*removed, *cluster.twins) if name not in cluster.nodes
+            name
+            for name in (*removed, *new, *cluster.twins)
+            if name not in cluster.nodes
         ]
         held += [(name, self._had([name])) for name in down]
         for name, vv in held:
