@@ -17,13 +17,13 @@ from typing import Any, TypeAlias
 from twisted_kvs.core.errors import BadRequest
 
 Text: TypeAlias = str | bytes
-"""Bytes stand for the text that they encode in UTF-8."""
+"""A text argument, such as a key; ``bytes`` are read as UTF-8."""
 Duration: TypeAlias = float | timedelta
-"""A number is in seconds."""
+"""A duration argument: a number of seconds, or a ``timedelta``."""
 
 
 def text(name: str, given: object) -> str:
-    """Return a text that UTF-8 can express."""
+    """Convert an argument to ``str``; raise ``BadRequest`` unless it is UTF-8."""
     try:
         if isinstance(given, str):
             given.encode()
@@ -36,7 +36,7 @@ def text(name: str, given: object) -> str:
 
 
 def optional_text(name: str, given: object) -> str:
-    """Return a text; the empty one for None."""
+    """Convert an optional argument to ``str``; None becomes the empty string."""
     return "" if given is None else text(name, given)
 
 
@@ -52,7 +52,7 @@ def seconds(name: str, given: Any) -> float:
 
 
 def whole_seconds(name: str, given: Any) -> int:
-    """Return a time to live.  Rounded down, a value would expire too early."""
+    """Return a TTL in whole seconds, rounded up so that no value expires early."""
     ttl_s = seconds(name, given)
     if not 0 < ttl_s < math.inf:
         raise BadRequest(
@@ -62,7 +62,7 @@ def whole_seconds(name: str, given: Any) -> int:
 
 
 def whole_number(name: str, given: Any) -> int:
-    """Return an ``int``."""
+    """Convert an argument to ``int``; raise ``BadRequest`` if it is no integer."""
     try:
         return operator.index(given)
     except TypeError:

@@ -1,9 +1,10 @@
 """
 The methods that ``AsyncClient`` and ``TwistedClient`` share.
 
-Most are written as functions that return the steps of a call.  Each client turns them
-into methods that run the steps: coroutines for asyncio, Deferreds for Twisted.  Type
-checkers, ``help`` and the manual show the signatures of those methods.
+Most are written as functions that return a generator of I/O steps (see ``session``).
+Each client turns them into methods that run the steps: coroutines for asyncio,
+Deferreds for Twisted.  Type checkers, ``help`` and the manual show the signatures of
+those methods.
 """
 
 from __future__ import annotations
@@ -44,8 +45,8 @@ _T = TypeVar("_T")
 _P = ParamSpec("_P")
 StepsMethod: TypeAlias = Callable[..., Steps[Any]]
 _Wrap: TypeAlias = Callable[[StepsMethod, Any], tuple[Callable[..., Any], Any]]
-"""Given a method that returns steps and the type of their result, returns the public
-method and its return type."""
+"""Turns a method that yields I/O steps into a public method.  Takes that method and its
+result type; returns the public method and its return type."""
 
 
 class _UsesCoroutines(Protocol):
@@ -57,7 +58,11 @@ class _UsesDeferreds(Protocol):
 
 
 class _call(Generic[_P, _T]):  # noqa: N801  # a decorator, like ``property``
-    """Marks a method that returns steps, and tells type checkers what replaces it."""
+    """
+    Marks a method that yields I/O steps, for each client to make awaitable.
+
+    It also tells type checkers the signature of the awaitable method.
+    """
 
     def __init__(self, steps: Callable[Concatenate[Any, _P], Steps[_T]]) -> None:
         self.steps = steps
@@ -81,10 +86,14 @@ class _call(Generic[_P, _T]):  # noqa: N801  # a decorator, like ``property``
 
 
 class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
-    """The methods of a client that waits by ``await``."""
+    """The public methods that ``AsyncClient`` and ``TwistedClient`` share."""
 
     def __init_subclass__(cls, wrap: _Wrap | None = None, **options: Any) -> None:
-        """:param wrap: makes the methods; None: the subclass inherits them."""
+        """
+        Give a subclass an awaitable method for each one marked with ``_call``.
+
+        :param wrap: makes the methods; None: the subclass inherits them.
+        """
         super().__init_subclass__(**options)
         for name, call in vars(_AsyncMethods).items():
             if wrap is not None and isinstance(call, _call):
@@ -105,7 +114,7 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
 
     @_call
     def read(self, key: Text) -> Steps[Found | None]:
-        """Return the value of a key with its ETag and more; None if it has none."""
+        """Return the value of a key with its ETag and metadata; None if absent."""
         return calls.read(self._session, key)
 
     @_call
@@ -140,7 +149,7 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
         ttl_s: Duration | None = None,
         acks: int = 1,
     ) -> Steps[Value]:
-        """Replace a value by one that is made from it; see ``Client.update``."""
+        """Read, modify and write a key, with retries; see ``Client.update``."""
         return update(self._session, key, function, ttl_s=ttl_s, acks=acks)
 
     def batch(self, *, acks: int = 1) -> writes.AsyncBatch:
@@ -191,7 +200,7 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
 
     @_call
     def get_field(self, key: Text, field: Word, default: Value = None) -> Steps[Value]:
-        """Return a field of a hash, or ``default``; ``get`` returns all."""
+        """Return one field of a hash, or ``default``; ``get`` returns all fields."""
         return merging.get_field(self._session, key, field, default)
 
     @_call
@@ -230,7 +239,7 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
     def incr_score(
         self, key: Text, member: Word, by: float = 1, *, acks: int = 1
     ) -> Steps[float]:
-        """Add to the score of a member, and return the sum."""
+        """Add to a member's score in a sorted set, and return the new score."""
         return merging.incr_score(self._session, key, member, by, acks)
 
     @_call
@@ -256,7 +265,7 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
         )
 
     def items(self, prefix: Text = "") -> AsyncIterator[tuple[str, Value]]:
-        """Yield the keys with this prefix and their values, in the same order."""
+        """Yield the keys with this prefix and their values, sorted by key."""
         return all_pages(
             lambda after: listing.items(self._session, prefix, after), self._run
         )
@@ -277,7 +286,7 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
     def ask(
         self, method: str, path: str, fields: dict[str, Value] | None = None
     ) -> Steps[dict[str, Value]]:
-        """Ask for something else; see ``Client.ask``."""
+        """Send any other HTTP request to a node; see ``Client.ask``."""
         return calls.ask(self._session, method, path, fields)
 
     def _run(self, steps: Steps[_T]) -> Awaitable[_T]:

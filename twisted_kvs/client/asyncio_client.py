@@ -56,7 +56,7 @@ class AsyncClient(
         return await self._run(listing.get_many(self._session, keys))
 
     async def mirror(self, prefix: Text = "") -> Mirror:
-        """Return a copy that a task keeps up to date; see ``Client.mirror``."""
+        """Return a self-updating local copy of a prefix; see ``Client.mirror``."""
         stream = AsyncWatchStream(self._carry_out, self._listen)
         loop = asyncio.get_running_loop()
         mirror = Mirror(self._session, prefix, now=self._now, close=stream.stop)
@@ -136,7 +136,7 @@ class AsyncioConnection(asyncio.Protocol):
         self._open = True
 
     async def exchange(self, step: Send) -> Response | NoResponse:
-        """Send a request, and wait for the outcome."""
+        """Send a request; return the response, or the reason why there is none."""
         answered: asyncio.Future[Response | NoResponse] = self._loop.create_future()
 
         def done(outcome: Response | NoResponse) -> None:
@@ -154,42 +154,42 @@ class AsyncioConnection(asyncio.Protocol):
             self._pending = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take the connection."""
-        # That of uvloop is not a subclass.
+        """Keep the transport of the new connection."""
+        # The transport of uvloop is not a subclass.
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """Take a part of the answer."""
+        """Pass bytes to the pending response; close if no request is pending."""
         if self._pending is None:
             self.close()
         else:
             self._pending.received(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Take the end."""
+        """Mark the connection as closed, and end the pending request."""
         self._open = False
         if self._pending is not None:
             self._pending.closed()
 
     def is_open(self) -> bool:
-        """Whether it can be used: in this event loop, and it is not closed."""
+        """Whether the connection is open and belongs to the running event loop."""
         return self._open and self._loop is asyncio.get_running_loop()
 
     def close(self) -> None:
-        """Close it."""
+        """Abort the connection."""
         if not self._loop.is_closed():
             self._transport.abort()
 
 
 class AsyncioStream(asyncio.StreamReaderProtocol):
-    """The connection of a stream; it reads no more than is taken."""
+    """An asyncio connection for the change feed, with backpressure."""
 
     def __init__(self) -> None:
         self._reader = asyncio.StreamReader(PIECE_BYTES)
         super().__init__(self._reader)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Take the connection."""
+        """Keep the transport of the new connection."""
         super().connection_made(transport)
         self._connected = cast(asyncio.Transport, transport)
 
@@ -198,10 +198,10 @@ class AsyncioStream(asyncio.StreamReaderProtocol):
         self._connected.write(request)
 
     async def receive(self, limit_s: float) -> bytes:
-        """Wait for a part of the answer."""
+        """Wait for the next bytes of the change feed; empty at its end."""
         async with asyncio.timeout(limit_s):
             return await self._reader.read(PIECE_BYTES)
 
     def close(self) -> None:
-        """Close it."""
+        """Abort the connection."""
         self._connected.abort()

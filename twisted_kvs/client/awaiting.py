@@ -1,4 +1,4 @@
-"""What the clients for asyncio and for Twisted share: calls that wait by ``await``."""
+"""Run calls and change feeds with ``await``, for the asyncio and Twisted clients."""
 
 from __future__ import annotations
 
@@ -25,26 +25,26 @@ _T = TypeVar("_T")
 
 
 class Calls(Protocol):
-    """Limits how many calls are in progress."""
+    """A semaphore that limits how many calls of a client are in progress."""
 
     def acquire(self) -> Awaitable[object]:
-        """Wait until one may begin."""
+        """Wait until another call may begin."""
 
     def release(self) -> object:
-        """Let the next one begin."""
+        """Let the next waiting call begin."""
 
 
 class Timer(Protocol):
     """A delayed call."""
 
     def cancel(self) -> object:
-        """Do not make it."""
+        """Cancel the delayed call."""
 
 
 async def run(
     steps: Steps[_T], carry_out: Callable[[Step], Awaitable[Outcome]], calls: Calls
 ) -> _T:
-    """Carry out the steps of a call, and return its result."""
+    """Perform the I/O steps that a call yields, and return the call's result."""
     await calls.acquire()
     try:
         outcome: Outcome = None
@@ -58,7 +58,7 @@ async def run(
 
 
 def raise_late(*_: object) -> NoReturn:
-    """Give ``Deferred.addTimeout`` the error of sockets, whatever it has cancelled."""
+    """Raise ``TimeoutError``, as sockets do; a callback for ``Deferred.addTimeout``."""
     raise TimeoutError
 
 
@@ -66,7 +66,7 @@ async def all_pages(
     read: Callable[[str], Pages[_T]],
     run_call: Callable[[Pages[_T]], Awaitable[tuple[list[_T], str | None]]],
 ) -> AsyncIterator[_T]:
-    """Yield what a list has, page by page."""
+    """Yield all items of a paginated listing, fetching one page after another."""
     after: str | None = ""
     while after is not None:
         page, after = await run_call(read(after))
@@ -75,27 +75,27 @@ async def all_pages(
 
 
 class StreamConnection(Protocol):
-    """The connection of a stream."""
+    """A connection on which a client receives the change feed."""
 
     def send(self, request: bytes) -> None:
         """Send a request."""
 
     async def receive(self, limit_s: float) -> bytes:
-        """Wait for a part of the answer; empty at the end.  Raise OSError if late."""
+        """Wait for bytes of the feed; empty at its end.  OSError on a timeout."""
 
     def close(self) -> None:
-        """Close it at once."""
+        """Abort the connection."""
 
 
 class Background(Protocol):
-    """A coroutine that runs beside others."""
+    """A background task: an asyncio ``Task``, or a ``Deferred``."""
 
     def cancel(self) -> object:
-        """End it."""
+        """Cancel the background task."""
 
 
 class AsyncWatchStream:
-    """Carries out the steps of a watch, on a connection of its own."""
+    """Performs the I/O of a change feed with ``await``, on a dedicated connection."""
 
     def __init__(
         self,
@@ -103,9 +103,9 @@ class AsyncWatchStream:
         connect: Callable[[NodeAddress, float], Awaitable[StreamConnection]],
     ) -> None:
         """
-        Connect when a step says so.
+        Begin without a connection; the feed's first ``Listen`` step opens one.
 
-        :param carry_out: does this for the steps that need no stream.
+        :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
         :param connect: raises OSError if there is no connection in time.
         """
         self._carry_out_other = carry_out
@@ -129,7 +129,7 @@ class AsyncWatchStream:
         """
         Wait until a mirror is complete, then keep it up to date in the background.
 
-        :param begin: runs a coroutine there.
+        :param begin: starts a coroutine as a background task.
         """
         try:
             await self._run(mirror.update())
@@ -140,7 +140,7 @@ class AsyncWatchStream:
         return mirror
 
     def stop(self) -> None:
-        """Stop what runs in the background."""
+        """Cancel the background task that keeps a mirror up to date."""
         if self._background is not None:
             self._background.cancel()
 
@@ -181,7 +181,7 @@ class AsyncWatchStream:
 
 
 class PendingResponse:
-    """One exchange on a connection that reports by callbacks."""
+    """Collects the response to one request from callbacks, and applies its timeouts."""
 
     def __init__(
         self,
@@ -192,7 +192,7 @@ class PendingResponse:
         done: Callable[[Response | NoResponse], object],
     ) -> None:
         """
-        Begin when the request is sent.
+        Start the timeout; create this object when the request is sent.
 
         :param done: called once, with the outcome.
         """
@@ -205,7 +205,7 @@ class PendingResponse:
         self._timer: Timer = later(step.answer_s, self._late)
 
     def received(self, piece: bytes) -> None:
-        """Take bytes of the response."""
+        """Parse more bytes of the response; call ``done`` when it is complete."""
         if self._ended:
             return
         try:
@@ -221,12 +221,12 @@ class PendingResponse:
             self._timer = self._later(max(0, self._until - self._now()), self._late)
 
     def closed(self) -> None:
-        """Take the end of the connection."""
+        """End the request because its connection has closed."""
         if not self._ended:
             self._end(self._response if self._response.end() else NoResponse(CLOSED))
 
     def cancel(self) -> None:
-        """Stop; the outcome is not wanted any more."""
+        """Stop waiting for the response, without calling ``done``."""
         if not self._ended:
             self._ended = True
             self._timer.cancel()

@@ -1,4 +1,4 @@
-"""Save and load any number of keys, by a client for threads and scripts."""
+"""Export and bulk-load any number of keys, with the blocking ``Client``."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from .session import PAYLOAD_HEADER_BYTES_MAX, Call
 from .watching import ChangeFeed
 
 LOAD_S = 60.0
-"""A node may take 30 s until it gives up a part of a load."""
+"""Timeout for each send of a bulk load, and for its answer.  An overloaded node may
+retry one batch for 30 s."""
 RESET = b'{"type":"reset"}'
 _LINES = "Content-Type: application/x-ndjson"
 
@@ -113,7 +114,7 @@ def load(
         raise BadRequest("this session is too long for a load; begin a new one")
     if payload.startswith("v2."):
         # A machine that is not split yet refuses this payload, and the pieces can be
-        # sent only once.  An empty load finds one that takes it.
+        # sent only once.  An empty load finds a machine that accepts the payload.
         empty = (_LINES, "Content-Length: 0")
         client._run(session.request(call._replace(headers=empty, reads=True)))
     node, connection = client._reach()
@@ -141,7 +142,7 @@ def _send(
     connection: BlockingConnection, request: bytes, pieces: Iterable[bytes]
 ) -> None:
     def send(data: bytes) -> bool:
-        """Return whether the node reads on; one that answers early does not."""
+        """Send bytes; return False if the node has answered early, or is gone."""
         with suppress(OSError):
             if not connection.is_answered():
                 connection.send(data, LOAD_S)

@@ -38,7 +38,7 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
         db: int | None = None,
     ) -> None:
         """
-        Connect at the first call.
+        Configure a client; it connects at the first call.
 
         :param nodes: ``host:port`` or URLs, as a list or separated by commas.  They are
             tried in this order, and one that answers is kept.  None: the nodes that the
@@ -81,12 +81,12 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
 
     @property
     def db(self) -> int | None:
-        """The database; None: only the keys of HTTP."""
+        """The number of the Redis database in use; None: only the keys of HTTP."""
         return self._session.db
 
     @property
     def payload(self) -> str:
-        """The causal payload: gives another client the history of this one."""
+        """The causal payload: pass it to another client to continue this session."""
         return self._session.payload
 
     @property
@@ -100,7 +100,7 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
         return self._session.stale
 
     def session(self, payload: str = "") -> Self:
-        """Return a client with a history of its own, and the same connections."""
+        """Return a client with its own causal session, and the same connections."""
         other = copy(self)
         other._session = self._session.fresh(payload)
         other._calls = self._semaphore(CALLS_MAX)

@@ -15,13 +15,13 @@ _T = TypeVar("_T")
 def put(
     key: Text, value: Value, if_etag: str | None, if_new: bool, ttl_s: Duration | None
 ) -> Write:
-    """Return the write of a value."""
+    """Return the JSON object that writes a value in a batch."""
     ttl = {} if ttl_s is None else {"ttl": ttl_s}
     return {"key": key, **encode_value(value), **_condition(if_etag, if_new), **ttl}
 
 
 def delete(key: Text, if_etag: str | None) -> Write:
-    """Return the write that deletes a key."""
+    """Return the JSON object that deletes a key in a batch."""
     return {"key": key, "deleted": True, **_condition(if_etag, False)}
 
 
@@ -59,7 +59,7 @@ class _Writes(Generic[_T]):
     def check(
         self, key: Text, *, if_etag: str | None = None, if_new: bool = False
     ) -> None:
-        """Write the others only if this condition holds."""
+        """Make the whole batch depend on a condition on a key, without writing it."""
         self._writes.append({"key": key, **_condition(if_etag, if_new)})
 
 

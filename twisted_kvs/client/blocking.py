@@ -44,7 +44,7 @@ from .watching import (
 
 PIECE_BYTES = 2**17
 WAIT_MAX_S = 86400.0
-"""Sockets refuse an infinite timeout, and those of many days."""
+"""Longest socket timeout: sockets refuse infinite or very long ones."""
 _T = TypeVar("_T")
 _Step = TypeVar("_Step")
 _Outcome = TypeVar("_Outcome")
@@ -52,7 +52,7 @@ _Outcome = TypeVar("_Outcome")
 
 class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
     """
-    A session with a cluster: reads its own writes, on whichever node.
+    The blocking client: a session that reads its own writes at any node.
 
     Keys are ``str``, or ``bytes`` in UTF-8.  Durations are seconds, or a ``timedelta``.
 
@@ -69,7 +69,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         return self._run(calls.get(self._session, key, default))
 
     def read(self, key: Text) -> Found | None:
-        """Return the value of a key with its ETag and more; None if it has none."""
+        """Return the value of a key with its ETag and metadata; None if absent."""
         return self._run(calls.read(self._session, key))
 
     def put(
@@ -114,7 +114,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         acks: int = 1,
     ) -> Value:
         """
-        Replace the value of a key by one that is made from it, and return the new one.
+        Read, modify and write a key with ``function``; return the new value.
 
         If another client writes in between, this begins again.  If clients have written
         on both sides of a partition, the function gets the values of both.
@@ -144,8 +144,8 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         """
         Add to a counter, and return the sum.
 
-        Like all changes of values that merge, it is not sent to a second node if the
-        first one does not answer: it raises ``Unanswered``.
+        Like every change of a CRDT, the increment is not retried at a second node if
+        the first one does not answer: the call raises ``Unanswered``.
 
         :param ttl_s: the value expires after this time, unless it expires already.
         :raises BadRequest: if the key has a value of another kind.
@@ -185,7 +185,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         return self._run(steps)
 
     def get_field(self, key: Text, field: Word, default: Value = None) -> Value:
-        """Return a field of a hash, or ``default``; ``get`` returns all."""
+        """Return one field of a hash, or ``default``; ``get`` returns all fields."""
         return self._run(merging.get_field(self._session, key, field, default))
 
     def delete_fields(self, key: Text, *fields: Word, acks: int = 1) -> int:
@@ -222,7 +222,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
     def incr_score(
         self, key: Text, member: Word, by: float = 1, *, acks: int = 1
     ) -> float:
-        """Add to the score of a member, and return the sum."""
+        """Add to a member's score in a sorted set, and return the new score."""
         return self._run(merging.incr_score(self._session, key, member, by, acks))
 
     def delete_scores(self, key: Text, *members: Word, acks: int = 1) -> int:
@@ -254,7 +254,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         )
 
     def items(self, prefix: Text = "") -> Iterator[tuple[str, Value]]:
-        """Yield the keys with this prefix and their values, in the same order."""
+        """Yield the keys with this prefix and their values, sorted by key."""
         return self._pages(lambda after: listing.items(self._session, prefix, after))
 
     def get_many(self, keys: Iterable[AnyStr]) -> dict[AnyStr, Value]:
@@ -265,7 +265,8 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         """
         Return all concurrent versions of a key, and why one of them won.
 
-        :param dot: of an earlier write to this key: also tell what became of it.
+        :param dot: the id of an earlier write to this key (``Written.dot``): also
+            report what became of that write.
         """
         return self._run(calls.versions(self._session, key, dot))
 
@@ -273,7 +274,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         self, prefix: Text = "", *, since: str | None = None, values: bool = True
     ) -> Iterator[Changes]:
         """
-        Yield the content of a prefix, then every change, in groups; it never ends.
+        Yield all keys with a prefix, then their changes in batches, for ever.
 
         It continues on another node if one fails, also after a long outage.  A key that
         changes often is reported with its present state, not with each one it had.
@@ -292,9 +293,9 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
 
     def mirror(self, prefix: Text = "") -> Mirror:
         """
-        Return a copy of a prefix that keeps itself up to date, once it is complete.
+        Load a prefix into a local, self-updating copy, and return that copy.
 
-        A thread does so until you close the mirror.
+        A thread follows the change feed until you close the mirror.
 
         :raises NoNodeReached: if no node answers.
         """
@@ -318,9 +319,9 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         self, method: str, path: str, fields: dict[str, Value] | None = None
     ) -> dict[str, Value]:
         """
-        Ask for something else, such as ``GET /kvs/status``; return the answer's fields.
+        Send any other request, such as ``GET /kvs/status``; return the JSON answer.
 
-        :param fields: of the body.  The request must be one that can be repeated.
+        :param fields: the JSON body.  The request must be safe to retry.
         """
         return self._run(calls.ask(self._session, method, path, fields))
 
@@ -429,7 +430,7 @@ class BlockingConnection:
         self._now = now
         self._process = os.getpid()
         self._early = b""
-        """The beginning of a response that has arrived before the request was sent."""
+        """The start of a response that arrived before the request was fully sent."""
 
     def exchange(self, step: Send) -> Response:
         """
@@ -457,18 +458,18 @@ class BlockingConnection:
             self._socket.settimeout(min(max(until - self._now(), 0.001), WAIT_MAX_S))
 
     def send(self, request: bytes, limit_s: float | None = None) -> None:
-        """Send the request of a stream, or a part of it."""
+        """Send a request, or a part of one, without waiting for the response."""
         if limit_s is not None:
             self._socket.settimeout(limit_s)
         self._socket.sendall(request)
 
     def receive(self, limit_s: float) -> bytes:
-        """Wait for a part of a stream; it is empty at the end."""
+        """Wait for the next bytes of the change feed; empty at its end."""
         self._socket.settimeout(limit_s)
         return self._socket.recv(PIECE_BYTES)
 
     def is_open(self) -> bool:
-        """Whether it can be used: by this process, and the node has not closed it."""
+        """Whether this process opened the connection, and no input or EOF waits."""
         if self._process != os.getpid():
             # A child has the same connection; together they would mix up answers.
             return False
@@ -490,16 +491,16 @@ class BlockingConnection:
         return early is not None
 
     def close(self) -> None:
-        """Close it."""
+        """Close the socket."""
         self._socket.close()
 
 
 class Stopped(Exception):
-    """The steps are not wanted any more."""
+    """Ends the thread of a mirror after ``WatchStream.stop`` was called."""
 
 
 class WatchStream:
-    """Carries out the steps of a watch, on a connection of its own."""
+    """Performs the blocking I/O of a change feed, on a dedicated connection."""
 
     def __init__(
         self,
@@ -507,9 +508,9 @@ class WatchStream:
         connect: Callable[[NodeAddress, float], BlockingConnection],
     ) -> None:
         """
-        Connect when a step says so.
+        Begin without a connection; the feed's first ``Listen`` step opens one.
 
-        :param carry_out: does this for the steps that need no stream.
+        :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
         """
         self._carry_out_other = carry_out
         self._connect = connect
@@ -518,14 +519,14 @@ class WatchStream:
 
     def run(self, steps: StreamSteps[_T]) -> _T:
         """
-        Carry out steps, and return their result.
+        Perform the I/O steps that a change feed yields, and return their result.
 
         :raises Stopped: if another thread has called ``stop``.
         """
         return run(steps, self._carry_out)
 
     def stop(self) -> None:
-        """Let ``run`` end with the next piece, which comes after 10 s at the latest."""
+        """Make ``run`` raise ``Stopped`` after its next read, within 10 s."""
         self._stopped = True
 
     def close(self) -> None:
@@ -554,7 +555,7 @@ class WatchStream:
 def run(
     steps: Generator[_Step, _Outcome, _T], carry_out: Callable[[_Step], _Outcome]
 ) -> _T:
-    """Carry out steps, and return their result."""
+    """Perform the I/O steps that a generator yields, and return its result."""
     try:
         step = next(steps)
         while True:

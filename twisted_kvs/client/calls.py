@@ -1,4 +1,4 @@
-"""Read and write single keys and batches, without I/O."""
+"""The client's calls for single keys and batches, as generators of I/O steps."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
 
 
 def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
-    """Read all versions of a key."""
+    """Read all concurrent versions (siblings) of a key."""
     key = session.name("key", key)
     call = Call("GET", versions_path(key, dot, session.db), prefix=key, key=key)
     fields = (yield from session.request(call)).fields

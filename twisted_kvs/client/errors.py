@@ -23,7 +23,7 @@ class NoReplicaReached(NoNodeReached):
 
 
 class BadAnswer(KVSError):
-    """What answers is not a node of this store."""
+    """The server that answers is not a node of this store."""
 
     code = "bad_answer"
     status = 502

@@ -11,7 +11,7 @@ import re
 
 HEAD_BYTES_MAX = 2**17
 BODY_BYTES_MAX = 2**27
-"""The largest value, each byte escaped, and the rest of its answer."""
+"""Limit for a response body; it fits the largest value with each byte escaped."""
 
 _STATUS_LINE = re.compile(r"HTTP/1\.([01]) ([1-5]\d\d)(?: |$)")
 _LENGTH = re.compile(r"\d{1,12}")
@@ -23,25 +23,25 @@ class BadResponse(ValueError):
 
 
 class Response:
-    """One response; ``feed`` it until it is complete."""
+    """An incremental parser for one HTTP response; ``feed`` it until it is complete."""
 
     def __init__(self) -> None:
         self.status = 0
         self.headers: dict[str, str] = {}
-        """Names in lower case; of a repeated header, the last one."""
+        """The response headers by lower-case name; the last of repeated ones wins."""
         self.body = b""
         self.keeps = False
         """Whether the connection can be used again."""
         self._received = bytearray()
         self._has_head = False
         self._at = 0
-        """Where the body begins, or its next chunk."""
+        """Offset in the receive buffer at which the body, or its next chunk, begins."""
         self._length: int | None = None
         self._chunks: list[bytes] | None = None
 
     def feed(self, data: bytes) -> bool:
         """
-        Take bytes; return whether the response is complete.
+        Parse more bytes; return whether the response is complete.
 
         :raises BadResponse: if they are not a response, or belong to none.
         """
@@ -65,7 +65,7 @@ class Response:
 
     def end(self) -> bool:
         """
-        Take the end of the connection; return whether the response is complete.
+        Note that the connection has closed; return whether the response is complete.
 
         It is, if the server has announced neither a length nor chunks.
         """

@@ -15,13 +15,15 @@ PAGE_KEYS = 1000
 NAMED_KEYS_MAX = 100
 """How many keys a request may name."""
 QUERY_BYTES_MAX = 4096
-"""Proxies accept request lines of 8 KiB, nodes longer ones."""
+"""Limit for the keys in one query string.  HTTP proxies accept request lines of 8 KiB,
+nodes longer ones."""
 
 _T = TypeVar("_T")
 
 
 Pages: TypeAlias = Steps[tuple[list[_T], str | None]]
-"""The steps to one page, and to where the next one begins; None after the last one."""
+"""A call that returns one page of a listing and the cursor of the next page (None after
+the last page)."""
 
 
 def names(session: Session, prefix: Text, delimiter: str, after: str) -> Pages[str]:
@@ -36,7 +38,7 @@ def names(session: Session, prefix: Text, delimiter: str, after: str) -> Pages[s
 
 
 def items(session: Session, prefix: Text, after: str) -> Pages[tuple[str, Value]]:
-    """List keys with their values, in the same order."""
+    """Return one page of the keys with a prefix and their values, sorted by key."""
     fields = yield from _page(session, prefix, after, {})
     return list(_values(fields)), fields["next"]
 
@@ -89,7 +91,7 @@ def _values(fields: Mapping[str, Value]) -> Iterator[tuple[str, Value]]:
 
 
 def _groups(keys: Iterable[Text]) -> Iterator[list[Text]]:
-    """Divide keys into groups that a request can name."""
+    """Split keys into lists that each fit into the query of one request."""
     group: list[Text] = []
     length = 0
     for key in keys:

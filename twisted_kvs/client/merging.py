@@ -1,5 +1,5 @@
 """
-Counters, hashes, sets and sorted sets, without I/O.
+The client's calls for CRDTs (counters, hashes, sets, sorted sets), without I/O.
 
 Invariant: a change is sent to one node only, unless that has certainly done nothing.
 On the other side of a partition its ``Idempotency-Key`` is unknown, so it would count
@@ -19,7 +19,7 @@ from .results import Value, decode_json, decode_value, encode_fields, to_base64
 from .session import Call, Session, Steps
 
 Word: TypeAlias = str | bytes | int | float
-"""A member, a field, its content, or any other argument; a number becomes its text."""
+"""An argument of a Redis command, such as a member; a number is sent as text."""
 Words: TypeAlias = Sequence[Word]
 """A command of Redis with its arguments."""
 
@@ -28,7 +28,7 @@ def run(
     session: Session, commands: Sequence[Words], acks: int | None
 ) -> Steps[list[Value]]:
     """
-    Run commands, all or nothing, and return their results.
+    Run Redis commands atomically by ``POST /v1/commands``; return their results.
 
     :param acks: None if they only read.
     """
@@ -72,7 +72,7 @@ def first(
     ttl_s: Duration | None = None,
 ) -> Steps[Value]:
     """
-    Run one command, and return its result.
+    Run one Redis command on a key, with an optional TTL; return its result.
 
     :param ttl_s: the value expires after this time, unless it expires already.
     """
@@ -99,7 +99,7 @@ def incr(
     ttl_s: Duration | None,
     acks: int,
 ) -> Steps[Value]:
-    """Add to a counter, or to the only item of ``field``; return the sum."""
+    """Add to a counter, or to the hash field that ``field`` holds; return the sum."""
     name = f"{'H' * len(field)}INCRBY{'' if isinstance(by, int) else 'FLOAT'}"
     total = yield from first(session, name, key, (*field, by), acks=acks, ttl_s=ttl_s)
     if isinstance(total, str):
@@ -116,7 +116,7 @@ def change(
     ttl_s: Duration | None = None,
     acks: int,
 ) -> Steps[int]:
-    """Add or remove items, which may be none; return how many."""
+    """Add or remove items of a set, hash or sorted set; return how many."""
     if name in {"HSET", "ZADD"}:
         if not isinstance(words, Mapping):
             raise wrong_type("fields" if name == "HSET" else "scores", words, "a dict")
@@ -141,7 +141,7 @@ def get_field(session: Session, key: Text, field: Word, default: Value) -> Steps
 def incr_score(
     session: Session, key: Text, member: Word, by: float, acks: int
 ) -> Steps[float]:
-    """Add to a score."""
+    """Add to a member's score in a sorted set, and return the new score."""
     return float((yield from first(session, "ZINCRBY", key, (by, member), acks=acks)))
 
 

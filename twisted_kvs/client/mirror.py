@@ -16,10 +16,11 @@ from .watching import PAUSE_MAX_S, ChangeFeed, StreamSteps
 
 class Mirror(Mapping[str, Value]):
     """
-    The values of all keys with a prefix, by key without the prefix; read-only.
+    A read-only local copy of a prefix, which the change feed keeps up to date.
 
-    Reading it asks no node.  It is what one node showed ``age_s`` ago, never a part of
-    a batch.  During an outage it stays as it is and grows old; then it continues.
+    It maps keys, without the prefix, to values.  Reading it asks no node.  It is what
+    one node showed ``age_s`` ago, never a part of a batch.  During an outage it stays
+    as it is and grows old; then it continues.
 
     Threads may share it.  To see several keys at one moment, use ``copy``.  Do not
     change the values: each read returns the same object.
@@ -50,7 +51,7 @@ class Mirror(Mapping[str, Value]):
         self._lock = Lock()
         self._found: dict[str, Found] = {}
         self._confirmed: float | None = None
-        """When it was last what a node showed; None before the first time."""
+        """When a node last confirmed the content; None until the first time."""
         self.stale = False
         """Whether the node may lack writes that the session should see."""
         self.error: KVSError | None = None
@@ -74,7 +75,7 @@ class Mirror(Mapping[str, Value]):
         return {key: one.value for key, one in found if self._is_shown(one)}
 
     def close(self) -> None:
-        """Keep it up to date no longer."""
+        """Stop following the change feed; the mirror keeps its last content."""
         self._close()
 
     def __enter__(self) -> Mirror:
@@ -84,7 +85,7 @@ class Mirror(Mapping[str, Value]):
         self.close()
 
     def __getitem__(self, key: str) -> Value:
-        # Who sees one write of a batch then sees the others, too.
+        # With the lock, a reader that sees one write of a batch sees all of them.
         with self._lock:
             found = self._found[key]
         if self._is_shown(found):
@@ -125,7 +126,7 @@ class Mirror(Mapping[str, Value]):
                     raise
                 self.error = error
                 if isinstance(error, BadCheckpoint):
-                    # Of a cluster that is there no more.
+                    # The checkpoint is from a cluster that no longer exists.
                     self._feed = self._begin()
                 yield Pause(PAUSE_MAX_S)
                 continue
@@ -149,7 +150,7 @@ class Mirror(Mapping[str, Value]):
             self._confirmed = self._now()
 
     def _is_shown(self, found: Found) -> bool:
-        # That an expired value is deleted is told much later.
+        # The feed reports the deletion of an expired value much later.
         return found.expires is None or float(found.expires) > self._wall()
 
     def _begin(self) -> ChangeFeed:

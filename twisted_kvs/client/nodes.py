@@ -1,4 +1,4 @@
-"""The nodes that a client may ask, the one that answers first."""
+"""Parse node addresses, and keep the order in which a client tries the nodes."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ DEMO_PORT = 8081
 NODES_DEFAULT = ",".join(
     f"127.0.0.1:{port}" for port in (8080, *range(DEMO_PORT, DEMO_PORT + DEMO_NODES))
 )
-"""A node that was started with no configuration, else those of the demo."""
+"""The default addresses: a local node without configuration, then the demo's nodes."""
 
 
 class NodeAddress(NamedTuple):
     """One address of a node."""
 
     url: str
-    """As it was given, with its scheme."""
+    """The URL of the node: scheme, host as the program gave it, and port."""
     host: str
     port: int
     address: str
@@ -43,7 +43,7 @@ class NodeAddress(NamedTuple):
         return self.url.startswith("https:")
 
     def at_port(self, port: int) -> NodeAddress:
-        """Return another port of the same host."""
+        """Return this address with another port."""
         url = f"{self.url.rpartition(':')[0]}:{port}"
         return NodeAddress(url, self.host, port, self.address)
 
@@ -52,7 +52,7 @@ def parse_nodes(
     given: str | Sequence[str] | None, *, tls: bool
 ) -> tuple[NodeAddress, ...]:
     """
-    Return the nodes in a list.
+    Parse the ``nodes`` argument of a client into addresses.
 
     :param given: ``host:port`` or URLs, as a list or separated by commas; None: those
         in the variable ``KVS_NODE``, else ``NODES_DEFAULT``.
@@ -101,7 +101,7 @@ class Nodes:
     def __init__(self, given: tuple[NodeAddress, ...]) -> None:
         self._given = self._order = given
         self.answered = False
-        """Whether any of them has ever answered."""
+        """Whether any node has ever answered this client."""
         self._lost: dict[NodeAddress, float] = {}
         self.own_ports = {node.url: OwnPorts(node.url) for node in given}
 
@@ -114,7 +114,7 @@ class Nodes:
         return len(self._order)
 
     def found(self, node: NodeAddress, addresses: Iterable[str]) -> NodeAddress:
-        """Replace a name by its addresses, a node each; return the first one."""
+        """Replace a host name by one entry for each IP address; return the first."""
         each = [node._replace(address=address) for address in addresses]
         # Calls that begin together look up the same name, each for itself.
         replaced = {node, *each}
@@ -123,12 +123,12 @@ class Nodes:
         return each[0]
 
     def failed(self, node: NodeAddress) -> None:
-        """Try the others first, unless another call has found out the same."""
+        """Move a failed node to the end of the order, if it is still the first."""
         if self.first == node:
             self._order = (*self._order[1:], node)
 
     def prefer(self, node: NodeAddress) -> None:
-        """Try this one first."""
+        """Move a node to the front of the order in which nodes are tried."""
         self._order = (node, *(other for other in self._order if other != node))
 
     def lost(self, node: NodeAddress, now: float) -> None:
@@ -136,7 +136,7 @@ class Nodes:
         self._lost[node] = now
 
     def is_lost(self, node: NodeAddress, since: float) -> bool:
-        """Whether a node was lost after this time."""
+        """Whether a request to a node has timed out after the time ``since``."""
         return self._lost.get(node, since) > since
 
     def look_up_again(self) -> None:

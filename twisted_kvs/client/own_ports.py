@@ -1,11 +1,12 @@
 """
-Which port of a machine with groups gets the request for a key (G2); no I/O.
+Route a request straight to the port of its key's group (shard); no I/O (G2).
 
 Every port answers for all keys, so a wrong choice only costs time.
 
-Invariant: the own port of a group gets a request of the program, or an access token,
-only if the client knows the machine by its name, and the port has answered a probe with
-that name and its group.  Behind a port mapping, it is another service.
+Invariant: the separate port of a group gets a request of the program, or an access
+token, only if the client knows the machine by its name, and the port has answered a
+probe with that name and its group.  Behind a port mapping, that port may belong to
+another service.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from .arguments import Text
 from .http1 import Response
 
 PROBE_S = 0.25
-"""Limit for a probe.  Behind a firewall, one call takes so much longer."""
+"""Timeout for probing the port of a group; behind a firewall, one call takes this much
+longer."""
 AVOID_S = 30.0
 """After a failure, no port of the machine is probed for so long."""
 _GROUPS = {str(count): count for count in COUNTS}
@@ -25,23 +27,28 @@ _PORT_MAX = 65535
 
 class OwnPorts:
     """
-    What a client knows of the groups of one machine.
+    What a client knows of one machine's groups (shards), and which ports it reaches.
 
     Threads share it without a lock: a lost change costs a probe, or a detour.
     """
 
     def __init__(self, url: str) -> None:
-        """:param url: of the public port, as the program has named it."""
+        """
+        Assume that the machine has one group, until an answer says otherwise.
+
+        :param url: the machine's public port, as the program has named it.
+        """
         self._name = url.partition("//")[2].lower()
         port = self._name.rpartition(":")[2]
         self._port = int(port) if port.isdecimal() else _PORT_MAX
-        """A URL of ``KVSClient`` may have a path, or no port: it has no own ports."""
+        """The public port.  The highest port, which rules out group ports, if the URL
+        has a path or no port, as one of ``KVSClient`` may."""
         self._share = SlotRange()
         self._reached: set[int] = set()
         self._avoided_until = float("-inf")
 
     def port_of(self, key: Text) -> int | None:
-        """Return the own port of the group of a key; None if there is none to use."""
+        """Return the port of the group that stores a key; None without groups."""
         groups = self._share.groups
         if groups == 1:
             return None
@@ -55,25 +62,29 @@ class OwnPorts:
         return port in self._reached
 
     def begin_probe(self, now: float) -> bool:
-        """Return whether a probe is due.  It counts as failed until it has ended."""
+        """
+        Return whether a group's port may be probed now.
+
+        If so, the probe counts as failed until ``end_probe`` accepts its answer.
+        """
         if now < self._avoided_until:
             return False
         self._avoided_until = now + AVOID_S
         return True
 
     def end_probe(self, port: int, response: Response) -> None:
-        """Take the answer to a probe, which may be that of any program."""
+        """Mark a port as usable if its answer names the expected machine and group."""
         expected = f"{self._share.groups}; {self._name}; {port - self._port - 1}"
         if response.headers.get("kvs-groups", "").lower() == expected:
             self._reached.add(port)
             self._avoided_until = float("-inf")
 
     def failed(self, now: float) -> None:
-        """Use the public port for a while: an own port has not answered."""
+        """Use the public port for a while: the port of a group has not answered."""
         self._reached, self._avoided_until = set(), now + AVOID_S
 
     def learn(self, response: Response) -> None:
-        """Take any answer of the machine: it may have been split, or replaced."""
+        """Update the number of groups from the ``KVS-Groups`` header of an answer."""
         groups = self._groups_in(response)
         if groups != self._share.groups:
             self._share, self._reached = SlotRange(0, groups), set()

@@ -1,4 +1,4 @@
-"""Connections that wait for their next request, and what all kinds of them share."""
+"""The pool of idle connections, and the texts for connection errors."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ _VERIFY_CODES = {
     **dict.fromkeys((9, 10), OUT_OF_DATE),
     **dict.fromkeys((62, 64), OTHER_NAME),
 }
-"""By OpenSSL's ``X509_V_ERR_*``."""
+"""Why a certificate was refused, by OpenSSL's ``X509_V_ERR_*`` code."""
 
 
 class Idle(Protocol):
-    """A connection that waits."""
+    """What the pool needs of an idle connection."""
 
     def is_open(self) -> bool:
-        """Whether it can be used."""
+        """Whether the connection can carry another request."""
 
     def close(self) -> None:
-        """Close it; does nothing if it is closed."""
+        """Close the connection; do nothing if it is closed."""
 
 
 _C = TypeVar("_C", bound=Idle)
@@ -64,7 +64,7 @@ class Pool(Generic[_C]):
         self._idle.setdefault(node, []).append((connection, now))
 
     def close(self) -> None:
-        """Close all."""
+        """Close all idle connections."""
         for idle in list(self._idle.values()):
             while idle:
                 idle.pop()[0].close()
@@ -76,16 +76,16 @@ def addresses(found: Iterable[tuple[Any, ...]]) -> list[str]:
 
 
 def reason(error: BaseException) -> str:
-    """Say in a few words why there is no answer."""
+    """Describe a connection, timeout or TLS error in a few words."""
     if isinstance(error, TimeoutError):
         return LATE
-    # By their attributes, because ssl is slow to import.
+    # TLS errors are recognized by their attributes, because ssl is slow to import.
     if cause := _VERIFY_CODES.get(getattr(error, "verify_code", 0)):
         return f"{VERIFY_FAILED}: {cause}"
     if getattr(error, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         return NO_TLS
     text = getattr(error, "strerror", None) or str(error) or type(error).__name__
     if isinstance(error, ConnectionError) and error.errno:
-        # That of asyncio does not say why.
+        # The message of asyncio does not say why.
         text = os.strerror(error.errno)
     return str(text)

@@ -21,18 +21,18 @@ _INFINITE = {float(text): text for text in ("inf", "-inf")}
 
 # Named tuples, because importing dataclasses takes as long as all the rest.
 class Found(NamedTuple):
-    """A value, and the write that it is from."""
+    """The result of a read: a value, and metadata of the write that stored it."""
 
     value: Value
     # The defaults let the tests of a program name only the fields that it uses.
     etag: str = ""
-    """Changes with every write of the key; a condition for ``if_etag``."""
+    """The ETag, which changes with every write of the key; for ``if_etag``."""
     timestamp: str = ""
     """Wall clock of the node that took the write, in seconds since the epoch."""
     node_id: int = 0
-    """Number of that node."""
+    """Number of the node that took the write."""
     expires: str | None = None
-    """When the value disappears, as ``timestamp``; None: never."""
+    """When the value expires, in seconds since the epoch; None: never."""
     siblings: int = 1
     """Number of concurrent versions; a read shows the latest."""
     stale: bool = False
@@ -47,9 +47,9 @@ class Written(NamedTuple):
     created: bool
     """Whether the key had no value before."""
     etag: str
-    """Of the new value; empty after a delete."""
+    """The ETag of the new value; empty after a delete."""
     dot: str
-    """Identifies the write; ``versions`` says what became of it."""
+    """The unique id of the write; ``versions`` says what became of it."""
     timestamp: str
     node_id: int
     acks: int
@@ -63,21 +63,21 @@ class Version(NamedTuple):
     timestamp: str
     node_id: int
     shown: bool
-    """Whether reads return it."""
+    """Whether reads return this version."""
     deleted: bool
-    """Whether it records a delete; its value is None."""
+    """Whether this version is a tombstone; its value is None then."""
     value: Value
     kind: str = ""
-    """As in ``Found``."""
+    """``counter``, ``hash``, ``set`` or ``zset``; empty for a plain value."""
 
 
 class Fate(NamedTuple):
-    """What became of a write."""
+    """What became of an earlier write: whether it won, lost or was replaced."""
 
     fate: str
     """``shown``, ``hidden`` (a concurrent write won), ``replaced`` or ``unknown``."""
     held_by: tuple[int, ...]
-    """Numbers of the replicas that are known to have it, or its replacement."""
+    """Numbers of the replicas known to have the write, or its replacement."""
 
 
 class Versions(NamedTuple):
@@ -85,17 +85,17 @@ class Versions(NamedTuple):
 
     versions: tuple[Version, ...]
     decided_by: str | None
-    """Why the first one won: ``timestamp`` or ``address``; ``merge`` if reads show
-    several together; None if it is alone."""
+    """Why the first version won: ``timestamp`` or ``address``; ``merge`` for a CRDT
+    whose versions are merged; None if there is only one version."""
     etag: str
     write: Fate | None
-    """Of the write that was asked about."""
+    """What became of the write named by ``dot``; None if none was named."""
     merged: Value = None
-    """What the versions show together, if they merge."""
+    """The value that the versions merge into, if the key holds a CRDT."""
 
 
 class Changes(NamedTuple):
-    """What a watch tells at once: apply all of it, or nothing."""
+    """One batch of changes from the change feed: apply all of it, or nothing."""
 
     keys: dict[str, Found | None]
     """The present state of each changed key; None if it is deleted."""
@@ -104,13 +104,13 @@ class Changes(NamedTuple):
     live: bool
     """Whether your copy now equals what the node shows; otherwise more follows soon."""
     checkpoint: str
-    """Another watch can continue here, on any node and at any time."""
+    """The position in the feed; a watch can resume from it at any node."""
     stale: bool
     """Whether the node may lack writes that this session should see."""
 
 
 class Loaded(NamedTuple):
-    """What a load has done."""
+    """The result of a bulk load: how many lines were read, written and skipped."""
 
     lines: int
     written: int
@@ -119,7 +119,7 @@ class Loaded(NamedTuple):
 
 
 Results: TypeAlias = tuple[Written | None, ...]
-"""Of the writes of a batch, in order; None if there was nothing to write."""
+"""The result of each write of a batch, in order; None where nothing was written."""
 Write: TypeAlias = Mapping[str, Value]
 """One write of a batch, as its JSON object."""
 
@@ -166,7 +166,7 @@ def decode_json(
 
 
 def to_base64(content: bytes | bytearray | memoryview) -> str:
-    """Return bytes as JSON has them."""
+    """Return bytes as base64 text, for a JSON body."""
     return b2a_base64(content, newline=False).decode()
 
 
@@ -182,7 +182,7 @@ def encode_value(value: Value, kind: str = "") -> dict[str, Value]:
 
 
 def kind_of(fields: Mapping[str, Value]) -> str:
-    """Return the kind in the state of a key; empty for a plain value."""
+    """Return the CRDT type in a key's JSON fields; empty for a plain value."""
     return str(fields.get("kind", "")).removesuffix(_BASE64)
 
 

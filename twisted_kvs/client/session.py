@@ -52,16 +52,18 @@ TIMEOUT_S = 3.0
 CALLS_MAX = 16
 """How many calls of a session are in progress at once; others wait."""
 ANSWER_S = 1.25
-"""Nodes answer within a second.  After this time without a byte, ask the next one."""
+"""Timeout for the first byte of an answer, after which the client tries the next node.
+Nodes answer within a second."""
 REQUEST_BYTES_PER_S = 2**20
-"""The time for an answer grows with the size of the request."""
+"""The assumed upload speed; a large request gets a longer timeout by it."""
 PAUSE_S, PAUSE_MAX_S = 0.05, 1.0
-"""Pause after all nodes have failed; doubles every time."""
+"""First and longest backoff after all nodes have failed; it doubles each round."""
 LOST_S = 10.0
-"""A read that has a stale answer does not wait for nodes that were silent so recently:
-else each read would, as long as they are cut off."""
+"""For how long a read that already has a stale answer skips a node that has timed out.
+Otherwise each read in a partition would wait for that node."""
 PAYLOAD_HEADER_BYTES_MAX = 8 * 1024
-"""A longer payload goes into the body, also of a GET."""
+"""Limit for a causal payload in a header; a longer one goes into the body, even of a
+GET."""
 PAYLOADS_MAX, PAYLOADS_BYTES_MAX = 16, 64 * 1024
 """How many payloads nodes accept in a request, and how long they may be together."""
 
@@ -75,9 +77,10 @@ _KINDS = [
 ]
 _BY_CODE = {kind.code: kind for kind in _KINDS}
 _BY_STATUS = {kind.status: kind for kind in reversed(_KINDS)}
-"""For answers without a code; of several classes, the first and most general one."""
+"""The error class for an answer without a code, by HTTP status; of several classes, the
+first and most general one."""
 DONE_NOTHING = (RequestTimedOut, Removed, Overloaded, errors.NotServing)
-"""Errors of one node, which another one may not have."""
+"""Errors after which the request was not executed, and another node is worth a try."""
 
 
 class Resolve(NamedTuple):
@@ -96,17 +99,17 @@ class Send(NamedTuple):
     answer_s: float
     """Limit for connecting and for the first byte of the response."""
     total_s: float
-    """Limit for everything."""
+    """Timeout for the whole request, up to the last byte of the response."""
 
 
 class Pause(NamedTuple):
-    """Wait; the outcome is None."""
+    """An I/O step that tells the client to sleep, as before a retry."""
 
     seconds: float
 
 
 class NoResponse(NamedTuple):
-    """An exchange without a response."""
+    """The outcome of a request that got no response, with the reason."""
 
     reason: str
     sent: bool = True
@@ -119,7 +122,7 @@ Steps: TypeAlias = Generator[Step, Outcome, _T]
 
 
 class NodeAnswer(NamedTuple):
-    """What a node answers, before the session continues from it."""
+    """A node's decoded answer, before the session adopts its causal payload."""
 
     node: NodeAddress
     fields: dict[str, Value]
@@ -127,9 +130,9 @@ class NodeAnswer(NamedTuple):
     error: KVSError | None
     payload: str
     covers: tuple[str, ...]
-    """The payloads that this one covers."""
+    """The session's causal payloads that the payload of this answer replaces."""
     worth: tuple[bool, str, int]
-    """Of stale answers, the latest value is best, or else the longest list."""
+    """Ranks stale answers: the latest value is best, or else the longest list."""
 
     @property
     def stale(self) -> bool:
@@ -138,29 +141,29 @@ class NodeAnswer(NamedTuple):
 
 
 class Call(NamedTuple):
-    """What is asked, apart from the payload."""
+    """An HTTP request of the client, without the causal payload."""
 
     method: str
     path: str
     body: bytes | None = None
-    """JSON, sent as it is, without the payload."""
+    """A JSON body that is sent as it is, without the causal payload."""
     members: bytes | None = None
-    """Of a JSON object, without its braces; the payload is added."""
+    """A JSON body without its braces; the causal payload is added to it."""
     headers: tuple[str, ...] = ()
     plain: bool = False
     """Whether the answer may lack the field ``result``."""
     prefix: Text = ""
-    """Of the keys that it is about: there, reads may join payloads."""
+    """A prefix of the request's keys; the reads that join causal payloads list it."""
     key: Text = ""
-    """With groups, it goes to the process that has this key; empty: to any."""
+    """The key that routes the request to a group (shard); empty: any group."""
     reads: bool = False
-    """Whether it changes nothing, although it is no GET."""
+    """Whether the request only reads, although it is no GET."""
     once: bool = False
-    """Whether it is not sent again if it may have been executed."""
+    """Whether the request must not be retried once it may have been executed."""
 
     @property
     def changes(self) -> bool:
-        """Whether this may change something."""
+        """Whether the request may write."""
         return self.method != "GET" and not self.reads
 
 
@@ -180,7 +183,7 @@ class Session:
         db: int | None = None,
     ) -> None:
         """
-        Continue after ``payload``.
+        Begin a session that continues from the causal payload ``payload``.
 
         :param token: access token, sent with every request.
         :param timeout_s: time limit for a call with all its retries.
@@ -204,7 +207,7 @@ class Session:
         self.nodes = nodes
         self.db = db
         self.in_db = "" if db is None else f"&db={db}"
-        """Ends a query."""
+        """The suffix ``&db=N`` for query strings; empty without a database."""
         self._token = token
         self.timeout_s = timeout_s
         self.now = now
@@ -217,7 +220,9 @@ class Session:
 
     @property
     def payload(self) -> str:
-        """Everything that this session has read and written."""
+        """
+        The causal payload: a token for all that this session has read and written.
+        """
         return ",".join(self._payloads)
 
     def fresh(self, payload: str) -> Session:
@@ -234,7 +239,7 @@ class Session:
         )
 
     def name(self, parameter: str, given: object) -> Text:
-        """Return a key or a prefix: a text, but in a database any bytes."""
+        """Check a key or prefix argument: text, or with a database any bytes."""
         if self.db is not None:
             if isinstance(given, bytes | bytearray | memoryview):
                 return bytes(given)
@@ -244,12 +249,12 @@ class Session:
         return text(parameter, given)
 
     def prefix(self, given: object) -> Text:
-        """Like ``name``; None is the empty prefix."""
+        """Check a prefix argument as ``name`` does; None is the empty prefix."""
         return "" if given is None else self.name("prefix", given)
 
     def part(self, payload: str, until: float, nodes: Nodes | None = None) -> Session:
         """
-        Return a session for a part of a call, which ends at a given time.
+        Return a temporary session for one request of a longer call, with a deadline.
 
         :param nodes: those to ask; None: all.
         """
@@ -260,7 +265,7 @@ class Session:
         return part
 
     def join(self, prefix: Text) -> Steps[str]:
-        """Return the payload; if it has several parts, a read joins them before."""
+        """Return the causal payload; a read first merges several payloads into one."""
         if len(self._payloads) > 1:
             with suppress(NoReplicaReached):
                 yield from self.request(self._joining(prefix))
@@ -321,7 +326,7 @@ class Session:
         raise refusal or unreached(f"no node answers: {listed(troubles)}")
 
     def choose(self, left_s: float) -> Steps[NodeAddress]:
-        """Return the node to ask; one without an address has an unknown name."""
+        """Return the node to ask next, resolved; without an address if DNS fails."""
         node = self.nodes.first
         if node.address:
             return node
@@ -382,7 +387,7 @@ class Session:
     def _find_port(
         self, key: Text, node: NodeAddress, until: float
     ) -> Steps[NodeAddress | None]:
-        """Return the own port of the group of a key; None: ask the public port."""
+        """Return the address of the key's group (shard); None: ask the public port."""
         ports = self.nodes.own_ports[node.url]
         port = ports.port_of(key) if key else None
         if port is None:
@@ -404,7 +409,7 @@ class Session:
         response: Response,
         payloads: tuple[str, ...],
     ) -> NodeAnswer | KVSError:
-        """Return what a node answers; an error if another node is worth a try."""
+        """Decode a node's response; return an error if another node is worth a try."""
         fields = decode_json(response.body, parse_number=self.parse_number)
         if not isinstance(fields, dict) or not ("result" in fields or call.plain):
             in_doubt = call.changes and response.status >= 500
@@ -423,7 +428,7 @@ class Session:
 
     def accept(self, answer: NodeAnswer) -> NodeAnswer:
         """
-        Continue from an answer, and return it.
+        Adopt the causal payload of an answer, and return the answer.
 
         :raises KVSError: if it is an error.
         """
@@ -433,8 +438,8 @@ class Session:
         return answer
 
     def _accept_stale(self, answer: NodeAnswer) -> NodeAnswer:
-        """Continue from the best answer of nodes that may lack writes."""
-        # It answers, and others may not.
+        """Accept the best of the stale answers, because no node has a fresh one."""
+        # This node answers, and the others may be cut off.
         self.nodes.prefer(answer.node)
         if self._raise_unknown and "value" not in answer.fields:
             self.learn(answer.payload, instead_of=answer.covers, stale=True)
@@ -445,7 +450,7 @@ class Session:
         return self.accept(answer)
 
     def learn(self, payload: str, *, instead_of: tuple[str, ...], stale: bool) -> None:
-        """Continue from the payload of an answer, which covers earlier ones."""
+        """Adopt the causal payload of an answer, in place of those that it covers."""
         self.stale = self.stale or stale
         if payload:
             with self._lock:
@@ -453,7 +458,7 @@ class Session:
                 self._payloads = (*kept, payload)
 
     def encode(self, call: Call, node: NodeAddress, payload: str) -> bytes:
-        """Return a request with this payload."""
+        """Return the bytes of the HTTP request for a call, with a causal payload."""
         lines = [
             f"{call.method} {call.path} HTTP/1.1",
             f"Host: {node.url.partition('//')[2]}",
@@ -475,7 +480,7 @@ class Session:
 
 
 def _count_fitting(payloads: tuple[str, ...]) -> int:
-    """Return how many of these, from the first one, a request may have."""
+    """Return how many causal payloads, from the first, fit into one request."""
     length = 0
     for count, payload in enumerate(payloads[:PAYLOADS_MAX]):
         length += len(payload) + 1
@@ -486,7 +491,7 @@ def _count_fitting(payloads: tuple[str, ...]) -> int:
 
 def quote(part: Text) -> str:
     """
-    Write a text or bytes as one segment of a path, or a value in a query.
+    Percent-encode text or bytes as one path segment, or as a query value.
 
     All but the plainest characters are encoded, so that nothing on the way normalises a
     path such as ``a/../b``.
@@ -514,7 +519,7 @@ def _in_doubt(kind: type[Unanswered], troubles: Mapping[str, str]) -> Unanswered
 
 
 def listed(troubles: Mapping[str, str]) -> str:
-    """Name the nodes that were asked, those with the same trouble together."""
+    """Format the failure of each node for an error message, grouping equal ones."""
     nodes: dict[str, list[str]] = {}
     for url, trouble in troubles.items():
         nodes.setdefault(trouble, []).append(url)

@@ -1,4 +1,4 @@
-"""TLS for the clients of the standard library; imported only where a node needs it."""
+"""TLS for the blocking and asyncio clients; imported only if a node needs it."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def _trust(ca: str | None, _modified_ns: int) -> ssl.SSLContext:
 
 def modified_ns(ca: str | None) -> int:
     """
-    Return when a file was modified: then, what was made from it is out of date.
+    Return the modification time of a CA file, which invalidates cached contexts.
 
     :raises OSError: if there is no such file.
     """

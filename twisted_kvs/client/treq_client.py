@@ -51,7 +51,7 @@ from .session import (
 
 ANSWER_BYTES_MAX = BODY_BYTES_MAX
 ServerFailed = InternalError
-"""What programs with ``KVSClient`` catch."""
+"""The name under which programs with ``KVSClient`` catch ``InternalError``."""
 
 JSONValue: TypeAlias = (
     "bool | int | float | str | list[JSONValue] | dict[str, JSONValue] | None"
@@ -94,7 +94,7 @@ class Stored:
     node_id: int
     """Number of the node that took the write."""
     timestamp: str
-    """Its wall clock, in seconds since the epoch."""
+    """Wall clock of the node that took the write, in seconds since the epoch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,7 +107,7 @@ class Deleted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ViewChanged:
-    """The members after one was added or removed."""
+    """The result of adding a node to the cluster, or removing one."""
 
     number_of_nodes: int
     """Members that are alive."""
@@ -117,7 +117,7 @@ class ViewChanged:
 
 class KVSClient:
     """
-    For programs that bring their own treq client; others use ``TwistedClient``.
+    A client for programs that bring their own treq; others use ``TwistedClient``.
 
     ``put`` and ``delete`` raise ``Unanswered`` if the write may or may not have been
     made.  All errors are subclasses of ``KVSError``.
@@ -132,7 +132,7 @@ class KVSClient:
         timeout_s: float = TIMEOUT_S,
     ) -> None:
         """
-        Begin without a history.
+        Begin a session with an empty causal payload.
 
         :param nodes: one or more, tried in this order: ``host:port`` or a URL.
         :param requests: for example ``treq.client.HTTPClient(Agent(reactor))``.
@@ -270,7 +270,7 @@ class KVSClient:
             return NoResponse(reason(cause), sent=not unsent)
 
     async def _exchange(self, step: Send) -> Response:
-        """Send a request, which the session has written for a connection."""
+        """Send a request with treq, given the raw HTTP bytes from the session."""
         head, _, body = step.request.partition(b"\r\n\r\n")
         first, _host, *lines = head.decode().split("\r\n")
         method, path, _ = first.split(" ")

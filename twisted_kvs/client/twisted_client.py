@@ -110,7 +110,7 @@ class TwistedClient(
         return self._run(listing.get_many(self._session, keys))
 
     def mirror(self, prefix: Text = "") -> Deferred[Mirror]:
-        """Return a copy that keeps itself up to date; see ``Client.mirror``."""
+        """Return a self-updating local copy of a prefix; see ``Client.mirror``."""
         stream = AsyncWatchStream(self._carry_out, self._listen)
 
         async def fill() -> Mirror:
@@ -214,7 +214,7 @@ class TwistedConnection(Protocol):
         return self._secured
 
     def handshakeCompleted(self) -> None:
-        """Take the beginning of TLS."""
+        """Fire the Deferred of ``secured``: the TLS handshake has succeeded."""
         # Twisted 24 calls this even when it has refused the name in the certificate.
         is_refused = getattr(self.transport, "disconnecting", False)
         if self._secured is not None and not is_refused:
@@ -236,18 +236,18 @@ class TwistedConnection(Protocol):
         return answered
 
     def connectionMade(self) -> None:
-        """Send each request at once."""
+        """Turn off Nagle's algorithm, so that each request leaves at once."""
         self.transport.setTcpNoDelay(True)
 
     def dataReceived(self, data: bytes) -> None:
-        """Take a part of the answer."""
+        """Pass bytes to the pending response; close if no request is pending."""
         if self._pending is None:
             self.close()
         else:
             self._pending.received(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Take the end."""
+        """End the pending TLS handshake or request: the connection has closed."""
         # Twisted sets it at the beginning only.
         self.connected = 0
         if self._secured is not None:
@@ -259,11 +259,11 @@ class TwistedConnection(Protocol):
             self._pending.closed()
 
     def is_open(self) -> bool:
-        """Whether it can be used."""
+        """Whether the connection can carry another request."""
         return bool(self.connected)
 
     def close(self) -> None:
-        """Close it."""
+        """Abort the connection, and drop the pending request."""
         self._secured = None
         if self._pending is not None:
             self._pending.cancel()
@@ -272,7 +272,7 @@ class TwistedConnection(Protocol):
 
 
 class TwistedStream(TwistedConnection):
-    """The connection of a stream; it reads on when everything is taken."""
+    """A Twisted connection for the change feed, with backpressure."""
 
     transport: Any
 
@@ -287,7 +287,7 @@ class TwistedStream(TwistedConnection):
         self.transport.write(request)
 
     async def receive(self, limit_s: float) -> bytes:
-        """Wait for a part of the answer."""
+        """Wait for the next bytes of the change feed; empty at its end."""
         if self.connected and not self._received:
             self._awaited = Deferred()
             try:
@@ -300,13 +300,13 @@ class TwistedStream(TwistedConnection):
         return piece
 
     def dataReceived(self, data: bytes) -> None:
-        """Take a part of the answer."""
+        """Buffer bytes, and pause reading until ``receive`` has taken them."""
         self._received += data
         self.transport.pauseProducing()
         self._arrived()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Take the end."""
+        """Wake a waiting ``receive``: the connection has closed."""
         super().connectionLost(reason)
         self._arrived()
 
@@ -334,7 +334,7 @@ class _Connections(Factory):
 
 @implementer(IResolutionReceiver)
 class _Addresses:
-    """Collects what a name resolves to."""
+    """Collects the IP addresses that a host name resolves to."""
 
     def __init__(self) -> None:
         self.complete: Deferred[list[str]] = Deferred()
@@ -344,9 +344,9 @@ class _Addresses:
         """Wait for addresses."""
 
     def addressResolved(self, address: IAddress) -> None:
-        """Take one."""
+        """Collect one resolved IP address."""
         self._found.append(address.host)  # type: ignore[attr-defined]  # it is TCP
 
     def resolutionComplete(self) -> None:
-        """Tell them."""
+        """Fire ``complete`` with the resolved addresses, each once."""
         self.complete.callback(list(dict.fromkeys(self._found)))

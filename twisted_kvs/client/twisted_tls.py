@@ -33,7 +33,7 @@ _CERTIFICATE = re.compile(
 
 def trust(ca: str | None, host: str) -> IOpenSSLClientConnectionCreator:
     """
-    Return what connects to a host that has a certificate for this name.
+    Return TLS client options that verify the certificate of ``host``.
 
     :param ca: file with the certificates to trust; None: those of the system.
     :raises OSError: if the file cannot be read, or has no certificate.

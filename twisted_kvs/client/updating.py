@@ -1,5 +1,5 @@
 """
-Replace a value by one that is made from it, without I/O.
+Read, modify and write a key with optimistic retries (``update``), without I/O.
 
 Invariant: the write comes after the versions that the function got, and after no other
 version of the key.  What another client writes meanwhile, or has written on the other
@@ -21,7 +21,7 @@ from .results import Value, Versions
 from .session import Session, Steps
 
 Merge: TypeAlias = Callable[[list[Value]], Value]
-"""Returns the new value, from those of all concurrent versions."""
+"""The callback of ``update``: computes the new value from those of all siblings."""
 
 
 def update(
@@ -32,7 +32,7 @@ def update(
 
     :returns: the new value.
     :raises ConditionFailed: if it still changes when the session's time is over.
-    :raises BadRequest: if it has a value that merges, which would become plain JSON.
+    :raises BadRequest: if the key holds a CRDT, which would become plain JSON.
     """
     until = session.now() + session.timeout_s
     while True:
@@ -65,7 +65,7 @@ def _look(session: Session, key: Text, until: float) -> Steps[tuple[Session, Ver
     found = yield from calls.versions(part, key, None)
     session.learn(part.payload, instead_of=tuple(held.split(",")), stale=part.stale)
     if part.stale:
-        # The payload names writes that no node has that answers.  They may be versions
+        # The payload names writes that no reachable node has.  They may be versions
         # of this key, which a write with this payload would replace.  Another node may
         # have more of them, so this one must take the write, too.
         only = Nodes((session.nodes.first,))

@@ -1,8 +1,8 @@
 """
 Follow the changes of a prefix, without I/O: streams, their checkpoints, reconnecting.
 
-Like a call in ``session``, ``ChangeFeed.next`` is a generator of steps.  Those for the
-stream come in addition; a client uses a connection for them that only this feed has.
+Like a call in ``session``, ``ChangeFeed.next`` is a generator of steps.  It also yields
+``Listen`` and ``Receive``, which a client performs on a connection of this feed alone.
 
 Invariants:
 
@@ -48,7 +48,8 @@ from .session import (
 )
 
 BEGIN_S = 8.0
-"""A node may take 5 s to catch up with a checkpoint before it answers."""
+"""Timeout for the start of a change feed.  A node may take 5 s to catch up with a
+checkpoint before it answers."""
 SILENT_S = 25.0
 """Nodes send a checkpoint every 10 s; a stream that is silent for longer is broken."""
 PAUSE_S, PAUSE_MAX_S = 0.1, 10.0
@@ -77,7 +78,7 @@ StreamSteps: TypeAlias = Generator[StreamStep, StreamOutcome, _T]
 
 
 class ChangeFeed:
-    """The changes of all keys with a prefix, group by group."""
+    """A resumable reader of the change feed for one prefix, without I/O."""
 
     def __init__(
         self,
@@ -113,17 +114,17 @@ class ChangeFeed:
         self._failures = 0
         """How many tries failed since the last checkpoint."""
         self._node: NodeAddress | None = None
-        """None while there is no stream."""
+        """The node that sends the current stream; None while there is no stream."""
         self._response = Response()
         self._rest = b""
         """The line that is not complete yet."""
         self._keys: dict[str, Found | None] = {}
         self._reset = False
-        """What came after the last checkpoint."""
+        """Whether a reset has arrived since the last checkpoint."""
         self._groups: deque[tuple[Changes, str]] = deque()
-        """Changes that can be returned, with their payloads."""
+        """Batches of changes that are ready to return, with their causal payloads."""
         self._payload = ""
-        """The one before of this stream: each covers the one before."""
+        """The last causal payload of this stream, which the next one replaces."""
 
     def next(self) -> StreamSteps[Changes]:
         """
@@ -243,7 +244,7 @@ class ChangeFeed:
 
 def pause_s(rounds: int) -> float:
     """
-    Return how long to wait after so many rounds in which all nodes have failed.
+    Return the backoff after so many rounds in which all nodes have failed.
 
     It is random, so that the readers of a node that stops do not return all at once.
     """

@@ -1,5 +1,5 @@
 """
-What a node has done in the last minutes, for the page: ``GET /kvs/activity``.
+Recent request rates and replication lag, for the web UI: ``GET /kvs/activity``.
 
 The node takes the samples itself, so an operator who opens the page after an incident
 still sees it.  For longer times there is ``/metrics``.
@@ -25,26 +25,27 @@ from .port.request import HttpRequest
 STEP_S = 2.0
 SAMPLES_KEPT = 150
 REST = 200
-"""Pages stay open for days, so counting keys gets half a percent of the time."""
+"""How many times longer than a key count took the node rests before the next one.  The
+web UI stays open for days, so counting gets half a percent of the time."""
 _WRITES = (Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.BULK)
 _SERVER_ERROR = 500
 
 
 class ActivitySample(msgspec.Struct, frozen=True, kw_only=True):
-    """Requests per second at both ports since the sample before, without lists."""
+    """HTTP and Redis requests per second since the last sample, without listings."""
 
     ago_s: float
     reads: float
     writes: float
     failed: float
-    """Those of them that got a status of 500 or more."""
+    """Reads and writes per second that got a status of 500 or more."""
     lag_s: float | None
     """Age of the oldest write of this node that another replica has not confirmed; null
     if there is no other replica."""
 
 
 class DatabaseCount(msgspec.Struct, frozen=True, kw_only=True):
-    """The keys of a database that have a value."""
+    """How many keys of a database have a value, and how many have a TTL."""
 
     db: int
     keys: int
@@ -55,11 +56,12 @@ class RecentActivity(Success, frozen=True, kw_only=True):
     """The answer of ``GET /kvs/activity``."""
 
     samples: list[ActivitySample]
-    """The oldest first."""
+    """The samples of request rates and replication lag, the oldest first."""
     databases: list[DatabaseCount] | None
-    """Those that have keys; null unless the token may read all keys."""
+    """Key counts of the non-empty databases; null unless the token may read all
+    keys."""
     counted_s_ago: float | None
-    """Null until the first count has ended."""
+    """Age of the key counts; null until the first count has ended."""
 
 
 class _Totals(NamedTuple):
@@ -70,7 +72,7 @@ class _Totals(NamedTuple):
 
 
 class ActivityApi:
-    """Keeps the samples of one node."""
+    """Samples a node's request rates and replication lag, and serves the samples."""
 
     def __init__(self, node: NodeApi) -> None:
         self._node = node
@@ -78,7 +80,7 @@ class ActivityApi:
         self._samples: deque[tuple[float, ActivitySample]] = deque(maxlen=SAMPLES_KEPT)
 
     def sample(self, requests: RequestMetrics) -> None:
-        """Take a sample; call it every ``STEP_S``."""
+        """Record request rates and replication lag; call this every ``STEP_S``."""
         node, last = self._node, self._last
         self._last = now = _count_requests(requests, node.runtime.now())
         if last is None or now.at <= last.at:

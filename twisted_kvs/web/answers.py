@@ -58,7 +58,7 @@ INERT = (
     ("Content-Security-Policy", "default-src 'none'; sandbox"),
     ("X-Content-Type-Options", "nosniff"),
 )
-"""Keeps a browser from running a stored HTML file as a page of the node."""
+"""Headers that keep a browser from running a stored HTML file as the node's page."""
 EXPIRES = "KVS-Expires"
 RETRY_AFTER_S = 1
 """How long a client should wait after a 503, in whole seconds."""
@@ -98,7 +98,7 @@ def error_answer(
 
 class Answers:
     """
-    Answers the requests that one node gets.
+    Passes requests about keys to the node, and turns their results into HTTP answers.
 
     Its methods raise or fail only with a ``KVSError``.  Every Deferred fires within
     ``request_s``; do not cancel it, not even when the client hangs up.
@@ -115,8 +115,8 @@ class Answers:
         """How many answers were flagged as stale."""
 
     def completing(self, complete: Callable[[str], str]) -> Answers:
-        """Return the answers for a client whose token has further parts (G5)."""
-        # Each request pays for this.  A copy by way of ``vars`` has slow attributes.
+        """Return a copy whose causal payloads keep the parts of other groups (G5)."""
+        # Runs for each request.  A copy made with ``vars`` has slow attributes.
         answers, encode = object.__new__(Answers), self._encode
         answers._node, answers._lines = self._node, self._lines
         answers._header_bytes_max = self._header_bytes_max
@@ -149,7 +149,7 @@ class Answers:
     def watch(
         self, watch_options: WatchOptions, payload: Payload, *, ends: bool
     ) -> Deferred[Stream]:
-        """Follow a prefix: 200, and a line for each key."""
+        """Open the change feed of a prefix: 200, and a JSON line for each key."""
         opening = self._node.watch(watch_options, payload, ends=ends)
         return opening.addCallback(self._lines.stream)
 
@@ -161,7 +161,7 @@ class Answers:
         return looking.addCallback(self.write, operation, (), options)
 
     async def list_database(self, payload: Payload, options: RequestOptions) -> Answer:
-        """List the names in the database of a marked prefix: 200."""
+        """List one page of keys for a request with ``db``: 200."""
         look = partial(self._node.reads.look, Operation.KEYS, "")
         found = await list_database(look, payload, options)
         return self.write(found, Operation.KEYS, (), options)
@@ -235,7 +235,7 @@ class Answers:
         writes: tuple[Write, ...],
         options: RequestOptions,
     ) -> Answer:
-        """Return the answer to a request."""
+        """Turn the result of an operation into its HTTP answer."""
         match result:
             case Changed():
                 return self._of_change(result, operation, writes)
@@ -335,7 +335,11 @@ class Answers:
         return Answer(status, body, headers)
 
     def _fields(self, actor: Actor, ts: int, token: str) -> str:
-        """Return the JSON fields about a write; nothing in them needs an escape."""
+        """
+        Return ``node_id``, ``causal_payload`` and ``timestamp`` as JSON members.
+
+        Nothing in them needs an escape.
+        """
         number = self._node.replica.membership.view.numbers.get(actor_name(actor), 0)
         return (
             f'"node_id":{number},"causal_payload":"{token}","timestamp":"{stamp(ts)}"'
@@ -345,9 +349,9 @@ class Answers:
         self, result: Result, token: str, *, alone: bool = False
     ) -> list[tuple[str, str]]:
         """
-        Return the first headers of an answer with a payload.
+        Return the headers for the causal payload and the staleness of a result.
 
-        :param token: of the payload, which goes into a header, too, unless it is long.
+        :param token: the encoded payload; it goes into a header unless it is long.
         :param alone: whether the body does not contain it; then it may be longer.
         """
         limit = self._header_bytes_accepted if alone else self._header_bytes_max

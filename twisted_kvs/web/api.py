@@ -13,13 +13,13 @@ class Answer(NamedTuple):
     status: int
     body: bytes
     headers: tuple[tuple[str, str], ...] = ()
-    """``KVS-*``, ``ETag``, ``Allow``, ``Retry-After``, ``WWW-Authenticate``, and for
-    browsers ``INERT``."""
+    """Further headers: ``KVS-*``, ``ETag``, ``Allow``, ``Retry-After``,
+    ``WWW-Authenticate``, and for browsers those of ``INERT``."""
     content_type: str = JSON
 
 
 class Chunks(Protocol):
-    """What a stream sends, produced as fast as its client reads."""
+    """The body of a streamed answer, produced as fast as its client reads."""
 
     async def next(self) -> bytes | None:
         """

@@ -22,11 +22,11 @@ from .names import Database, key_of
 BODY_BYTES_MAX = 16 * 2**20
 """Limit for the body of a batch, whatever the limit of values."""
 DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
-"""A value is in the object of its write, and that is in a list."""
+"""Limit for JSON nesting in a batch, whose values are two levels deeper."""
 _ETAG = re.compile("[!#-~]+")
 _PLACE = re.compile(r"\$\[([0-9]+)\]")
 STAMP = r"[0-9]{1,13}(?:\.[0-9]{1,6})?"
-"""A time in seconds since the epoch; long enough for all that a version can have."""
+"""Pattern of a time in seconds since the epoch; it fits every time of a version."""
 
 
 class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -38,7 +38,7 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     db: Database | msgspec.UnsetType = msgspec.UNSET
     """The database, 0 by default.  With it, ``key`` may be any text."""
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
-    """Any JSON value, also null."""
+    """The value to write: any JSON value, also null."""
     kind: KindName | msgspec.UnsetType = msgspec.UNSET
     """Makes ``value`` a counter, a hash, a set or a sorted set."""
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
@@ -66,7 +66,8 @@ class BatchWrite(KeyWrite, frozen=True):
 
 
 OPTIONS = frozenset(BatchWrite.__struct_fields__) - {"key", "key_base64", "db", "kind"}
-"""A single write of 0.2.0 ignored the others, so it still does."""
+"""Fields of a batch write that a request about one key refuses.  It ignores the other
+fields, as 0.2.0 did."""
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
 _LIST = msgspec.json.Decoder(list[msgspec.Raw])
 _WRITE = msgspec.json.Decoder(BatchWrite)
@@ -117,7 +118,7 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
 
 
 def count_items(value: bytes | None) -> int:
-    """Return the fields or members of a value; a write takes time for each."""
+    """Return how many fields or members a CRDT has; a write takes time for each."""
     return len(content_of(value).items) if value and merges(value) else 0
 
 
@@ -154,7 +155,7 @@ def _parse_write(text: bytes, value_bytes_max: int) -> Write:
 
 def expiring(write: Write, item: KeyWrite) -> Write:
     """
-    Return a write with the time when its value expires.
+    Return a write with the ``ttl`` or ``expires`` that the client has given.
 
     :raises BadRequest: if it has no value, or two such times.
     """
@@ -220,7 +221,7 @@ def _condition(item: BatchWrite) -> tuple[str, ...] | None:
 
 
 def parse_expected(if_match: str) -> tuple[str, ...]:
-    """Return ``Write.expects``; raise ``BadRequest`` if this is no condition."""
+    """Convert ``if_match`` to ``Write.expects``; raise ``BadRequest`` if invalid."""
     if if_match == "*":
         return ANY_VALUE
     if not _ETAG.fullmatch(if_match):

@@ -1,5 +1,5 @@
 """
-The bodies of answers.
+The types of the JSON bodies of HTTP answers, and the functions that fill them.
 
 The state of a key has the same fields wherever it is shown.  ``answers.py`` writes the
 most frequent ones as text; clients find all of them in ``GET /v1/openapi.json``.
@@ -37,7 +37,7 @@ def to_json(body: object) -> bytes:
 class Success(
     msgspec.Struct, frozen=True, kw_only=True, tag_field="result", tag="success"
 ):
-    """Every answer but an error."""
+    """The base of all successful answers, with ``result`` set to ``success``."""
 
 
 class Error(msgspec.Struct, frozen=True, tag_field="result", tag="error"):
@@ -67,7 +67,7 @@ class ValueFields(TypedDict, total=False):
 
 
 class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """The state of a key."""
+    """A key with its value and metadata, as listings and the change feed show it."""
 
     db: Optional[Database] = UNSET
     """The database, unless it is 0."""
@@ -80,7 +80,7 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Seconds since the epoch, with six decimals."""
     node_id: Optional[int] = UNSET
     kind: Optional[KindName] = UNSET
-    """Of a value that merges."""
+    """The CRDT type of the value; absent for a plain value."""
     value: Optional[msgspec.Raw] = UNSET
     """The JSON that was written."""
     base64: Optional[bytes] = UNSET
@@ -88,7 +88,7 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     content_type: Optional[str] = UNSET
     """The media type of a binary value."""
     deleted: Optional[OnlyTrue] = UNSET
-    """There is no value."""
+    """True if the key has no value."""
     expires: Optional[str] = UNSET
     """When the value expires; like ``timestamp``."""
     siblings: Optional[int] = UNSET
@@ -101,7 +101,7 @@ class KeyLine(KeyState, frozen=True, kw_only=True, tag_field="type", tag="key"):
     hidden: Optional[list[ValueFields]] = UNSET
     """With ``all=true``: the concurrent versions that have lost, the greatest first."""
     omitted: Optional[int] = UNSET
-    """How many of them are missing, because the line would be too long."""
+    """How many losing siblings ``hidden`` lacks, because the line would be too long."""
 
 
 class ResetLine(msgspec.Struct, frozen=True, tag_field="type", tag="reset"):
@@ -111,14 +111,17 @@ class ResetLine(msgspec.Struct, frozen=True, tag_field="type", tag="reset"):
 class CheckpointLine(
     msgspec.Struct, frozen=True, kw_only=True, tag_field="type", tag="checkpoint"
 ):
-    """A line of the feed: everything up to here is valid now."""
+    """
+    A line of the change feed that commits the lines before it; readers resume here.
+    """
 
     checkpoint: str
     live: bool
-    """Whether the copy is now what the node shows; otherwise more follows at once."""
+    """Whether the reader has caught up with the node; otherwise more follows at
+    once."""
     causal_payload: str
     stale: Optional[bool] = UNSET
-    """True while a read with the payload of the request would be flagged."""
+    """True while the node may lack writes that the request's causal payload names."""
 
 
 class Listing(Success, frozen=True, kw_only=True):
@@ -126,7 +129,7 @@ class Listing(Success, frozen=True, kw_only=True):
 
     keys: list[KeyState]
     prefixes: list[str]
-    """Folders."""
+    """The folders: common prefixes of keys, up to the delimiter."""
     prefixes_base64: Optional[list[bytes]] = UNSET
     """With ``db``: the folders whose names are no printable text."""
     next: str | None
@@ -141,7 +144,7 @@ class VersionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     timestamp: str
     node_id: int
     kind: Optional[KindName] = UNSET
-    """Of a value that merges."""
+    """The CRDT type of the value; absent for a plain value."""
     value: Optional[msgspec.Raw] = UNSET
     """The JSON that was written."""
     base64: Optional[bytes] = UNSET
@@ -149,20 +152,20 @@ class VersionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     content_type: Optional[str] = UNSET
     """The media type of a binary value."""
     deleted: Optional[OnlyTrue] = UNSET
-    """There is no value."""
+    """True if this version is a tombstone."""
     expires: Optional[str] = UNSET
     """When the value expires; like ``timestamp``."""
     shown: bool
-    """Whether reads show it, alone or as a part of ``merged``."""
+    """Whether reads show this version, alone or as a part of ``merged``."""
 
 
 class Fate(msgspec.Struct, frozen=True, kw_only=True):
-    """What has become of a write."""
+    """What has become of an earlier write: whether it won, lost or was replaced."""
 
     dot: str
     fate: FateName
     held_by: list[int]
-    """Numbers of the replicas that are known to have it, or what has replaced it."""
+    """Numbers of the replicas known to have the write, or its replacement."""
 
 
 class Versions(Success, frozen=True, kw_only=True):
@@ -171,11 +174,11 @@ class Versions(Success, frozen=True, kw_only=True):
     decided_by: Reason | None
     """Why the first version is shown, or ``merge``; null if there are not several."""
     etag: str | None
-    """Null if the key has no value."""
+    """The ETag of the key; null if the key has no value."""
     causal_payload: str
     versions: list[VersionState]
     merged: Optional[ValueFields] = UNSET
-    """What the versions show together, if they merge."""
+    """The value that the versions merge into, if the key holds a CRDT."""
     write: Optional[Fate] = UNSET
 
 
@@ -193,7 +196,7 @@ class Found(Stored, frozen=True, kw_only=True):
 
     value: msgspec.Raw
     kind: Optional[KindName] = UNSET
-    """Of a value that merges."""
+    """The CRDT type of the value; absent for a plain value."""
 
 
 class WriteResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -218,7 +221,8 @@ class Ran(Success, frozen=True, kw_only=True):
     """The answer of ``POST /v1/commands``."""
 
     results: list[Any] | None
-    """Of each command.  Null if the request is repeated, and they were long."""
+    """The result of each command.  Null for a repeated request whose results were too
+    long to be remembered."""
     causal_payload: str
 
 
@@ -230,7 +234,8 @@ class Loaded(Success, frozen=True, kw_only=True):
     skipped: int
     """Lines that changed nothing; ``lines`` contains them."""
     omitted: Optional[int] = UNSET
-    """Hidden versions that were not written, because not all members are updated."""
+    """How many losing siblings were not written, because not all members are
+    updated."""
     causal_payload: str
 
 
@@ -253,7 +258,7 @@ class ViewUpdated(Success, frozen=True, kw_only=True):
     node_id: Optional[int] = UNSET
     """Number of the node that was added."""
     number_of_nodes: int
-    """Live members."""
+    """How many members of the cluster are alive."""
 
 
 def line_of(entry: Entry) -> KeyState:
@@ -346,10 +351,10 @@ def _of_value(value: bytes | None, expires: int) -> ValueFields:
 
 
 def name_of(dot: Dot) -> str:
-    """Return a dot as clients see it."""
+    """Return a dot, the unique id of a write, as the text ``actor:counter``."""
     return f"{dot[0]}:{dot[1]}"
 
 
 def stamp(ts: int) -> str:
-    """Return a timestamp as clients see it."""
+    """Format microseconds since the epoch as seconds with six decimals."""
     return f"{ts // 1_000_000}.{ts % 1_000_000:06d}"

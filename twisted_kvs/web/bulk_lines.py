@@ -1,8 +1,8 @@
 """
 Parse the body of a bulk load: lines, each with a JSON object.
 
-The lines of ``GET /v1/watch`` are valid here, and so those of a backup.  What they say
-about the write that they come from is ignored.  But a line with an ``etag`` has a value
+The lines of ``GET /v1/watch`` are valid here, and so those of a backup.  Their
+metadata, such as ``timestamp``, is ignored.  But a line with an ``etag`` has a value
 that a cluster has stored.  Whatever the limits were there, this cluster takes it, too.
 The same holds for the versions in ``hidden``.  And a line with a ``type`` may have any
 name as its ``key``, as one with ``db`` may.
@@ -27,11 +27,12 @@ from .names import key_of
 
 LINES = b"application/x-ndjson"
 LINE_BYTES_MAX = VALUE_BYTES_MAX * 4 // 3 + 128 * 1024
-"""No line of the feed is longer: a Redis client can store so many bytes, in base64."""
+"""Limit for a line of a bulk load.  It fits the longest line of the change feed: the
+largest value of a Redis client, in base64."""
 
 
 class BulkLine(KeyWrite, frozen=True):
-    """A line about a key."""
+    """A line of a bulk load that writes or deletes one key."""
 
     type: str = ""
     etag: msgspec.Raw = msgspec.Raw()
@@ -43,7 +44,7 @@ class BulkLine(KeyWrite, frozen=True):
 
 
 class HiddenWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An item of ``hidden``; the fields are those of ``KeyWrite``."""
+    """A losing sibling in a line's ``hidden``; the fields are as in ``KeyWrite``."""
 
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     kind: KindName | msgspec.UnsetType = msgspec.UNSET
@@ -54,7 +55,7 @@ class HiddenWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class KeyVersions(NamedTuple):
-    """What a line says about a key."""
+    """A parsed line of a bulk load: the winning write, and its losing siblings."""
 
     write: Write
     hidden: tuple[Hidden, ...]
@@ -89,7 +90,7 @@ def check_line_nesting(text: bytes) -> Iterator[None]:
 
 def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> KeyVersions | None:
     """
-    Return what a line says; None if it is empty or not about a key.
+    Parse a line of a bulk load; None if it is empty or not about a key.
 
     :param text: ``check_line_nesting`` has accepted it.
     :param first: whether it is the first line.

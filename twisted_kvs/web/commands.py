@@ -1,5 +1,5 @@
 """
-``POST /v1/commands``: commands of Redis that use keys, as one step (R30).
+``POST /v1/commands``: run Redis commands on keys as one transaction (R30).
 
 As in a batch, all of them are executed or none: an error of one discards the others.
 """
@@ -30,7 +30,7 @@ from .names import Database, key_in
 from .parsing import Fields
 
 COMMANDS_MAX, WORDS_MAX = 1000, 50_000
-"""With these, a request can write the largest hash."""
+"""Limits for the commands and arguments of a request; they fit the largest hash."""
 _EXPECTED = "expected one for keys, strings, counters, hashes, sets or sorted sets"
 
 
@@ -50,7 +50,7 @@ class Commands(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         list[Annotated[list[Word], msgspec.Meta(min_length=1)]],
         msgspec.Meta(min_length=1, max_length=COMMANDS_MAX),
     ]
-    """Each is a name and its arguments."""
+    """The Redis commands, each as a list of its name and its arguments."""
     if_match: Annotated[dict[str, str], msgspec.Meta(max_length=WRITES_MAX)] = {}
     """Only if these keys have these ETags; ``*``: any value."""
     if_none_match: Annotated[
@@ -63,7 +63,7 @@ class Commands(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Planned(NamedTuple):
-    """A request with commands, checked."""
+    """A checked ``POST /v1/commands``: the transaction to run, and its conditions."""
 
     step: StepPlan
     conditions: tuple[Write, ...]
@@ -76,7 +76,7 @@ def parse_commands(
     fields: Fields, token: AccessToken | None, *, value_bytes_max: int
 ) -> Planned:
     """
-    Return what a request asks for.
+    Parse and authorize the body of ``POST /v1/commands``, and plan its execution.
 
     :param fields: of its JSON body.
     :raises KVSError: if it is invalid or not allowed; ``at`` names a bad command.
@@ -120,7 +120,7 @@ def _call(words: list[Word], database: int | None, value_bytes_max: int) -> Redi
     if database is not None:
         return call
     for key in filter(is_marked, call.named()):
-        # Such a key needs ``db``; one of these says why.
+        # Such a key needs ``db``; one of these checks raises the reason.
         try:
             check_not_reserved(check_key(database_and_name(key)[1].decode()))
         except UnicodeDecodeError:
@@ -148,7 +148,7 @@ def _of_command(at: int, error: KVSError) -> KVSError:
 
 def results_of(packed: bytes) -> list[object] | KVSError | None:
     """
-    Return the outcome of the step for JSON, or why it has written nothing.
+    Return the replies of a transaction as JSON values, or the error that aborted it.
 
     :returns: None if it is repeated, and its outcome was too long to be kept (R22).
     """

@@ -1,5 +1,5 @@
 """
-Parse the headers that change what a request does: conditions, copies and ids.
+Parse request headers: conditions, TTL, staleness, acks and idempotency keys.
 
 Invariant: a condition is never ignored.  One that a request cannot have is refused.
 """
@@ -32,7 +32,7 @@ _ID = re.compile(r"[!-~]{1,64}")
 
 def parse_options(headers: Mapping[bytes, bytes]) -> RequestOptions:
     """
-    Return what the headers of a write ask for.
+    Parse the headers ``KVS-Acks`` and ``Idempotency-Key`` of a write.
 
     :raises BadRequest: if one of them is invalid.
     """

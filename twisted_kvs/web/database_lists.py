@@ -14,7 +14,8 @@ from twisted_kvs.core.payload import Payload
 from .names import cursor_of
 
 _BETWEEN = "\x1f"
-"""Sorts after all marked keys, and before all plain ones."""
+"""A cursor between the two key ranges of database 0: after all keys that are stored
+with a database marker, and before all keys that are stored as they are."""
 
 
 async def list_database(
@@ -23,7 +24,7 @@ async def list_database(
     options: RequestOptions,
 ) -> Result:
     """
-    Return one page for a selection with a marked prefix; ``next`` is a cursor.
+    Return one page of the keys of a Redis database; ``next`` is an opaque cursor.
 
     :param look: returns a page of one range.
     """

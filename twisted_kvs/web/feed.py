@@ -21,7 +21,7 @@ _RESET = to_json(ResetLine())
 
 
 class FeedLines:
-    """Writes each page once, however many readers share it."""
+    """Encodes each page of the change feed as JSON lines, once for all its readers."""
 
     def __init__(self, tokens: ClientTokens) -> None:
         self._tokens = tokens
@@ -64,7 +64,7 @@ class FeedLines:
 
 
 class _Pages(NamedTuple):
-    """The ``Chunks`` of one reader."""
+    """The body of one reader's change feed: encoded pages, as ``Chunks``."""
 
     watch: Watch
     write: Callable[[Watched], bytes]

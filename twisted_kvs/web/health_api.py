@@ -21,7 +21,7 @@ _READY = Answer(200, to_json({"result": "success", "ready": True}))
 
 
 class NotReady(KVSError):
-    """Clients should use another node for now."""
+    """The node is not ready; clients should use another node for now."""
 
     code = "not_ready"
     status = 503

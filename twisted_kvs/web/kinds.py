@@ -1,5 +1,5 @@
 """
-Counters, hashes, sets and sorted sets as JSON, beside a field ``kind``.
+Convert CRDTs (counters, hashes, sets, sorted sets) to and from JSON.
 
 Invariant: ``parse_content`` accepts what ``show`` returns, and makes the same content.
 """
@@ -48,13 +48,13 @@ class Shown(NamedTuple):
     """A value as HTTP clients get it."""
 
     value: bytes
-    """In the form of a plain one: JSON text, or binary."""
+    """The content, encoded like a plain value: JSON text, or binary."""
     kind: KindName | None = None
 
 
 def show(value: bytes) -> Shown:
     """
-    Return what a stored value shows; members are sorted, by their scores if any.
+    Convert a stored value for HTTP clients; members are sorted, by score if any.
 
     :raises ValueDamaged: if it cannot be decoded.
     """
@@ -84,7 +84,7 @@ def show(value: bytes) -> Shown:
 
 def parse_content(name: KindName, text: bytes, bytes_max: int | None) -> bytes:
     """
-    Return a merging value, without a history, for the JSON text of a client.
+    Convert a client's JSON text to a stored CRDT without causal history.
 
     :param bytes_max: limit for names and contents; None if a cluster has stored it.
     :raises KVSError: if it does not fit its kind, is empty, or exceeds a limit.

@@ -46,7 +46,7 @@ def make_app() -> Klein:
 
 def answers(kind: Kind, right: Right, **more: Any) -> Callable[[Any], Any]:
     """
-    Make a method the operation of the Klein routes above it.
+    Decorate a method as the endpoint of Klein routes, with its kind and permission.
 
     :param more: further fields of the ``Route``.
     """

@@ -36,7 +36,7 @@ _DOT = re.compile(r"([!-~]+#[0-9a-f]{16}):([1-9][0-9]{0,14})")
 
 def parse_selection(query: bytes) -> tuple[Selection, str]:
     """
-    Return which keys a client wants to have listed, and its causal payload.
+    Parse the query of ``GET /v1/keys``: the keys to list, and the causal payload.
 
     :raises BadRequest: if a parameter is unknown, repeated or invalid.
     :raises TooLarge: if a parameter is longer than a key can be.
@@ -95,9 +95,10 @@ def _delimiters(fields: Mapping[str, str], *, ascii_only: bool) -> str:
 
 def parse_watch_options(query: bytes) -> tuple[WatchOptions, bool, str]:
     """
-    Return what a reader of the feed follows, and its causal payload.
+    Parse the query of ``GET /v1/watch``.
 
-    :returns: in the middle, whether the stream ends at the first live checkpoint.
+    :returns: the options, whether the stream ends at the first live checkpoint, and the
+        causal payload.
     :raises BadRequest: if a parameter is unknown, repeated or invalid.
     :raises TooLarge: if the prefix is longer than a key can be.
     """
@@ -154,7 +155,9 @@ def _stored(
     database: int | None,
     text: str,
 ) -> str:
-    """Return a parameter as it is stored; an error names the parameter."""
+    """
+    Convert a key or prefix parameter to its stored form; errors name the parameter.
+    """
     try:
         return convert(database, text)
     except KVSError as error:
@@ -163,7 +166,7 @@ def _stored(
 
 def parse_dot(name: str) -> Dot:
     """
-    Return the dot that a client has named.
+    Parse a dot, the unique id of a write, from the text that a client sends.
 
     :raises BadRequest: if it cannot be the dot of a write.
     """

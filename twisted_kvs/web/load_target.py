@@ -1,4 +1,4 @@
-"""Where a bulk load reads and writes: here at one node."""
+"""The interface by which a bulk load reads and writes keys, and its one-node form."""
 
 from __future__ import annotations
 
@@ -19,24 +19,26 @@ from twisted_kvs.requests.api import NodeApi
 
 
 class BatchResult(NamedTuple):
-    """What a batch has done."""
+    """The result of one batch of a bulk load: how many versions it has written."""
 
     versions: int
     origin: tuple[int, int] | None
-    """Node and time of its versions, as a list shows them."""
+    """Node number and timestamp of the batch's versions; None if it wrote none."""
 
 
 class LoadTarget(Protocol):
-    """Reads and writes keys for one client, and keeps its payload."""
+    """
+    Reads and writes keys for a bulk load or listing, and tracks the causal payload.
+    """
 
     stale: bool
-    """Whether a result was flagged."""
+    """Whether any result so far was marked as stale."""
 
     def token(self) -> str:
         """Return a payload that covers the client's, and all that was written."""
 
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
-        """Return writes in batches that ``change`` takes."""
+        """Split writes into batches that ``change`` can each write atomically."""
 
     async def look(self, options: RequestOptions) -> Listed:
         """Return a page of keys."""
@@ -47,7 +49,9 @@ class LoadTarget(Protocol):
         hidden: Mapping[str, tuple[Hidden, ...]],
         name: str,
     ) -> BatchResult:
-        """Write a batch, once for each name; raise a ``KVSError`` if that fails."""
+        """
+        Write a batch with ``name`` as idempotency key; raise ``KVSError`` on failure.
+        """
 
 
 class NodeTarget:

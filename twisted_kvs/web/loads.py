@@ -54,32 +54,34 @@ from .port.incoming import IncomingBody
 BATCH_BYTES = 2**20
 """A batch ends at this size; a larger value has one of its own."""
 BATCH_WAIT_S = 0.05
-"""How long it waits for more lines: those of a feed may come in an hour."""
+"""How long a batch waits for more lines; those of a feed may come in an hour."""
 LONG_BYTES = 4 * 2**20
-"""Limits the memory of all loads together."""
+"""Only one bulk load at a time may hold a longer line, which bounds memory."""
 IN_FLIGHT = 2
-"""So that the node works while a batch waits for the disk or for another node."""
+"""How many batches of a load are written at once, so that the node works while one
+waits for the disk or for another node."""
 RETRY_S = 30.0
 """How long a batch is tried again while the node is overloaded."""
 RETRY_FIRST_S = 0.05
 RETRY_WAIT_MAX_S = 1.0
 _AGAIN = frozenset({503, 504})
-"""Nothing was done, or a replica knows by the id of the batch that it was."""
+"""Statuses after which a batch is retried: nothing was written, or a replica recognizes
+the batch by its id."""
 
 _log = Logger()
 
 
 class _Batch:
-    """Writes that are made together, and where they begin."""
+    """Consecutive lines of a bulk load that are written together."""
 
     def __init__(self, first: int) -> None:
         self.first = first
-        """The number of its first line."""
+        """The line number at which the batch begins."""
         self.writes: dict[str, Write] = {}
         self.hidden: dict[str, tuple[Hidden, ...]] = {}
         self.versions = self.size = self.items = 0
         self.until = 0.0
-        """How long it waits for more lines."""
+        """The time until which the batch waits for more lines."""
         self.written: Deferred[list[None]] | None = None
 
     def takes(self, write: Write, *, versions: int, size: int, items: int) -> bool:
@@ -93,7 +95,7 @@ class _Batch:
 
 
 class Load:
-    """One load."""
+    """One ``POST /v1/bulk`` in progress: reads its lines and writes them in batches."""
 
     def __init__(
         self,
@@ -109,6 +111,8 @@ class Load:
         long_line: DeferredLock,
     ) -> None:
         """
+        Prepare to load the lines of ``body`` into ``target``.
+
         :param wall_us: wall clock; a value that has expired counts as a deletion.
         :param token: must allow all keys; None: the client needs none.
         :param only_new: whether to skip keys that have a value of another writer.
@@ -125,20 +129,20 @@ class Load:
         self._batch = _Batch(1)
         self._in_flight: deque[_Batch] = deque()
         self._failed: KVSError | None = None
-        """Names the first line of the first batch that was not written."""
+        """The error of the earliest failed batch; it names that batch's first line."""
         self._own: set[tuple[int, int]] = set()
-        """Node and time of each batch, if that is needed to know its writes again: some
-        bytes for each."""
+        """With ``only_new``: node number and timestamp of each written batch, by which
+        the load recognizes its own writes.  It grows by some bytes per batch."""
 
     async def run(self) -> Answer:
-        """Write everything, or as far as possible, and answer."""
+        """Write all lines, or those before the first error; return the HTTP answer."""
         error: KVSError | None = None
         try:
             await self._read()
         except KVSError as ended:
             error = ended
         except Exception:
-            # What is before the line must be stored all the same.
+            # The lines before the failed one must still be stored.
             _log.failure("internal error at line {number}", number=self._number + 1)
             error = _at(self._number + 1, InternalError("see this node's log"))
         with suppress(KVSError):
@@ -205,7 +209,7 @@ class Load:
         self._has_long_line = True
 
     async def _end_long_line(self) -> None:
-        """Wait until everything is written."""
+        """Wait for all batches in flight, then release the lock for long lines."""
         await self._wait(0)
         if self._has_long_line:
             self._has_long_line = False
@@ -252,7 +256,7 @@ class Load:
 
     async def _write_batch(self) -> None:
         """
-        Begin to write what was read, as soon as there is room.
+        Start writing the current batch once fewer than ``IN_FLIGHT`` are running.
 
         :raises KVSError: if an earlier batch has failed.
         """
@@ -287,7 +291,7 @@ class Load:
         chosen: tuple[Write, ...] | None = None
         while True:
             if self._client_left():
-                # It may have written elsewhere since (see ``respond``).
+                # The client may have written elsewhere since (see ``respond``).
                 raise Overloaded("the client no longer waits")
             try:
                 if chosen is None:

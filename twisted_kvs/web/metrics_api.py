@@ -41,7 +41,7 @@ _GROUP_UP = "kvs_group_up"
 _FAMILY = re.compile(
     rb"^(# HELP (\S+) .*\n(?:# (?!HELP).*\n)*)((?:[^#].*\n)*)", re.MULTILINE
 )
-"""In both formats: the comments of a metric, its name, and its samples."""
+"""Matches one metric in Prometheus or OpenMetrics text: comments, name, samples."""
 _END = b"# EOF\n"
 
 
@@ -377,7 +377,7 @@ class MetricsApi:
 
 def join_metrics(groups: Sequence[bytes | None]) -> bytes:
     """
-    Return one text for those of all groups, in which each metric is in one place.
+    Merge the metrics texts of all groups (shards), keeping each metric together.
 
     :param groups: all in the same format; None for a group that has not answered.
     """

@@ -1,8 +1,9 @@
 """
 Turns a database and a name into a stored key, and back (R35).
 
-Invariant: a marked key neither enters nor leaves as it is stored.  A request without
-``db`` or ``key_base64`` names only plain keys.
+Invariant: clients never send or see the stored form of a marked key, which encodes a
+database and a name of any bytes.  A request without ``db`` or ``key_base64`` names only
+plain keys.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ def database_of(query: bytes) -> int | None:
 
 def key_in(database: int | None, name: str) -> str:
     """
-    Return the stored key for a name, whose lone surrogates stand for bytes.
+    Return the stored key for a name in a database; lone surrogates stand for bytes.
 
     :raises KVSError: if it is too long, or without a database no key of HTTP.
     """
@@ -108,14 +109,14 @@ def key_in(database: int | None, name: str) -> str:
 
 
 def prefix_in(database: int | None, begins: str) -> str:
-    """Like ``key_in``, for the beginning of names."""
+    """Return the stored form of a key prefix in a database."""
     if database is None:
         return begins and check_key(begins)
     return marked_key(*database_and_name(key_in(database, begins)))
 
 
 def key_in_path(path: bytes, prefix: bytes, query: bytes) -> str:
-    """Like ``key_in``, for what follows ``prefix`` in a path under ``/v1/``."""
+    """Return the stored key that a path under ``/v1/`` names after ``prefix``."""
     database = database_of(query)
     if database is None:
         return check_not_reserved(parse_path(path, prefix))
@@ -138,12 +139,12 @@ def refuse_database(query: bytes) -> None:
 
 
 def cursor_of(after: str) -> str:
-    """Return ``next`` of a list with ``db``, where a name could not say the place."""
+    """Encode a stored key as the opaque ``next`` cursor of a listing with ``db``."""
     return urlsafe_b64encode(after.encode()).decode().rstrip("=")
 
 
 def after_cursor(cursor: str) -> str:
-    """Return what ``cursor_of`` got; raise ``BadRequest`` for any other text."""
+    """Decode a listing cursor to its stored key; raise ``BadRequest`` if invalid."""
     try:
         after = b64decode(cursor + "==", b"-_").decode()
         if cursor_of(after) == cursor and len(after) <= STORED_KEY_MAX:

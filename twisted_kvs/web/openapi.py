@@ -44,7 +44,7 @@ Schema: TypeAlias = Mapping[str, object]
 JSON = "application/json"
 LINES = "application/x-ndjson"
 BINARY = "application/octet-stream"
-"""Clients made from the description cannot send other bytes."""
+"""The media type of binary bodies; generated clients cannot send bytes as another."""
 FORM = parsing.FORM.decode()
 TEXT: Schema = {"type": "string"}
 BYTES: Schema = {"type": "string", "format": "binary"}
@@ -177,7 +177,7 @@ HEADERS: Mapping[str, tuple[Schema, str]] = {
     "ETag": ({"type": "string", "pattern": '^".+"$'}, "Identifies the value."),
     "KVS-Siblings": ({"type": "integer", "minimum": 2}, "Concurrent versions."),
     "KVS-Encoding": ({"const": "base64"}, "The value is binary."),
-    "KVS-Kind": ({"enum": list(get_args(KindName))}, "Of a value that merges."),
+    "KVS-Kind": ({"enum": list(get_args(KindName))}, "The type of a CRDT."),
     "KVS-Expires": (
         {"type": "string", "pattern": r"^\d+\.\d{6}$"},
         "When the value expires, in seconds since the epoch.",
@@ -194,11 +194,11 @@ HEADERS: Mapping[str, tuple[Schema, str]] = {
 
 
 class KindFacts(NamedTuple):
-    """What all requests of one kind have in common."""
+    """The OpenAPI parameters, headers and errors that all routes of one kind share."""
 
     parameters: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()
-    """Of answers, unless they are errors of the node."""
+    """The headers of successful answers, and of 404 and 412."""
     errors: tuple[type[KVSError], ...] = ()
 
 
@@ -300,13 +300,13 @@ class Member(msgspec.Struct):
 
 
 class RouteFacts(NamedTuple):
-    """What only one method of one path has."""
+    """The OpenAPI answers, parameters and request bodies of one method of one path."""
 
     answers: Mapping[int, type[msgspec.Struct] | str]
     """Type of the body by status, or its media types."""
     parameters: tuple[str, ...] = ()
     bodies: Mapping[str, type[msgspec.Struct] | None] = {}
-    """By media type; None: any bytes."""
+    """The type of the request body by media type; None: any bytes."""
 
 
 _UPDATE_VIEW = RouteFacts(

@@ -1,4 +1,4 @@
-"""What the operations for clients need of the other groups of a machine (G4 to G6)."""
+"""What the HTTP endpoints need of the other groups (shards) of a machine (G4 to G6)."""
 
 from __future__ import annotations
 
@@ -16,13 +16,18 @@ from .port.request import HttpRequest
 
 
 class TokenParts(Protocol):
-    """Reads tokens that have a part for each group; see ``groups/parts.py``."""
+    """
+    Reads causal payloads and checkpoints with a part per group (``groups/parts.py``).
+    """
 
     def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
-        """Return the payload for this group, and what completes its answer's token."""
+        """
+        Return this group's part of causal payloads, and a function that adds the other
+        groups' parts to the payload of the answer.
+        """
 
     def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
-        """Return a checkpoint for each group."""
+        """Split a change feed checkpoint into one checkpoint for each group."""
 
 
 class OtherGroups(Protocol):
@@ -32,7 +37,7 @@ class OtherGroups(Protocol):
         self, request: HttpRequest, keys: Iterable[str]
     ) -> Deferred[Answer] | None:
         """
-        Return the answer of the group that has the keys; None if this one has them.
+        Forward a request to the group that stores its keys; None if this group does.
 
         :raises BadRequest: if the keys have several slots.
         """
@@ -40,9 +45,9 @@ class OtherGroups(Protocol):
     def all_keys(
         self, tokens: Sequence[str], client_left: Callable[[], bool] = bool
     ) -> LoadTarget:
-        """Return the keys of all groups, for a client with these payloads."""
+        """Return a ``LoadTarget`` that reads and writes the keys of all groups."""
 
     async def watch(
         self, watch_options: WatchOptions, tokens: Sequence[str], *, ends: bool
     ) -> Stream:
-        """Follow a prefix in all groups."""
+        """Open one change feed for a prefix across all groups."""

@@ -37,7 +37,7 @@ SCRIPTS = (
     "changes",
     "main",
 )
-"""The files of the page's script, in this order; they share their names."""
+"""The JavaScript files of the web UI, concatenated in this order into one scope."""
 
 
 class Page(NamedTuple):
@@ -50,7 +50,7 @@ class Page(NamedTuple):
 @lru_cache(maxsize=2)
 def make_page(nodes: tuple[str, ...] = ()) -> Page:
     """
-    Return the page.
+    Assemble the web UI into one HTML page with its security headers.
 
     :param nodes: addresses of all nodes, for a port that passes requests for
         ``/nodes/N/PATH`` on to the node with number N; empty: the page belongs to the

@@ -32,9 +32,9 @@ from twisted_kvs.core.values import (
 )
 
 FIELDS_MAX = 100
-"""Limit for a form, a query or the JSON object of a body."""
+"""Limit for the number of fields in a form, a query or the JSON object of a body."""
 BINARY_BYTES_MAX = 12 * 2**20
-"""As base64 it still fits into a message between nodes."""
+"""Limit for a binary value; as base64 it still fits into a message between nodes."""
 JSON_ENDS_MAX = 2_000_000
 """Limit for the brackets and braces of a body, without the innermost ones: to count
 them takes 0.1 s."""
@@ -48,7 +48,8 @@ KEYS = b"/kv-store/"
 """Prefix of the paths of keys."""
 FORM = b"application/x-www-form-urlencoded"
 _PERCENT = ord("%")
-"""To look for bytes in bytes, Python first raises and drops a ``TypeError``."""
+"""``%`` as an integer, for fast ``in`` tests: to look for bytes in bytes, Python first
+raises and drops a ``TypeError``."""
 _BAD_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _MEDIA_TYPE = re.compile(f"[ -~]{{1,{MEDIA_TYPE_MAX}}}")
 _UTF_8 = frozenset({b"utf-8", b"utf8"})
@@ -246,7 +247,7 @@ def parse_body(
     :raises UnsupportedBody: if the type, charset or encoding is not supported.
     :raises BadRequest: if the body does not match its type.
     """
-    # Editors write it at the beginning of a file.
+    # Editors write a byte order mark at the beginning of a file.
     text = text.removeprefix(BOM_UTF8)
     if not (text or json_only):
         return {}

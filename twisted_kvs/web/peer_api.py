@@ -1,5 +1,5 @@
 """
-The operation for peers: check and decode a message, call the node, sign the answer.
+The HTTP endpoint for peers: verify a message, call the node, sign the answer.
 
 Invariants: a body that does not match its signature changes nothing.  No message of a
 peer causes a traceback in the log.
@@ -42,7 +42,11 @@ class PeerApi:
         """Requests being answered, including those of peers that have disconnected."""
 
     def answer(self, request: HttpRequest) -> Answer | Deferred[Answer]:
-        """:raises KVSError: for the port to answer with a signed refusal."""
+        """
+        Verify and decode a peer's message, and return the node's signed answer.
+
+        :raises KVSError: for the port to answer with a signed refusal.
+        """
         envelope, gate = request.envelope, self._gate
         if envelope is None or request.connection is None:
             raise BadPeerMessage("the request is not signed")

@@ -52,8 +52,9 @@ def make_port(
 
     :param traffic: the counters of messages between nodes, including ``gate.traffic``.
     :param turns: measures the turns of the reactor.
-    :param activity: the caller lets it take samples.
-    :param counts: the caller lets it look at the members.
+    :param activity: serves ``/kvs/activity``; the caller schedules its samples.
+    :param counts: this machine's and the members' numbers of groups; the caller keeps
+        it up to date.
     :param certificates: for TLS; None: the port speaks plain HTTP only.
     :param origins: web origins whose pages may use the node; ``*``: all.
     :param auth_file: verifies the access tokens of clients; None: they need none.

@@ -158,7 +158,11 @@ def _get(
 
 
 def _refusal(error: KVSError, like: Route | None = None) -> Route:
-    """:param like: the route that the request would have taken."""
+    """
+    Return a route that answers every request with ``error``.
+
+    :param like: the route that the request would have taken.
+    """
 
     def refuse(request: HttpRequest) -> Answer:
         raise error

@@ -92,7 +92,7 @@ def head_of(
     answer: Answer | Stream, *, lines: str, keeps: bool, chunked: bool = True
 ) -> bytes:
     """
-    Return status line and headers.
+    Return the status line and headers of an HTTP answer, as bytes.
 
     :param lines: header lines that do not depend on the answer, such as ``Date``.
     :param keeps: whether the connection stays open.

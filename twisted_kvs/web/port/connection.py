@@ -1,11 +1,11 @@
 """
-One connection: it admits requests, gives them their bodies, and sends the answers.
+One HTTP connection of the server: admits requests, reads bodies, sends answers.
 
 Invariants: a request counts from the end of its headers until it is answered, its
 stream starts or its connection is lost.  Its body is kept in memory only, and only
 after the request was admitted: clients by the length of the body or while it arrives,
 peers by their verified envelope.  Every answer but a stream has a length, and every
-error is JSON.  Every stage of a connection has a time limit; for answering it is the
+error is JSON.  Every state of a connection has a time limit; for answering it is the
 node's ``request_s``.  A stream has none while its client reads.
 
 After a refusal that did not wait for the whole body, the connection reads and drops
@@ -61,7 +61,7 @@ LINGER_IDLE_S = 2.0
 LINGER_S = 30.0
 """Limits for dropping input after an early refusal: without input, and in total."""
 SURPLUS_S = 2.0
-"""Time limit for a surplus connection to send a verified message of a peer."""
+"""How long a connection above the connection limit has to prove that it is a peer."""
 _MISLED = "refused a connection from {peer}: {reason}"
 _STOPPING = "this node is stopping; ask another node"
 MISLED_INTERVAL_S = 60.0
@@ -74,7 +74,9 @@ assert LINGER_IDLE_S < LINGER_S
 
 @implementer(IPushProducer)
 class Connection(Protocol):
-    """A connection, which carries one request after another."""
+    """
+    The server side of an HTTP connection, which carries one request after another.
+    """
 
     transport: Any
     outbox: Outbox
@@ -86,21 +88,21 @@ class Connection(Protocol):
     _token_due = 0.0
     """When the access token of the stream is checked again."""
     _outlived_pause = False
-    """Whether it is older than the last pause of this process or its machine."""
+    """Whether the connection predates the last suspension of this process or VM."""
     _input = b""
     """What has arrived and was not read yet."""
     _reads = False
-    """Whether ``_read_on`` is running."""
+    """Whether ``_read_on`` is running; guards against reentry."""
     _received = 0
     """Bytes that have arrived of the request being received."""
     _head_bytes = 0
-    """Bytes reserved for a head that arrives in pieces."""
+    """Bytes of the memory budget reserved for headers that arrive in pieces."""
     _input_ends = True
     """False while the rest of a refused request may still arrive."""
     _ended = False
     """Whether the last answer is sent; further input is dropped."""
     _since = 0.0
-    """When the current stage began."""
+    """When the connection entered its current state, such as idle or receiving."""
     _heard = 0.0
 
     def __init__(self, site: Connections) -> None:
@@ -148,7 +150,7 @@ class Connection(Protocol):
         )
 
     def outlive_pause(self) -> None:
-        """Accept no more writes, and close after the request in progress."""
+        """After a suspension of the process: refuse writes, and close when idle."""
         self._outlived_pause = True
         if self.request is None and self.stage is _IDLE:
             self._hang_up()
@@ -168,7 +170,7 @@ class Connection(Protocol):
             self._read_on()
 
     def _read_on(self) -> None:
-        """Read requests, until one must be answered or an answer read."""
+        """Parse buffered requests until one awaits its answer, or answers pile up."""
         if self._reads:
             return
         self._reads = True
@@ -224,7 +226,7 @@ class Connection(Protocol):
                 self._refuse_unread(error)
 
     def _hold_head(self, length: int) -> None:
-        """Reserve so many bytes for a head, or raise ``Overloaded``."""
+        """Reserve memory for incomplete request headers, or raise ``Overloaded``."""
         self.site.state.heads.take(length - self._head_bytes)
         self._head_bytes = length
 
@@ -330,7 +332,7 @@ class Connection(Protocol):
         self._say(refusal(request, error), request)
 
     def _say(self, answer: Answer, request: HttpRequest) -> None:
-        """Send an answer at the end of this turn, then read on or close."""
+        """Queue an answer for the end of this reactor turn, then read on or close."""
         site, of_peer = self.site, request.envelope is not None
         state = site.state
         body = b"" if request.method == b"HEAD" else answer.body
@@ -353,7 +355,7 @@ class Connection(Protocol):
             self._finish(keeps=keeps)
 
     def _put(self, *pieces: bytes, counted: int = 0) -> None:
-        """Send at the end of this turn of the reactor."""
+        """Queue bytes to be sent at the end of this turn of the reactor."""
         if self.outbox.put(*pieces, counted=counted):
             self.site.send_soon(self)
 
@@ -422,7 +424,7 @@ class Connection(Protocol):
             self._refuse(request, error)
             return
         request.leave()
-        # It is not counted any more, and may be large.
+        # The body is not counted any more, and may be large.
         request.body = b""
         self._token_due = site.reactor.seconds() + TOKEN_CHECK_S
         has_body, chunked = request.method != b"HEAD", not request.is_old
@@ -438,12 +440,13 @@ class Connection(Protocol):
             self.stream.end()
 
     def _send_piece(self, data: bytes) -> None:
-        """Send at once, so that only what the client does not take is counted."""
+        """Send a piece of a stream at once, so that only unread bytes are counted."""
         self._put(data, counted=len(data))
         self._send()
         answers = self.site.state.answers
         if self.outbox.full and answers.used > ANSWER_BYTES_MAX // 2:
-            # The rest is for other requests.  This client can resume its stream.
+            # Keep half of the memory for answers to other requests.  This client can
+            # resume its stream.
             self.transport.abortConnection()
 
     def _end_stream(self, complete: bool) -> None:
@@ -491,7 +494,7 @@ class Connection(Protocol):
             self._refuse(refused, error, input_ends=False)
 
     def refuse_misled(self, reason: str) -> None:
-        """Refuse a client that takes this port for one with TLS, or without."""
+        """Refuse a client that speaks TLS to a plain port, or the reverse."""
         error = BadRequest(reason)
         complaints = self.site.gate.complaints
         complaints.warn(self.asker(), error, _MISLED, every_s=MISLED_INTERVAL_S)

@@ -1,4 +1,4 @@
-"""What the HTTP connections of a port share: routes, and who may use them."""
+"""What the HTTP connections of a port share: routes, authentication and limits."""
 
 from __future__ import annotations
 
@@ -59,10 +59,11 @@ class Connections(Port):
         self.gate, self.client_gate = gate, client_gate
         self.certificates, self.logs_requests = certificates, logs_requests
         self.date = ""
-        """The header line ``Date``, updated every second, and ``line``."""
+        """The header lines for every answer: ``Date``, updated each second, and
+        ``line``."""
 
     def beside(self, match: Match, line: str) -> Self:
-        """Return another port with other routes; the limits count for both."""
+        """Return a second listener with other routes that shares this one's limits."""
         return type(self)(
             match,
             state=self.state,
@@ -79,7 +80,7 @@ class Connections(Port):
         self, request: HttpRequest, connection: CountedConnection, *, unread: bool
     ) -> None:
         """
-        Find the route of a request, and the lane that counts it.
+        Route and authenticate a request, and check the budget that will count it.
 
         :param unread: whether the client has not read all of its answers.
         :raises KVSError: if the request is refused.
@@ -95,7 +96,7 @@ class Connections(Port):
             self.client_gate.check(request)
         if length and not route.in_pieces:
             self.check_length(request, length)
-        # Many at once must not get around the limits.
+        # Probes need no budget, unless they have a body or their answers pile up.
         if route.right is _NONE and length == 0 and not unread:
             return
         request.budget = state.loads if route.in_pieces else state.clients

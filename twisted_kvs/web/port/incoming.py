@@ -16,7 +16,7 @@ HELD_BYTES_MAX = 256 * 1024
 
 
 class IncomingBody:
-    """A body of any length."""
+    """A request body of any length that is read while it arrives, with backpressure."""
 
     def __init__(self, client: IPushProducer, clock: IReactorTime) -> None:
         """:param client: what the body arrives from; it is paused and resumed."""
@@ -28,11 +28,11 @@ class IncomingBody:
         self._since = clock.seconds()
         self.complete = False
         self.error: KVSError | None = None
-        """Why no more of it will be read."""
+        """The error that has ended the reading of the body; None if there is none."""
 
     async def next(self, *, limit_s: float | None = None) -> bytes | None:
         """
-        Return what has arrived; wait if that is nothing; None at the end.
+        Wait for the next bytes of the request body; return None at its end.
 
         :param limit_s: return nothing if nothing arrives for so long.
         :raises KVSError: if the node reads no more; what was not taken is dropped.
@@ -72,7 +72,7 @@ class IncomingBody:
         self._wake()
 
     def fail(self, error: KVSError) -> None:
-        """Read no more; the operation gets the error, and answers."""
+        """Stop reading the body; the endpoint gets the error from ``next``."""
         if self.error is None:
             self.error = error
             self._wake()

@@ -25,7 +25,7 @@ TOKEN_CHECK_S = 5.0
 
 
 class OpenStream:
-    """A stream that has started."""
+    """A streamed HTTP answer in progress: fetches and sends one piece at a time."""
 
     _log = Logger()
 
@@ -38,7 +38,7 @@ class OpenStream:
         end: Callable[[bool], None],
     ) -> None:
         """
-        Start; ``ask`` asks for the first piece.
+        Prepare to send a stream; ``ask`` fetches its first piece.
 
         :param chunked: whether pieces leave as chunks; else as they are.
         :param send: sends bytes; the caller calls ``ask`` when there is room for more.
@@ -76,7 +76,7 @@ class OpenStream:
         self._end(False)
 
     def end(self) -> None:
-        """End as if there were no more pieces."""
+        """End the streamed answer cleanly, as if there were no more pieces."""
         if self._chunked:
             self._send(b"0\r\n\r\n")
         self._end(True)

@@ -40,14 +40,16 @@ class Origins:
         self._lines = {origin.encode(): _LINES % origin for origin in allowed}
 
     def lines(self, request: HttpRequest) -> str:
-        """Return the header lines that let a page read the answer, if it may."""
+        """
+        Return the CORS header lines for a request; empty unless its origin is allowed.
+        """
         origin = request.headers.get(b"origin")
         if origin is None:
             return ""
         return self._lines.get(origin) or self._lines.get(b"*", "")
 
     def answer_preflights(self, match: Match) -> Match:
-        """Return ``match`` with a route for the question whether a page may ask."""
+        """Wrap the router ``match`` so that it also answers CORS preflight requests."""
 
         def find(request: HttpRequest) -> Route:
             asks = b"access-control-request-method" in request.headers

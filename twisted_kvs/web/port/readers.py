@@ -35,7 +35,7 @@ _CACHED_BYTES_MAX = 512
 
 
 class Bad(Struct, gc=False):
-    """The input is not a request, and nothing more is read."""
+    """The parser event for invalid HTTP input, after which nothing more is read."""
 
     error: KVSError
 
@@ -44,13 +44,13 @@ Event: TypeAlias = HttpRequest | bytes | Bad
 """An ``HttpRequest`` is the head of a request.  Pieces of its body may follow."""
 
 Events: TypeAlias = tuple[list[Event], bytes | None]
-"""What some input contains, up to the end of a request, and the input after that end;
-None: the request has not ended."""
+"""The events parsed from input up to the end of one request, and the input left over
+after that end (None if the request has not ended)."""
 
 
 class SimpleReader:
     """
-    Reads unambiguous requests only.
+    The fast path of the HTTP parser: reads unambiguous requests only.
 
     Their head arrives as a whole, the method is a usual one, and the body is empty or
     has a ``Content-Length``.
@@ -60,7 +60,7 @@ class SimpleReader:
     """Bytes of the body that have not arrived yet."""
 
     def feed(self, data: bytes) -> Events | None:
-        """Return what the input contains; None: it is not simple."""
+        """Parse input into events; return None if the request needs ``WebReader``."""
         if self._missing:
             body = data[: self._missing]
             self._missing -= len(body)
@@ -91,6 +91,8 @@ class SimpleReader:
 
 def _read_headers(lines: bytes) -> tuple[Mapping[bytes, bytes], int] | None:
     """
+    Parse the header lines of a request on the fast path.
+
     :returns: values by name in lower case, and the length of the body; None if the
         request is not simple.
     """
@@ -113,7 +115,7 @@ _read_again = lru_cache(maxsize=1024)(_read_headers)
 
 
 class _WebRequest(Request):
-    """What twisted.web knows of a request."""
+    """A twisted.web request that passes its body to ``WebReader`` as events."""
 
     channel: WebReader
 
@@ -122,7 +124,7 @@ class _WebRequest(Request):
 
 
 class WebReader(HTTPChannel):
-    """Reads one request of any kind; it has no transport."""
+    """The slow path of the HTTP parser: reads any one request with twisted.web."""
 
     # Limits of Twisted, whose own answer to a longer head has no body.
     totalHeadersSize = MAX_LENGTH = HEAD_BYTES_MAX

@@ -40,7 +40,7 @@ class Right(enum.StrEnum):
     READ = "read"
     """Clients whose token has the right "read", and allows all keys of the request."""
     WRITE = "write"
-    """The same for the right "write"."""
+    """Clients whose token has the right "write", and allows all keys of the request."""
     ADMIN = "admin"
     """Clients whose token has the right "admin", which allows no keys."""
     PEER = "peer"
@@ -53,11 +53,11 @@ Operation: TypeAlias = (
     "Callable[[HttpRequest],"
     " Reply | Deferred[Answer] | Deferred[Stream] | Deferred[Reply]]"
 )
-"""Answers a request, or raises or fails with a ``KVSError``."""
+"""An endpoint: answers an HTTP request, or raises or fails with a ``KVSError``."""
 
 
 class Route(NamedTuple):
-    """The operation for a method of a path."""
+    """The endpoint for one method of a path, with its permission and body limit."""
 
     operation: Operation
     kind: Kind
@@ -77,7 +77,7 @@ Match: TypeAlias = "Callable[[HttpRequest], Route]"
 
 
 class Asker(Protocol):
-    """The connection of a request."""
+    """The connection on which a request arrived, as an endpoint sees it."""
 
     def asker(self) -> str:
         """Return the address of the client."""
@@ -96,35 +96,38 @@ class HttpRequest(Struct, eq=False):
     method: bytes
     path: bytes
     query: bytes
-    """Without its question mark."""
+    """The query string, without its question mark."""
     headers: Mapping[bytes, bytes]
-    """By name in lower case; repeated ones are joined by ``", "``."""
+    """The headers by lower-case name; repeated ones are joined by ``", "``."""
     length: int | None = 0
-    """Of the body; None if the body is chunked."""
+    """The length of the body in bytes; None if the body is chunked."""
     body: bytes = b""
     incoming: IncomingBody | None = None
     keeps: bool = True
     """Whether the client keeps the connection after the answer."""
     expects: bool = False
-    """Whether the client waits to be asked for the body."""
+    """Whether the client waits for ``100 Continue`` before it sends the body."""
     is_old: bool = False
     """Whether the client speaks HTTP/1.0, which has no chunks."""
     route: Route | None = None
-    """None until the request was matched."""
+    """The route that answers the request; None until the request was matched."""
     key: str = ""
     """The key in the path, if there is one; set with the route."""
     connection: Asker | None = None
-    """None if the request did not come through a node's port."""
+    """The client's connection; None if the request did not come through a node's
+    port."""
     envelope: Envelope | None = None
-    """Verified; None for clients."""
+    """The verified, signed header of a peer's request; None for clients."""
     token: AccessToken | None = None
-    """Verified; None for peers, and if clients need none."""
+    """The client's verified access token; None for peers, and if clients need none."""
     gate: PeerGate | None = None
-    """Has verified the envelope, and signs the answer."""
+    """For a peer's request: the gate that has verified it, and signs the answer."""
     budget: RequestBudget | None = None
-    """Counts the request until it is answered or its stream begins; None: no lane."""
+    """The limit on requests in flight that counts this request until it is answered or
+    its stream begins; None if the request is exempt."""
     counted: int | None = None
-    """Bytes of the body that the lane counts; None: it does not count the request."""
+    """Bytes of the body charged to ``budget``; None while the request is not
+    counted."""
 
     @classmethod
     def of(

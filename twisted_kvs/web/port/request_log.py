@@ -9,7 +9,7 @@ from twisted_kvs.metrics import Kind
 from .request import HttpRequest
 
 _REPEATED = frozenset({Kind.PEER, Kind.HEALTH, Kind.METRICS})
-"""Not logged, because programs repeat these requests all the time."""
+"""Kinds of request that are not logged, because programs send them all the time."""
 _ANONYMOUS = "{asker} {method} {path}: {status} in {ms} ms"
 _NAMED = "{asker} ({token}) {method} {path}: {status} in {ms} ms"
 _log = Logger()

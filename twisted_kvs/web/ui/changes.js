@@ -1,4 +1,4 @@
-// The list of changes.  In the demo it has those of both sides of a cut.
+// The list of changes.  In the demo it has those of both sides of a partition.
 
 const CHANGES_SHOWN = 50;
 const LISTED_MAX = 1000;
@@ -37,9 +37,9 @@ async function readFeed(node) {
       : lines.filter((line) => line.startsWith('{"type":"key"')).slice(-CHANGES_SHOWN).map((line) => JSON.parse(line));
     return { node, checkpoint, news: await withValues(news, node) };
   } catch (error) {
-    delete feed.checkpoints[node]; // A node waits if it has not yet seen what this names.
+    delete feed.checkpoints[node]; // A node waits if it lacks writes that the checkpoint names.
     if (since === undefined || error.status !== 400) throw error;
-    feed.changes = []; // They are of another cluster, which ran at this address.
+    feed.changes = []; // The changes are from another cluster, which ran at this address.
     return readFeed(node);
   }
 }

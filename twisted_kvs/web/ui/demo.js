@@ -1,4 +1,4 @@
-// The demo's network: it can be cut, and its nodes can be killed.
+// The demo's network: it can be partitioned, and its nodes can be killed.
 
 const ORDER_MS = 200;
 const WRITTEN_KEY = "colour";
@@ -7,7 +7,7 @@ const COUNTED_KEY = "visits";
 const COLOURS = ["blue", "orange", "purple", "gold", "deeppink"];
 
 const demo = { cut: [], running: [0] }; // as the demo's port says
-const heal = { since: null, tookS: null, at: null }; // of the last cut, by performance.now()
+const heal = { since: null, tookS: null, at: null }; // of the last partition, by performance.now()
 
 // The node whose view is shown: the one that was clicked, while it runs.
 const viewed = () => {
@@ -17,7 +17,7 @@ const viewed = () => {
 // The node that the buttons cut off and kill.
 const target = () => Number(place.node ?? Math.min(2, NODES.length - 1));
 
-// Knows of a cut at once: the nodes themselves need seconds to believe a member dead.
+// Knows of a partition at once: the nodes themselves need seconds to believe a member dead.
 async function followDemo() {
   let lastLook = performance.now();
   for (;;) {
@@ -36,7 +36,7 @@ async function followDemo() {
   }
 }
 
-// Healing counts from the last look at the cut network: rather too long than too short.
+// Healing counts from the last poll during the partition: rather too long than too short.
 function noteOrder({ cut, running }, lastLook) {
   if (!cut.length && demo.cut.length) heal.since = lastLook;
   else if (cut.length || running.length < demo.running.length) Object.assign(heal, { since: null, tookS: null });
@@ -49,14 +49,14 @@ function noteAgreement(doAgree) {
   refresh(); // The lists show what each side has received.
 }
 
-// The nodes that take the writes of the two sides, also of a cut that is still to come.
+// The nodes that take the writes of the two sides, also before the partition begins.
 function writers() {
   const cut = demo.cut.length ? demo.cut : [target()];
   const sides = [false, true].map((isCut) => demo.running.filter((node) => cut.includes(node) === isCut));
   return sides.map((side) => (side.includes(Number(place.node ?? 0)) ? Number(place.node ?? 0) : side[0]));
 }
 
-// The nodes that the one whose view is shown cannot reach.
+// The nodes that the selected node cannot reach.
 const unreachable = () => NODES.map((_, node) => node)
   .filter((node) => demo.cut.includes(node) !== demo.cut.includes(viewed()));
 

@@ -1,4 +1,4 @@
-// Changes one key, if its value is still the one that was seen.
+// The editor: changes one key with a conditional write on the ETag that was read.
 
 let editing = null; // what the editor was opened with; null: it is closed
 

@@ -45,7 +45,7 @@ async function fetchVersions(key) {
     const { write } = await fetchJson(`${path}?${queryOf({ dot: version.dot })}`);
     version.heldBy = write.held_by.map(Number);
   }));
-  // What the key shows: its first version, or what they make together.
+  // What the key shows: the winning version, or for a CRDT the merged value.
   const current = state.merged ? { ...state.merged, shownAs: describeValue(exact.merged) } : state.versions[0];
   return { key, current, ...state };
 }

@@ -1,4 +1,4 @@
-// The address says what is shown; the page follows it, and the nodes.
+// Routing and polling: the URL says what is shown, and the page refreshes it from the nodes.
 
 const POLL_MS = NODES.length ? 1000 : 2000;
 const DATABASES = 16;
