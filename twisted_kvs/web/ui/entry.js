@@ -80,7 +80,7 @@ function drawEntry() {
   say("value", text.slice(0, LETTERS_SHOWN));
   say("about", !first ? "" : (isLong ? `Too long to edit here: these are the first ${
     count(LETTERS_SHOWN, "character")} of ${text.length.toLocaleString("en")}. ` : "") +
-    (first.shownAs.merges ? `A ${first.shownAs.kind}: it merges, and cannot be edited here. ` : "") +
+    (first.shownAs.merges ? `A ${first.shownAs.kind} is a CRDT, and cannot be edited here. ` : "") +
     (first.deleted && first.expires ? `Expired at ${timeOf(first.expires)}`
       : (opened.merged ? `Merged from ${count(opened.versions.length, "version")}`
         : `${first.deleted ? "Deleted" : "Written"} at ${timeOf(first.timestamp)} by node ${first.node_id}`) +
