@@ -60,11 +60,6 @@ def _choice(inside: bytes, *, negated: bool) -> bytes:
     return b"[^%b]" % ranges if negated else b"[%b]" % ranges
 
 
-def fixed_beginning(pattern: bytes) -> str:
-    """Return the literal prefix of a glob pattern as text; invalid UTF-8 is dropped."""
-    return fixed_bytes(pattern).decode(errors="ignore")
-
-
 def fixed_bytes(pattern: bytes) -> bytes:
     """Return the literal prefix of a glob pattern: the bytes before any wildcard."""
     found = _FIXED.match(pattern)

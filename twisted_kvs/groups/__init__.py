@@ -1,1 +1,1 @@
-"""Several groups on one machine, with a process for each (G1 to G9)."""
+"""Sharding: several groups (shards) on a machine, with a process each (G1 to G9)."""

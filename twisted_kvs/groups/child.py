@@ -1,4 +1,8 @@
-"""What a process of a group has that a node without groups has not (G2, G3)."""
+"""
+The child process of one group (shard): its start, signals and shared port.
+
+A node without groups needs none of this (G2, G3).
+"""
 
 from __future__ import annotations
 
@@ -28,10 +32,11 @@ from .layout import GroupLayout, PortRange
 from .links import Link, Links, Procedure
 
 LINK_FD = 3
-"""The link to group ``n`` has this file descriptor plus ``n``."""
+"""A child's socket to the process of group ``n`` has this file descriptor plus
+``n``."""
 HURRY = signal.SIGUSR2
-"""Stops a child without a drain.  A second SIGTERM does not: an init system may send
-one to all processes, and the launcher sends its own."""
+"""The signal that stops a child without a drain.  A second SIGTERM does not: an init
+system may send one to all processes, and the launcher sends its own."""
 BLOCKED = signal.SIGINT, signal.SIGUSR1, signal.SIGHUP
 """A child starts with these signals blocked.  The first two stay so: they are for the
 launcher, though a terminal sends Ctrl-C to all processes."""
@@ -40,7 +45,7 @@ _CLOSED: Procedure[None, None] = Procedure("closed", None, None, limit_s=ANSWER_
 
 
 class GroupProcess(NamedTuple):
-    """What ``node_service`` needs for the node of one group."""
+    """What a group's node needs beyond a usual one: its links and the public port."""
 
     links: Links
     listen: Callable[[Factory], IService]
@@ -48,7 +53,7 @@ class GroupProcess(NamedTuple):
 
 
 class SharedPort(Service):
-    """Listens on the public port, together with the siblings."""
+    """Listens on the public port, which the processes of all groups share."""
 
     def __init__(self, reactor: Any, http: PortRange, site: Factory) -> None:
         self._reactor, self._http, self._site = reactor, http, site
@@ -87,7 +92,8 @@ def _connect_links(reactor: Any, links: Links) -> None:
 
 def close_together(links: Links, close: Close) -> Close:
     """
-    Return what closes this process's connections, and waits for the siblings' ones.
+    Return a function that closes this process's client connections, and waits until the
+    processes of the other groups have closed theirs.
 
     Until then their last requests may need the node of this group.
     """
@@ -107,7 +113,7 @@ def close_together(links: Links, close: Close) -> Close:
 
     def close_all() -> Deferred[None]:
         own = close().addCallback(closed)
-        # A sibling that has ended, or stands still, has no requests.
+        # A process that has ended or hangs has no requests.
         others = links.call_all(_CLOSED, None).addErrback(lambda _: None)
         return own.addCallback(lambda _: others).addCallback(lambda _: None)
 
@@ -124,7 +130,7 @@ def run_child(
     :raises SystemExit: with one line, if it cannot start.
     """
     layout: GroupLayout = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the launcher
-    # Not in the reactor: the start blocks it, and so may a disk.
+    # A thread, because the start blocks the reactor, and so may a disk.
     Thread(target=_end_with_launcher, daemon=True).start()
     style = replace(layout.configuration.log, form="json")
     observers = [style.filtered(style.observer(sys.stdout))]
@@ -150,7 +156,12 @@ def _end_with_launcher() -> None:
 
 
 def _take_signals(service: KVSService, reactor: Any) -> None:
-    """Until now SIGTERM and ``HURRY`` end the process, which has answered nothing."""
+    """
+    Install the handlers for stopping and for reloading files.
+
+    Before this call, SIGTERM and ``HURRY`` kill the process, which has answered
+    nothing.
+    """
 
     def stop() -> None:
         with suppress(ReactorNotRunning):

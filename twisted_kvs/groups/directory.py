@@ -17,7 +17,8 @@ from .splitting import check, prepare
 
 class MachineDirectory(Service):
     """
-    Gives a directory its groups, and locks it; start it before the launcher.
+    Splits a machine's data directory into its groups (shards) if needed, and locks it;
+    start this service before the launcher.
 
     It splits before the reactor runs, so SIGTERM ends the process at once.
     """
@@ -35,7 +36,8 @@ class MachineDirectory(Service):
         """
         machine = self._machine
         if machine.groups == 1:
-            # It is not started then.  This only removes what a failed split has left.
+            # With one group the service never starts; only remove what a failed split
+            # has left.
             self._prepare().close()
         elif machine.directory is not None:
             with self._naming_the_setting():

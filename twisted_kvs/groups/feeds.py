@@ -1,5 +1,5 @@
 """
-The feeds of all groups of a machine as one (G6).
+Merges the change feeds of all groups (shards) of a machine into one (G6).
 
 Invariants: pages are interleaved whole.  A checkpoint has a part for each group, and is
 live only if all of them are.  If one group resets, all do, and the reader sees one
@@ -33,21 +33,21 @@ from .links import CALL_S, Links, Procedure, gather
 from .parts import CHECKPOINT, GroupParts
 
 PAGE_S = CHECKPOINT_S + 2 * CATCH_UP_S + CALL_S
-"""A group that serves has a page within this time."""
+"""Time limit for the next page of a group's change feed; a serving group keeps it."""
 
 
 class Opening(NamedTuple):
-    """What a reader asks of one group."""
+    """A request to open the change feed of one group for one reader."""
 
     reader: str
-    """A name that the asking process has made."""
+    """A random id of the reader, chosen by the process that has the client."""
     watch_options: WatchOptions
     token: str
     ends: bool
 
 
 class GroupPage(NamedTuple):
-    """A page of the feed of one group."""
+    """A page of one group's change feed: its encoded lines and its checkpoint."""
 
     reset: bool
     lines: bytes
@@ -64,12 +64,12 @@ CLOSE: Procedure[str, None] = Procedure("close feed", str, None)
 
 
 class GroupFeeds:
-    """Lets all processes read the feed of this group."""
+    """Serves this group's change feed to all processes of the machine."""
 
     def __init__(self, links: Links, node: NodeApi) -> None:
         self._node, self._lines = node, FeedLines(node.tokens)
         self._watches: dict[str, Watch | None] = {}
-        """None while it is being opened."""
+        """The open feed of each reader; None while the feed is being opened."""
         self._awaited: dict[str, Deferred[GroupPage | None]] = {}
         links.serve(OPEN, self._open)
         links.serve(NEXT, self._next)
@@ -110,7 +110,7 @@ class GroupFeeds:
 
 
 class MergedFeed:
-    """The ``Chunks`` of one reader."""
+    """One client's change feed stream, interleaved from the feeds of all groups."""
 
     def __init__(
         self,
@@ -121,7 +121,7 @@ class MergedFeed:
         tokens: Sequence[str],
         ends: bool,
     ) -> None:
-        """:raises KVSError: as ``GroupParts.cut`` does."""
+        """:raises KVSError: if a causal payload is invalid, or has too many groups."""
         self._links, self._parts = links, parts
         self._watch_options, self._ends = watch_options, ends
         self._groups = range(links.slot_range.groups)

@@ -1,5 +1,5 @@
 """
-Starts a process for each group, and passes on signals and log lines (G3).
+Starts a process for each group (shard), and passes on signals and log lines (G3).
 
 Invariant: a machine lives and dies as a whole.  If a child ends, the launcher stops the
 others and exits with status 1.  If the launcher ends, so do the children.
@@ -38,7 +38,7 @@ from .child import BLOCKED, HURRY, LINK_FD
 from .layout import GroupLayout
 
 KILL_S = STOP_S + 0.3
-"""A child that has not ended so long after its drain stands still, and is killed."""
+"""A child that still runs this long after its drain is taken to hang, and killed."""
 LINE_BYTES_MAX = MIB
 """A longer line of a child is logged in pieces."""
 _PROGRAM = "from twisted_kvs.tap import run_group; run_group()"
@@ -64,7 +64,7 @@ def check_process(groups: int) -> None:
 
 
 class GroupChild(ProcessProtocol):
-    """The process of one group."""
+    """The launcher's end of one group's child process: configures it, logs for it."""
 
     transport: Any
 
@@ -103,7 +103,7 @@ class GroupChild(ProcessProtocol):
 
 
 class Launcher(Service):
-    """The parent of the processes of one machine."""
+    """Starts, signals and stops the child processes of a machine, one per group."""
 
     _log = Logger()
 
@@ -178,7 +178,7 @@ class Launcher(Service):
             child.signal(number)
 
     def read_again(self) -> None:
-        """Let all groups read the files again that may change."""
+        """Send SIGHUP to all groups, so that they reload certificates and auth file."""
         self._signal(signal.SIGHUP)
 
     def hurry(self) -> None:
@@ -222,7 +222,7 @@ class Launcher(Service):
 
 @contextmanager
 def _blocking_signals() -> Iterator[None]:
-    """A child inherits the mask, so it is safe from its first instruction on."""
+    """Block signals while children are spawned: they inherit the mask at once."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED)
     try:
         yield

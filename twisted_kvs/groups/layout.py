@@ -1,5 +1,5 @@
 """
-The ports, the directory, the keys and the first view of each group (G2).
+The ports, directory, signing keys and first view of each group (shard) (G2).
 
 Invariant: a machine whose ports overlap or are taken is refused before its data
 directory is touched.
@@ -46,7 +46,7 @@ BODY_BYTES_LEAST = 32 * MIB
 
 
 class PortRange(NamedTuple):
-    """Consecutive ports of one address."""
+    """Consecutive TCP ports of one interface, and the setting that chose them."""
 
     setting: Variable
     interface: str
@@ -83,13 +83,13 @@ class PortRange(NamedTuple):
 
 
 class GroupLayout(NamedTuple):
-    """What the process of one group is started with."""
+    """The configuration, slots and ports with which a group's process is started."""
 
     configuration: Configuration
-    """Name and VIEW are those of the machine."""
+    """The group's configuration; its node name and VIEW are those of the machine."""
     slot_range: SlotRange
     http: PortRange
-    """Begins with the public port."""
+    """The machine's HTTP ports: the public port, then one for each group."""
     redis: PortRange | None
 
     def check_ports(self) -> None:
@@ -101,7 +101,7 @@ class GroupLayout(NamedTuple):
 
 def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
     """
-    Return the layout of each group.
+    Derive each group's configuration, slots and ports from those of the machine.
 
     :raises BadConfiguration: with one line, if ports overlap or do not exist.
     """
@@ -191,12 +191,12 @@ def _divided(settings: Settings, groups: int) -> Settings:
 
 
 def first_view(names: Sequence[Name], slot_range: SlotRange, k: int | None) -> View:
-    """Return VIEW, turned so that the groups have different replicas if they can."""
+    """Return a group's first view: VIEW, rotated to spread the groups' replicas."""
     if k is None or k >= len(names):
         return View.start(names)
     entries = View.start(names).entries
     turn = slot_range.number * k % len(names)
-    # A machine with an empty disk has this view, too.  With smaller numbers it changes
-    # no view that a split has copied.
+    # A machine with an empty disk has this view, too.  With smaller entry numbers it
+    # changes no view that a split has copied.
     front = names[turn:] if turn else ()
     return View(entries | {x: Member(0, True, entries[x].first) for x in front})

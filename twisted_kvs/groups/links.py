@@ -1,5 +1,6 @@
 """
-Calls between the processes of one machine, over a pair of sockets for each two (G4).
+Remote procedure calls between the group processes of one machine, over one socket pair
+for each two processes (G4).
 
 Invariants: every call gets its result or a ``KVSError``.  A call that has waited for
 ``LATE_S`` is not begun.  Calls begin in the order in which they were made.  A link is
@@ -39,7 +40,7 @@ CALL_S = 2.5
 """The usual limit of a call: ``LATE_S``, and the second in which a node answers."""
 SWEEP_S = 0.25
 UNSENT_BYTES_MAX = 64 * MIB
-"""If a sibling has not taken so much, calls in both directions are refused."""
+"""If the other process has left this much unread, calls in both directions fail."""
 
 _A = TypeVar("_A")
 _R = TypeVar("_R")
@@ -48,7 +49,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Procedure(Generic[_A, _R]):
-    """What one process can ask of another, with the types of argument and result."""
+    """A remote procedure between group processes: name, types and time limit."""
 
     def __init__(
         self, name: str, argument: Any, result: Any, *, limit_s: float = CALL_S
@@ -61,11 +62,12 @@ class Procedure(Generic[_A, _R]):
 
 class _Frame(msgspec.Struct, array_like=True, gc=False):
     number: int
-    """Of a call; negative in its answer, and 0 if it needs none."""
+    """The number of the call; negated in its answer, and 0 if the call needs no
+    answer."""
     name: str
-    """Of the procedure; in an answer the code of an error, or empty."""
+    """The name of the procedure; in an answer the code of an error, or empty."""
     sent: float
-    """All processes of a machine have the same clock."""
+    """When the frame was sent; all processes of a machine have the same clock."""
     content: msgspec.Raw
 
 
@@ -82,7 +84,11 @@ _Served = dict[str, tuple[Procedure[Any, Any], Callable[[Any], Any]]]
 
 @implementer(IPushProducer)
 class Link(Protocol):
-    """To one sibling.  The calls and answers of one turn leave in one write."""
+    """
+    The RPC connection to the process of one other group of this machine.
+
+    The calls and answers of one turn of the reactor are sent in one write.
+    """
 
     transport: Any
     _log = Logger()
@@ -99,7 +105,9 @@ class Link(Protocol):
         self._absent: str | None = "is starting"
 
     def connectionMade(self) -> None:
-        """Let the sibling know that this process serves."""
+        """
+        Send a first frame list, which tells the other process that this one serves.
+        """
         self.transport.registerProducer(self, True)
         self._flush()
 
@@ -200,7 +208,7 @@ class Link(Protocol):
     def _refuse(self, failure: Failure, number: int) -> None:
         error = failure.value
         if not isinstance(error, KVSError):
-            self._log.failure("internal error while answering a sibling", failure)
+            self._log.failure("internal error while answering another group", failure)
             error = InternalError("internal error; see this node's log")
         if number:
             message = str(error).encode(errors="backslashreplace").decode()
@@ -219,7 +227,7 @@ class Link(Protocol):
 
 
 class Links:
-    """The links of one process to all others of its machine."""
+    """The RPC connections of one group's process to all others of its machine."""
 
     def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
         self.slot_range = slot_range
@@ -229,12 +237,12 @@ class Links:
             for group in range(slot_range.groups)
             if group != slot_range.number
         }
-        """Connect them when all procedures are served."""
+        """The link to each other group; connect them once all procedures are served."""
 
     def serve(
         self, procedure: Procedure[_A, _R], function: Callable[[_A], _R | Awaitable[_R]]
     ) -> None:
-        """Answer calls; a ``KVSError`` of the function is raised at the caller."""
+        """Register a procedure's function; its ``KVSError`` is raised at the caller."""
         self._served[procedure.name] = procedure, function
 
     def call(
@@ -246,7 +254,7 @@ class Links:
         return self.by_group[group].call(procedure, argument)
 
     def notify(self, group: int, procedure: Procedure[_A, None], argument: _A) -> None:
-        """Call without a result; this is never refused, and never too late."""
+        """Send a one-way call to a group; it is never refused for overload or delay."""
         if group == self.slot_range.number:
             self._served[procedure.name][1](argument)
         else:

@@ -1,5 +1,5 @@
 """
-Lists and bulk loads over all groups of a machine (G6).
+Key listings and bulk loads across all groups (shards) of a machine (G6).
 
 Invariant: a merged page leaves out no key up to its ``next``.  It shows each group at
 one moment, but not all at the same one.
@@ -35,7 +35,7 @@ _T = TypeVar("_T")
 
 
 class LoadedBatch(NamedTuple):
-    """The arguments of ``LoadTarget.change``, and the group's token."""
+    """One batch of a bulk load for one group, with that group's causal payload."""
 
     token: str
     writes: tuple[Write, ...]
@@ -74,7 +74,9 @@ def serve_lists(links: Links, node: NodeApi) -> None:
 
 
 class AllGroups:
-    """The keys of all groups, for one list or load; it keeps the client's payload."""
+    """
+    Runs one listing or bulk load across all groups, and tracks its causal payload.
+    """
 
     def __init__(
         self,
@@ -83,7 +85,7 @@ class AllGroups:
         tokens: Sequence[str],
         client_left: Callable[[], bool] = bool,
     ) -> None:
-        """:raises KVSError: as ``GroupParts.cut`` does."""
+        """:raises KVSError: if a causal payload is invalid, or has too many groups."""
         self._links, self._parts, self._client_left = links, parts, client_left
         self._tokens = parts.cut(tokens)
         self.stale = False
@@ -99,7 +101,7 @@ class AllGroups:
         self._tokens[group] = received or held
 
     async def look(self, options: RequestOptions) -> Listed:
-        """Return a page of keys, without a payload."""
+        """Return a page of keys merged from the groups; ``token`` has the payload."""
         wanted, slot_range = options.selection, self._links.slot_range
         asked = dict.fromkeys(range(slot_range.groups), options)
         if wanted.keys:
@@ -148,7 +150,7 @@ def _by_group(
 
 def merge_pages(pages: Sequence[Listed], wanted: Selection) -> Listed:
     """
-    Return one page for those of several groups.
+    Merge the pages of keys of several groups into one page.
 
     :raises TooLarge: if the keys that are named do not fit into one.
     """

@@ -1,5 +1,5 @@
 """
-The routes for operators at the public port, which speak for all groups (G3, G6).
+The routes for operators at the public port, which combine all groups (G3, G6).
 
 Invariant: a group that does not answer makes a check or a change fail.  In a report it
 is named, and does not hide the others.
@@ -31,15 +31,18 @@ from .router import OfMachine
 
 _OK = 200
 _BRIEF: Procedure[Relayed, Answer] = Procedure(HTTP.name, Relayed, Answer, limit_s=0.7)
-"""Clients give up a node after a second, and would not learn which group is silent."""
+"""The HTTP relay with a short time limit, for reports.  Clients give up on a node after
+a second, and would not learn which group is silent."""
 _Merge: TypeAlias = Callable[[list[Answer]], Answer]
 _Operation: TypeAlias = Callable[[HttpRequest], Deferred[Answer]]
 
 
 def machine_operations(links: Links) -> OfMachine:
-    """Return the operations that ask all groups, and make one answer of theirs."""
+    """
+    Return, by path, the HTTP operations that ask all groups and merge the answers.
+    """
     ask_all, report = partial(_ask_all, links), partial(_report, links)
-    # If it fails in some groups, it can be repeated in all.
+    # A view change that fails in some groups can be repeated in all.
     update_view = partial(_one_or_all, links, partial(ask_all, _first))
     return {
         b"/health/live": partial(ask_all, _first),
@@ -76,7 +79,11 @@ def _report(
     merge: _Merge,
     request: HttpRequest,
 ) -> Deferred[Answer]:
-    """:param merge: also gets the errors of groups, unless all have one."""
+    """
+    Ask all groups for a report, and merge their answers.
+
+    :param merge: also gets the errors of groups, unless all have one.
+    """
 
     def silent(failure: Failure) -> Answer:
         if not isinstance(failure.value, KVSError):
@@ -97,7 +104,7 @@ def _first(answers: list[Answer]) -> Answer:
 
 
 def _details(answers: list[Answer]) -> Answer:
-    """A machine is a replica if it is one in any group."""
+    """Merge the groups' node details: a replica in any group counts as a replica."""
     found = [msgspec.json.decode(one.body, type=NodeDetails) for one in answers]
     return Answer(_OK, to_json(max(found, key=lambda one: one.replica == "Yes")))
 

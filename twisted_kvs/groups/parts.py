@@ -1,12 +1,13 @@
 """
-Payloads and checkpoints with a part for each group (G5).
+Causal payloads and change feed checkpoints with a part for each group (shard) (G5).
 
-A part is an ordinary token of its group, signed with the key of the group's label.  The
-whole is ``v2.`` or ``c2.``, and ``<label>.<packed>.<signature>`` for each part.
+A token is an encoded payload or checkpoint.  A part is an ordinary token of its group,
+signed with the key of the group's label: the number of groups plus the group's number.
+The whole is ``v2.`` or ``c2.``, and ``<label>.<packed>.<signature>`` for each part.
 
 Invariants: no part is lost or goes back.  A part from before a split becomes one for
-each of the groups that were cut from it.  A part of a finer label is never used: its
-dots must not enter a store that is still to be split.
+each of the groups that were cut from it.  A part from a machine with more groups is
+never used: its dots (write ids) must not enter a store that is still to be split.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _LABELS = {str(label): label for label in range(2, 2 * COUNTS[-1])}
 
 
 class GroupParts:
-    """Takes tokens apart and puts them together, for the process of one group."""
+    """Splits causal payloads and checkpoints into a part per group, and joins them."""
 
     def __init__(
         self, slot_range: SlotRange, secrets: Secrets, own: PayloadCodec
@@ -52,7 +53,7 @@ class GroupParts:
 
     def cut(self, tokens: Iterable[str]) -> dict[int, str]:
         """
-        Return the join of payloads, as a token for each group that they name.
+        Join encoded causal payloads, and return the encoded part of each group in them.
 
         :raises KVSError: if one is invalid, or of a machine with more groups.
         """
@@ -73,7 +74,7 @@ class GroupParts:
         return self._codec(label).encode(join_payloads(payloads))
 
     def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
-        """Like ``cut``, for a checkpoint of a feed of keys with a prefix."""
+        """Split a checkpoint of the change feed of ``prefix`` into a part per group."""
         parts = {}
         for label, part in _labelled(token, CHECKPOINT):
             checkpoint = self._codec(label).decode_checkpoint(part, prefix=prefix)
@@ -95,9 +96,10 @@ class GroupParts:
 
     def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
         """
-        Return the payload for this group, and what makes its answer's token whole.
+        Return this group's part of a client's causal payloads, and a function that adds
+        the parts of the other groups to the encoded payload of the answer.
 
-        :raises KVSError: as ``cut`` does.
+        :raises KVSError: if a payload is invalid, or of a machine with more groups.
         """
         if self._slot_range.groups == 1:
             whole = self.glue(self.cut(tokens))
@@ -117,7 +119,7 @@ class GroupParts:
         return self._own.decode(f"{PAYLOAD}1{own}" if own else ""), complete
 
     def glue(self, parts: Mapping[int, str], letter: str = PAYLOAD) -> str:
-        """Return one token for those of the groups; empty if all of them are."""
+        """Combine the groups' payloads or checkpoints into one; empty if all are."""
         groups = self._slot_range.groups
         if groups == 1:
             return parts.get(0, "")
@@ -129,7 +131,9 @@ class GroupParts:
 
 
 def _pattern(slot_range: SlotRange) -> re.Pattern[str]:
-    """Match a payload or none: the parts before that of a group, it, those after."""
+    """
+    Return a regex that splits a payload into earlier, own and later groups' parts.
+    """
     rest = r"\.[A-Za-z0-9_-]*+\.[A-Za-z0-9_-]{16}"
     each = [rf"(?:\.{one.label}{rest})?" for one in SlotRange.all_of(slot_range.groups)]
     before, after = (
@@ -141,7 +145,7 @@ def _pattern(slot_range: SlotRange) -> re.Pattern[str]:
 
 
 def _labelled(token: str, letter: str) -> list[tuple[int, str]]:
-    """Return the labels and the parts of a token, unverified."""
+    """Split a payload or checkpoint into (group label, part) pairs, unverified."""
     words = token.split(".")
     if words[0] == f"{letter}2" and len(words) % 3 == 1:
         found = [
@@ -157,6 +161,6 @@ def _labelled(token: str, letter: str) -> list[tuple[int, str]]:
 
 
 def prefix_of(checkpoint: str) -> str:
-    """Return the prefix that a checkpoint is for, unverified; empty if it is none."""
+    """Return a checkpoint's key prefix, unverified; empty if it is no checkpoint."""
     parts = _labelled(checkpoint, CHECKPOINT)
     return checkpoint_prefix(parts[0][1]) if parts else ""

@@ -1,4 +1,4 @@
-"""Puts together the two HTTP ports of a process that has siblings (G2)."""
+"""Builds the two HTTP ports of a group's process: its own and the public one (G2)."""
 
 from __future__ import annotations
 
@@ -26,11 +26,12 @@ from .relay import LONG_HTTP, relay, serve_relayed
 from .router import GroupRouter
 
 GROUPS_HEADER = "KVS-Groups"
-"""Of every answer: number of groups, name of the machine, group of an own port."""
+"""A header of every answer: the number of groups, the name of the machine and, at a
+group's own port, the number of that group."""
 
 
 class LinkedGroups(NamedTuple):
-    """The ``OtherGroups`` of a process."""
+    """Gives the HTTP API access to the keys and feeds of the machine's other groups."""
 
     links: Links
     parts: GroupParts

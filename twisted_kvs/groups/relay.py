@@ -1,5 +1,5 @@
 """
-Passes HTTP requests to the process of their group (G4).
+Relays HTTP requests to the process of the group (shard) that has their key (G4).
 
 Invariants: a request is passed on at most once.  The process that answers it checks its
 access token and its own limits again; the one that has the client counts it.
@@ -23,7 +23,7 @@ from .links import CALL_S, Links, Procedure
 
 
 class Relayed(NamedTuple):
-    """A request whose body is complete."""
+    """An HTTP request with its whole body, as sent to the process of another group."""
 
     method: bytes
     path: bytes
@@ -36,7 +36,7 @@ HTTP: Procedure[Relayed, Answer] = Procedure("http", Relayed, Answer)
 LONG_HTTP: Procedure[Relayed, Answer] = Procedure(
     "long http", Relayed, Answer, limit_s=CALL_S + Settings().long_read_s
 )
-"""For commands, which may read for longer."""
+"""The HTTP relay with a longer time limit, for commands, which may read for longer."""
 
 
 def relay(
@@ -45,7 +45,9 @@ def relay(
     request: HttpRequest,
     procedure: Procedure[Relayed, Answer] = HTTP,
 ) -> Deferred[Answer]:
-    """Return the answer of a group, or fail with a ``KVSError`` if there is none."""
+    """
+    Relay an HTTP request to a group; fail with a ``KVSError`` if it cannot answer.
+    """
     relayed = Relayed(
         request.method, request.path, request.query, request.headers, request.body
     )
@@ -53,7 +55,7 @@ def relay(
 
 
 def serve_relayed(links: Links, site: Connections) -> None:
-    """Answer the requests of siblings with the routes of this group."""
+    """Answer the HTTP requests that other groups relay, with this group's routes."""
     state = site.state
 
     def answer(relayed: Relayed) -> Answer | Deferred[Answer]:

@@ -1,5 +1,7 @@
 """
-Makes the status and the activity of a machine from those of its groups (G6); pure.
+Merges the status and activity reports of all groups (shards) of a machine (G6).
+
+This module does no I/O.
 
 Invariant: the status of a machine has every field of that of a node, with the same
 type.  Amounts are sums, and for everything else the worst group counts.
@@ -16,12 +18,13 @@ from twisted_kvs.web.activity_api import ActivitySample, DatabaseCount, RecentAc
 
 Fields: TypeAlias = dict[str, Any]
 _Rules: TypeAlias = Mapping[str, Callable[[list[Any]], Any]]
-"""What makes one value of those of the groups, by field; others take the first."""
+"""For each status field, the function that merges the groups' values into one.  A field
+without a rule takes the first value."""
 
 
 def machine_status(groups: Sequence[Fields]) -> Fields:
     """
-    Return the status of a machine.
+    Merge the status reports of a machine's groups into one.
 
     :param groups: the status of each group, or only ``group`` and ``error`` if it has
         none; at least one has.
@@ -41,7 +44,12 @@ def machine_status(groups: Sequence[Fields]) -> Fields:
 
 
 def _peer(name: str, groups: Sequence[Fields]) -> Fields:
-    """A proxy always lags, and has nothing; so these groups count only if all do."""
+    """
+    Merge what the groups report about one peer.
+
+    A proxy always lags and has no data.  So for catch-up state and equality, groups in
+    which the peer is a proxy count only if it is one in all.
+    """
     groups = [one for one in groups if name in one["peers"]]
     held = [one for one in groups if name in one["replicas"]] or groups
     shared = [one for one in held if one["role"] == "replica"] or held
@@ -52,7 +60,7 @@ def _peer(name: str, groups: Sequence[Fields]) -> Fields:
 
 
 def _combine(groups: Sequence[Fields], rules: _Rules) -> Fields:
-    """Null counts only if all groups have it."""
+    """Merge the groups' fields by ``rules``; a field is null only if it is in all."""
     combined = {}
     for name in groups[0]:
         values = [one[name] for one in groups if one[name] is not None]
@@ -111,7 +119,7 @@ def machine_activity(
     groups: Sequence[RecentActivity], *, whole: bool
 ) -> RecentActivity:
     """
-    Return the activity of a machine.
+    Merge the request rates and key counts of a machine's groups into one report.
 
     :param whole: whether these are all groups; if not, no count of keys has ended.
     """

@@ -1,8 +1,8 @@
 """
-The routes of a process that has siblings (G2).
+Routes HTTP requests at a machine with several groups (shards) (G2).
 
-Both of its HTTP ports answer for all keys.  The public port also speaks for the whole
-machine where the group's own port speaks for the group.
+Both HTTP ports of a group's process answer for all keys.  The routes for operators
+cover the whole machine at the public port, and one group at that group's own port.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from .links import Links
 from .relay import relay
 
 OfMachine: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]
-"""Operations by path."""
+"""The HTTP operations that answer for the whole machine, by path."""
 
 
 class GroupRouter:
-    """Finds the process that answers a request."""
+    """Routes an HTTP request to this group, to the group of its key, or to all."""
 
     def __init__(self, links: Links, match: Match, of_machine: OfMachine) -> None:
         """:param match: finds the routes of this group."""

@@ -1,7 +1,8 @@
 """
-Lets the Redis port of one group speak for all groups (G7).
+Cluster topology and pub/sub across all groups (shards), for the Redis port (G7).
 
-Invariant: a sibling that is silent delays a client once, briefly, and fails no command.
+Invariant: a silent process of another group delays a client once, briefly, and fails no
+command.
 """
 
 from __future__ import annotations
@@ -32,16 +33,16 @@ SUBSCRIBERS: Procedure[CountSubscribers, dict[bytes, int]] = Procedure(
     "subscribers", CountSubscribers, dict[bytes, int]
 )
 MARGIN_S = 0.2
-"""How much longer a process waits for a sibling than that waits for its peers."""
+"""How much longer a process waits for another group than that waits for its peers."""
 ADDRESSES_MAX = 16
-"""The shards are kept for so many addresses of this machine."""
+"""For how many local addresses of this machine the list of shards is cached."""
 
 _A = TypeVar("_A")
 _R = TypeVar("_R")
 
 
 class LinkedShards(Shards):
-    """Asks the siblings what each of them would answer for its own group."""
+    """Answers CLUSTER, PUBLISH and PUBSUB by asking the processes of all groups."""
 
     def __init__(
         self, links: Links, node: NodeApi, master: Master, session: RedisSession
@@ -49,7 +50,8 @@ class LinkedShards(Shards):
         super().__init__(node, master, session)
         self._links, self.slot_range = links, links.slot_range
         self._skipped_until = dict.fromkeys(links.by_group, 0.0)
-        """No client waits for a sibling until then, or until it answers."""
+        """For each silent group, until when no client waits for it, unless it
+        answers."""
         self._described: LruCache[Address, tuple[float, list[Shard]]] = LruCache(
             ADDRESSES_MAX, size=lambda *_: 1
         )
@@ -59,7 +61,7 @@ class LinkedShards(Shards):
         links.serve(SUBSCRIBERS, super().count)
 
     async def describe(self, reached: Address) -> list[Shard]:
-        """Return the shards; like a probe, they count for ``PROBE_KEPT_S``."""
+        """Return the nodes of each group; the result is cached for ``PROBE_KEPT_S``."""
         now, number = self._node.runtime.now, self.slot_range.number
         until, shards = self._described.get(reached) or (0.0, [])
         if now() < until:
@@ -81,7 +83,7 @@ class LinkedShards(Shards):
 
     def _guess(self, own: Shard, group: int) -> Shard:
         """
-        Return the shard of a sibling that is silent or not ready.
+        Guess the nodes of a group whose process is silent or not ready.
 
         Every machine has a process of that group, and each of these takes its commands.
         """
@@ -91,7 +93,8 @@ class LinkedShards(Shards):
 
     def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
         """Let each group carry the message to its subscribers at all machines."""
-        # First here: after an error, no subscriber may have got the message.
+        # Publish in this group first, so that after an error no subscriber has the
+        # message.
         here = super().publish(channel, text)
         wait_s = self._node.settings.read_try_s
         asked = self._ask_all(PUBLISH, lambda _: (channel, text), wait_s=wait_s)
@@ -117,10 +120,10 @@ class LinkedShards(Shards):
         wait_s: float,
     ) -> Deferred[list[_R | None]]:
         """
-        Return the result of each sibling; None if it refuses, or is silent.
+        Call all other groups and return each result; None if it refuses, or is silent.
 
-        :param wait_s: how long a sibling may wait for its peers.
-        :raises TooLarge: if one does, since the client must then ask for less.
+        :param wait_s: how long a group may wait for its peers.
+        :raises TooLarge: if a group raises it, since the client must then ask for less.
         """
         return gather(
             [
@@ -159,7 +162,7 @@ class LinkedShards(Shards):
 
 
 def shards_of(links: Links | None) -> Callable[[NodeApi, Master, RedisSession], Shards]:
-    """Return what ``RedisPort`` needs; ``links`` is None without groups."""
+    """Return the factory of a Redis port's ``Shards``; without groups, pass None."""
     return partial(LinkedShards, links) if links else Shards
 
 

@@ -1,5 +1,6 @@
 """
-The data directory of a machine with groups, and its split into more of them (G8).
+The data directory of a machine with groups (shards), and its split into more groups
+(G8).
 
 The directory keeps ``kvs.lock``, which the launcher holds, and ``kvs.identity``, which
 says how many groups it has.  ``groups-4/2`` is the ordinary data directory of group 2
@@ -49,11 +50,14 @@ from twisted_kvs.storage.narrowing import narrow_database
 from twisted_kvs.storage.schema import FORMAT_MIN, look_over
 
 GROWTH = 1.25
-"""Copies take about the space of their original, but pages may be filled less well."""
+"""Free space that a split needs, as a multiple of a store's size.  Copies take about
+the space of their original, but pages may be filled less well."""
 UPGRADE_GROWTH = 2.5
-"""A store of the oldest format is first rewritten in place, by way of its log."""
+"""Free space that the split of a store of the oldest format needs, as a multiple of its
+size.  Such a store is first rewritten in place, through its write-ahead log."""
 GROUP_BYTES = MIB
-"""Each new store has all vectors and actors, and needs a log when it is opened."""
+"""Extra space that a split needs for each group.  Each new store has all version
+vectors and actors (writer ids), and needs a log when it is opened."""
 PROGRESS_S = 5.0
 
 
@@ -79,9 +83,9 @@ def check(root: Path, groups: int, *, name: Name, secrets: Secrets) -> None:
 
 def prepare(root: Path, groups: int, *, name: Name, secrets: Secrets) -> ExitStack:
     """
-    Let a directory have so many groups; split its stores if it has fewer.
+    Lock a data directory, and split its stores if it has fewer than ``groups``.
 
-    It blocks until then.  The process may be ended at any moment.
+    The call blocks until the split is done.  The process may be ended at any moment.
 
     :param secrets: without a label.
     :returns: the lock of the directory; close it when the groups have stopped.
@@ -145,7 +149,7 @@ class _Original(NamedTuple):
 
     @property
     def room_bytes(self) -> int:
-        """The free space that its copies need."""
+        """The free disk space that the split of this store needs."""
         files = database_files(self.database)
         growth = UPGRADE_GROWTH if self.format == FORMAT_MIN else GROWTH
         return int(growth * sum(file.stat().st_size for file in files))
@@ -213,7 +217,7 @@ class _Machine:
         return StoreDirectory(place, name=self._name, fingerprints=fingerprints)
 
     def _inspect(self, store: StoreDirectory, slot_range: SlotRange) -> Identity | None:
-        """Return the identity of a store; that of another group has another secret."""
+        """Return a store's identity; refuse the store of another group, naming it."""
         try:
             return store.inspect()
         except StoreRefused:
@@ -231,7 +235,9 @@ class _Machine:
     def _lock_stores(
         self, identity: Identity, locks: ExitStack
     ) -> list[tuple[SlotRange, Path, Identity]]:
-        """Return each group that there is now, with its database and its identity."""
+        """
+        Lock the existing stores; return each group with its database and identity.
+        """
         if identity.parts == 1:
             return [(WHOLE, self._own.database, identity)]
         stores = []
@@ -308,7 +314,7 @@ class _Machine:
         )
 
     def _finish(self, groups: int) -> None:
-        """Give the copies of a recorded split their name, and remove all others."""
+        """Rename the copies of a recorded split into place; remove all other copies."""
         for place in self.unfinished():
             if place == _unfinished(self._root, groups):
                 # A process that was killed may not have synced its record.

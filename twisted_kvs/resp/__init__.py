@@ -1,1 +1,1 @@
-"""The Redis protocol: a second port for the same keys."""
+"""The Redis port: serves the keys of the HTTP API over RESP, Redis' protocol."""

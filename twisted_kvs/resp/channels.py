@@ -1,5 +1,5 @@
 """
-The subscriptions at one node, and the delivery of messages to them (R36).
+The pub/sub subscriptions at one node, and the delivery of messages to them (R36).
 
 As in Redis, nothing is kept for a client that is not connected.
 """
@@ -31,16 +31,16 @@ Deliver = Callable[[Reply], None]
 
 
 class Channels:
-    """The subscriptions at one node."""
+    """The pub/sub channels and patterns at one node, with their subscribers."""
 
     def __init__(self, node: NodeApi, session: RedisSession, turn: TurnBudget) -> None:
-        """Begin without any, and hear what clients publish at any node."""
+        """Begin without subscriptions; receive what clients publish at any node."""
         self._session, self._turn = session, turn
         self._names: dict[bytes, dict[Deliver, None]] = {}
         self._patterns: dict[bytes, dict[Deliver, None]] = {}
         self._matchers: dict[bytes, Matcher] = {}
         self._of_events = 0
-        """How many of the channels and patterns need notifications."""
+        """How many of the channels and patterns need keyspace notifications."""
         self.notifications = Notifications(node, self.hear)
         node.pubsub.attach(self)
 
@@ -53,7 +53,10 @@ class Channels:
         return len(self._patterns)
 
     def check(self, names: Collection[bytes], *, pattern: bool) -> None:
-        """Raise an error unless a client may join all of these."""
+        """
+        Raise an error if a name is invalid, or the node would have too many channels or
+        patterns with these subscriptions.
+        """
         for name in names:
             check_name(name)
         table = self._patterns if pattern else self._names
@@ -63,9 +66,10 @@ class Channels:
 
     async def join(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
         """
-        Deliver what is said in a channel from now on.
+        Subscribe a client to a channel or pattern; ``deliver`` gets its messages.
 
-        :raises KVSError: if it needs notifications, and the feed cannot be read.
+        :raises KVSError: if the subscription needs keyspace notifications, and the
+            change feed cannot be read.
         """
         await self._turn.keep()
         of_events = hears_events(name, pattern=pattern)
@@ -74,7 +78,7 @@ class Channels:
         table = self._patterns if pattern else self._names
         try:
             if name not in table:
-                # Others may have joined since the check.
+                # Other clients may have subscribed since the check.
                 self.check([name], pattern=pattern)
                 table[name] = {}
                 self._of_events += of_events
@@ -86,7 +90,7 @@ class Channels:
                 self.notifications.stop()
 
     def leave(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
-        """Deliver nothing more from a channel that was joined."""
+        """Unsubscribe a client from a channel or pattern."""
         table = self._patterns if pattern else self._names
         del table[name][deliver]
         if table[name]:
@@ -100,7 +104,10 @@ class Channels:
                 self.notifications.stop()
 
     def listeners(self, name: bytes) -> list[tuple[Deliver, list[bytes]]]:
-        """List the subscribers of a channel, each with the beginning of a message."""
+        """
+        List the subscribers of a channel, each with the first fields of its ``message``
+        or ``pmessage`` reply.
+        """
         found = [(one, [b"message", name]) for one in self._names.get(name, ())]
         for pattern, matches in self._matchers.items():
             if matches(name):
@@ -112,7 +119,7 @@ class Channels:
         """
         Deliver a message to the subscribers at this node; return to how many.
 
-        :param past: covers the writes that they must find afterwards.
+        :param past: a causal payload; the subscribers' later reads see its writes.
         """
         await self._turn.keep()
         heard = 0
@@ -139,7 +146,10 @@ class Channels:
         return heard
 
     async def count(self, question: CountSubscribers) -> SubscriberCounts:
-        """Return the channels or patterns that a question names, with their clients."""
+        """
+        Count this node's subscribers of the channels or patterns that a PUBSUB command
+        asks for.
+        """
         table = self._patterns if question.of_patterns else self._names
         matches = matcher(question.matching)
         counts, size = {}, 0

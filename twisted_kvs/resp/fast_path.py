@@ -1,12 +1,13 @@
 """
-The short path of the commands that clients send most: GET, and SET with or without a
-time to live.
+The fast path for the commands that clients send most: GET, and SET with or without a
+TTL.
 
-Those that have arrived together cost one look at the state of the node and one commit.
-Whatever is unusual is left to the long path, which also words the errors.
+Such commands that arrive together cost one check of the node's state and one commit.
+Anything unusual is left to the slow path, which also produces the errors.
 
 Invariant: the commands keep their order.  A GET before the first SET shows the durable
-state at once.  A GET behind it shows the applied state when the writes are minted.
+state at once.  A GET after it shows the state in memory, with uncommitted writes, at
+the moment when the SETs are executed.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _COMMAND = re.compile(
 ).match
 """A whole GET, or a SET up to its value, with a key that is valid in any case."""
 _OF_GET, _OF_SET = 2, 6
-"""The last group of these commands."""
+"""The number of the last regex group that ``_COMMAND`` matches for GET and for SET."""
 _OPTION = re.compile(rb"\$2\r\n(?:(EX|ex)|PX|px)\r\n" + _LIFE).match
 _BEGINNINGS = tuple(
     b"*%d\r\n$%d\r\n%b" % (count, len(name), spelled)
@@ -43,39 +44,43 @@ _BEGINNINGS = tuple(
     for spelled in (name, name.lower())
 )
 _MARKS = ["", *[marked_key(number, b"") for number in range(1, DATABASES)]]
-"""What makes a stored key of such a one, in each database (R35)."""
+"""For each database, the prefix that turns a fast-path key into a stored key (R35)."""
 _OK = b"+OK\r\n"
 _FOUND, _MISSING, _WRITTEN = (Kind.GET, 200), (Kind.GET, 404), (Kind.PUT, 200)
 COMMANDS_MAX, BYTES_MAX = 1000, 64 * 1024
 """Commands of one connection before others have their turn, and bytes of replies before
 its client must read them."""
 LATE_BYTES_MAX = 2**20
-"""Limit for the replies of a run with GETs behind a SET, which cannot end halfway."""
+"""Limit for the replies of a fast-path batch with GETs after a SET, which cannot end
+halfway."""
 FEW_WRITES = 32
-"""So many take the long path less time than a commit of their own takes."""
+"""Fewer writes than this cost less on the slow path than in a commit of their own."""
 
 
 class Show(Protocol):
-    """Shows what a key has, as ``RedisSession.show`` does."""
+    """A function that looks up the version that a read of a key shows."""
 
     def __call__(self, key: str, *, wall_us: int) -> Version | None:
-        """Return a version with a value, or None."""
+        """Return the key's visible version, or None if the key has no value."""
 
 
 class NeedsSlowPath(Exception):
-    """The commands of a run must take the long path; nothing was written."""
+    """A fast-path batch must run on the slow path instead; nothing was written."""
 
 
 class Answered(NamedTuple):
-    """Replies that can be sent."""
+    """The encoded replies to some commands, and their results for the metrics."""
 
     replies: bytes
     results: list[tuple[Kind, int]]
-    """What each command was, and the status that HTTP would have."""
+    """The kind of each command, and the HTTP status that matches its outcome."""
 
 
 class FastPath:
-    """Plain commands in a row, while the node answers alone."""
+    """
+    A batch of consecutive GETs and unconditional SETs of one client, which this node
+    runs on its own store, without asking another node.
+    """
 
     def __init__(
         self,
@@ -88,7 +93,7 @@ class FastPath:
         value_bytes_max: int,
         may_write: bool,
     ) -> None:
-        """Begin a row; it must end in this turn of the reactor."""
+        """Begin an empty batch; it must be filled in this turn of the reactor."""
         self._show, self._unusual = show, unusual
         self._writes_max = WRITES_MAX if may_write else 0
         self._mark = _MARKS[database]
@@ -100,15 +105,15 @@ class FastPath:
         self._results: list[tuple[Kind, int]] = []
         self._writes: dict[str, Write] = {}
         self.late_gets: list[tuple[int, str, Write | None]] = []
-        """The GETs behind a SET: the place of each reply, the key, and what an earlier
-        command of this run writes there."""
+        """The GETs after a SET: the place of each reply, the key, and what an earlier
+        command of this batch writes there."""
 
     def writes(self) -> tuple[Write, ...]:
-        """Return what there is to write."""
+        """Return the writes of the batch's SETs: the last one for each key."""
         return tuple(self._writes.values())
 
     def take(self, data: bytes, at: int) -> int:
-        """Take the commands from a place on; returns where another one begins."""
+        """Add the GETs and SETs from offset ``at``; return the offset after them."""
         while len(self._replies) < COMMANDS_MAX and self._bytes <= BYTES_MAX:
             found = _COMMAND(data, at)
             if found is None:
@@ -125,7 +130,7 @@ class FastPath:
         return at
 
     def _take_set(self, data: bytes, found: re.Match[bytes]) -> int:
-        """Return where a SET ends; 0 if it is not taken."""
+        """Add a SET and return its end offset; 0 if the fast path cannot run it."""
         if found.lastindex == _OF_SET:
             count, length, key, size = found.group(3, 4, 5, 6)
             seconds, digits, life = b"", b"", b""
@@ -176,7 +181,8 @@ class FastPath:
 
     def answer_late_gets(self, show: Show, wall_us: int) -> None:
         """
-        Find the replies to ``late_gets``; call it just before the writes are minted.
+        Compute the replies to the GETs that follow a SET; call it just before the
+        writes are executed.
 
         :raises NeedsSlowPath: if a value is unusual, or the replies are too long.
         """
@@ -193,11 +199,11 @@ class FastPath:
             self._bytes += len(reply)
 
     def read(self, _: None = None) -> Answered:
-        """Return the replies, when all is written."""
+        """Return the replies of the batch; call it when its writes have succeeded."""
         return Answered(b"".join(self._replies), self._results)
 
     def fail(self, error: KVSError) -> Answered:
-        """Return the replies if the writes have failed, and with them the late GETs."""
+        """Return the replies after a failed write: errors from the first SET on."""
         first = self._results.index(_WRITTEN)
         failed = [(kind, error.status) for kind, _ in self._results[first:]]
         replies = b"".join(self._replies[:first]) + encode_error(error) * len(failed)
@@ -206,10 +212,10 @@ class FastPath:
 
 def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes | None:
     """
-    Return the reply to a GET; empty if there is no value.
+    Return the encoded reply to a fast-path GET; empty if the key has no value.
 
     :param unusual: the keys that this node never stores.
-    :returns: None if the command must be answered in another way.
+    :returns: None if the command must take the slow path.
     """
     version = show(key, wall_us=wall_us)
     if version is None:
@@ -224,12 +230,12 @@ def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes |
 
 
 def fits_fast_path(data: bytes, at: int) -> bool:
-    """Return whether a plain command begins at a place."""
+    """Return whether the input at offset ``at`` begins like a GET, SET or SETEX."""
     return data.startswith(_BEGINNINGS, at)
 
 
 def lone_key(data: bytes, database: int) -> str | None:
-    """Return the key if some input is one plain GET and nothing else."""
+    """Return the stored key if the input is exactly one fast-path GET; else None."""
     found = _COMMAND(data)
     if found is None or found.lastindex != _OF_GET or found.end() != len(data):
         return None

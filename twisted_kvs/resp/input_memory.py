@@ -6,9 +6,10 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.limits.admission import PortState
 
 FREE_BYTES = 64 * 1024
-"""Up to this much waits without being counted."""
+"""Buffered input of a connection up to this size does not count against the limit."""
 PIPELINE_SHARE = 4
-"""A client that reads no replies may keep one such part of the limit."""
+"""A client that reads no replies may buffer 1/PIPELINE_SHARE of the memory for request
+bodies."""
 
 
 class InputMemory:
@@ -19,7 +20,9 @@ class InputMemory:
         self.reserved = 0
 
     def reserve(self, length: int) -> None:
-        """Hold so many bytes from now on, or raise ``Overloaded``."""
+        """
+        Set the connection's reserved memory to ``length``, or raise ``Overloaded``.
+        """
         body_bytes = self._state.clients.body_bytes
         length = length if length > FREE_BYTES else 0
         if length > self.reserved:
@@ -29,7 +32,7 @@ class InputMemory:
         self.reserved = length
 
     def check_pipeline(self, length: int) -> None:
-        """Raise ``TooLarge`` if that is too much for a client that does not read."""
+        """Raise ``TooLarge`` if a client that reads no replies has sent too much."""
         settings = self._state.settings
         share = settings.body_bytes_in_flight_max // PIPELINE_SHARE
         most = max(share, settings.body_bytes_max)

@@ -1,9 +1,10 @@
 """
-Runs commands with any number of keys in parts, so that other clients have their turn.
+Runs commands with very many keys, such as MGET, MSET and DEL, in parts, so that other
+clients have their turn.
 
-A command with up to ``WRITES_MAX`` keys is one step, and atomic, unless the replica
-finds their values too large.  A command in parts is not atomic: it ends at the first
-error, and keeps what it has done.
+A command with up to ``WRITES_MAX`` keys runs atomically, unless the replica finds their
+values too large.  A command in parts is not atomic: it ends at the first error, and
+keeps what it has done.
 """
 
 from __future__ import annotations
@@ -25,11 +26,12 @@ from .session import StepBatch
 from .wire import encode
 
 STEP_KEYS = 10
-"""Few, so that a replica can end a request when it has met large values."""
+"""Keys in each atomic part of a large command.  Few, so that a replica can end a
+request early when it has met large values."""
 
 
 def is_long(call: RedisCall) -> bool:
-    """Return whether a command runs in parts."""
+    """Return whether a command has so many keys that it must run in parts."""
     keys = call.command.keys
     return (
         keys is not None
@@ -39,7 +41,7 @@ def is_long(call: RedisCall) -> bool:
 
 
 async def run_whole_or_in_parts(client: RedisClient, call: RedisCall) -> Reply:
-    """Run a divisible command as one step, if its values allow that."""
+    """Run a multi-key command atomically, or in parts if its values are too large."""
     replies = await _run_some(
         client, [plan([call], {}, client.token(), divisible=True)]
     )
@@ -47,7 +49,9 @@ async def run_whole_or_in_parts(client: RedisClient, call: RedisCall) -> Reply:
 
 
 async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
-    """Run a divisible command; nothing is written if an argument is refused."""
+    """
+    Run a multi-key command in parts; nothing is written if an argument is refused.
+    """
     assert call.command.keys is not None
     width = call.command.keys.step
     if len(call.words) % width:
@@ -92,7 +96,10 @@ def _plan_steps(client: RedisClient, call: RedisCall, words: int) -> list[StepPl
 
 
 async def _run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:
-    """Return the replies of the first steps; none if the first must be divided."""
+    """
+    Run the parts that fit into one request, and return the replies of those that ran;
+    none if the first part is too large and must be divided.
+    """
     batch, replies = StepBatch(), list[Reply]()
     for one in plans:
         if not batch.add(StepBatch.of(one)):

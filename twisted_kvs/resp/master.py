@@ -26,12 +26,13 @@ SERVICE = b"kvs"
 """The name under which clients ask for the master."""
 SWITCH = b"+switch-master"
 QUESTION_S = 0.08
-"""How long a question waits for the decider.  Clients often allow a Sentinel 0.1 s."""
+"""How long a query for the master waits for the primary.  Clients often allow a
+Sentinel 0.1 s."""
 PROBE_KEPT_S = 0.01
 """How long the answer to a probe counts for cluster clients.  PHP asks in every web
 request; but redis-py asks just after its master has died, and then not for a second."""
 SILENCE_KEPT_S = 0.1
-"""The same for a probe without an answer."""
+"""How long a probe without an answer counts for cluster clients."""
 
 Address = tuple[str, int]
 
@@ -45,7 +46,7 @@ class Destination(NamedTuple):
 
 
 class Master:
-    """The answers of one node to clients that ask for the master."""
+    """Chooses the master that this node names to Sentinel and cluster clients."""
 
     def __init__(
         self, node: NodeApi, state: PortState, channels: Channels, own: RedisAddress
@@ -82,7 +83,8 @@ class Master:
         Return the nodes that a cluster client may use, the master first.
 
         Such a client keeps its master until that fails, and may compare the answers of
-        several nodes.  So the next replica in the queue takes a silent one's place.
+        several nodes.  So the next replica in failover order takes a silent one's
+        place.
         """
         node = self._node
         master, silent = node.me, set()
@@ -129,7 +131,7 @@ class Master:
         return self._node.me, self.address(reached)
 
     def address(self, reached: Address) -> Address:
-        """Return the address of this node for a client that has reached it so."""
+        """Return the address of this node for a client connected to ``reached``."""
         if self.own.announced and self.own.name is not None:
             return split_name(self.own.name)
         return _unmapped(reached)
@@ -145,12 +147,14 @@ class Master:
         return _unmapped(reached) == split_name(own.name)
 
     def _primary(self) -> Destination | None:
-        """Return the decider as last heard of; None if this node names itself."""
+        """Return the primary and its address; None if this node names itself."""
         queue = self._node.primary_order.queue()
         return self._destination(queue[0]) if queue else None
 
     def _destination(self, name: Name) -> Destination | None:
-        """Return a member as last heard of; None if no client is sent there."""
+        """
+        Return a member's last known Redis address; None if no client is sent there.
+        """
         node, own = self._node, self.own
         if node.settings.redis_local or name == node.me:
             return None
@@ -165,7 +169,7 @@ class Master:
         self, primary: Destination, limit_s: float
     ) -> Destination | None:
         """
-        Return the decider if it answers in time, and may still be named.
+        Return the primary if it answers a probe in time and is still the primary.
 
         A node is believed dead only after seconds; its clients ask at once.
         """
@@ -174,7 +178,8 @@ class Master:
 
     def check(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
         """
-        Publish ``+switch-master`` if that is due; call it every second.
+        Publish ``+switch-master`` if the master has changed or a node has gone; call it
+        every second.
 
         :param clients: returns the local address of each client's connection.
         """
@@ -194,7 +199,8 @@ class Master:
     async def _publish(self, clients: Callable[[], Mapping[Deliver, Address]]) -> None:
         primary = self._primary()
         if primary is not None:
-            # Patiently, because some clients reconnect at each message.
+            # Wait longer for this probe, because some clients reconnect at each
+            # message.
             primary = await self._confirmed(primary, self._node.settings.probe_after_s)
         self._checks = False
         if self.obstacle() or (primary == self._told and not self._has_lost):
@@ -211,6 +217,6 @@ class Master:
 
 
 def _unmapped(address: Address) -> Address:
-    """Return an address of IPv4 as such, also if a socket of IPv6 reports it."""
+    """Turn an IPv4-mapped IPv6 address into the IPv4 address; keep any other."""
     host, port = address
     return host.removeprefix("::ffff:") if "." in host else host, port

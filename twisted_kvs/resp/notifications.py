@@ -1,8 +1,8 @@
 """
 Tells subscribers which keys change: Redis' keyspace notifications (R36).
 
-The node reads the feed (R26) once for all subscribers, and only while there are any.
-So it works at every node, also at a proxy.
+The node reads the change feed (R26) once for all subscribers, and only while there are
+any.  So notifications work at every node, also at a proxy.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def write_flags(flags: frozenset[str]) -> bytes:
 
 
 class Notifications:
-    """Turns the changes of keys into messages."""
+    """Turns the change feed into keyspace notifications for pub/sub subscribers."""
 
     _log = Logger()
 
@@ -65,19 +65,19 @@ class Notifications:
         """:param say: delivers a message to the subscribers at this node."""
         self._node, self._say = node, say
         self.flags = read_flags(b"AKE")
-        """Which events are told, and in which channels."""
+        """The letters of ``notify-keyspace-events``: which events are published."""
         self._watch_options = _FROM_NOW
         self._is_wanted = False
         self._watch: Watch | None = None
         self._reading: Deferred[None] | None = None
 
     def choose(self, flags: frozenset[str]) -> None:
-        """Tell only these events from now on."""
+        """Set ``notify-keyspace-events``: publish only these events from now on."""
         self.flags = flags
 
     async def start(self) -> None:
         """
-        Tell all changes from now on, until ``stop``.
+        Publish keyspace notifications for all changes from now on, until ``stop``.
 
         :raises KVSError: if the feed cannot be read.
         """
@@ -88,7 +88,7 @@ class Notifications:
             self._reading = ensureDeferred(self._read()).addErrback(self._failed)
 
     def stop(self) -> None:
-        """Read the feed no more."""
+        """Stop publishing keyspace notifications, and close the change feed."""
         self._is_wanted = False
         if self._reading is not None:
             self._reading.cancel()

@@ -8,13 +8,14 @@ refuses others at once."""
 
 
 class OverloadWait:
-    """Since when the commands of one connection find no room at the node."""
+    """Decides whether a connection's command waits out an overload or is refused."""
 
     since: float | None = None
-    """None: the last one has found room."""
+    """When the connection began to meet overload; None if its last command was
+    admitted."""
 
     def lasts(self, now: float) -> bool:
-        """Return whether a command that finds no room should try again."""
+        """Return whether a command that meets overload should try again."""
         if self.since is None or now - self.since > OVERLOADED_S:
             self.since = now
         return now - self.since < PATIENCE_S

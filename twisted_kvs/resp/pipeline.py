@@ -1,4 +1,4 @@
-"""Commands of a pipeline that run together: one commit, and one hop if any (R30)."""
+"""Commands of a pipeline that run together: one commit, at most one hop (R30)."""
 
 from __future__ import annotations
 
@@ -16,12 +16,14 @@ from .session import StepBatch
 
 class PipelineBatch:
     """
-    Commands that follow each other, use keys; each is a step.
+    Consecutive commands of a pipeline that use keys and run as one request; each is
+    atomic by itself.
 
-    After a write they may need different things.  Then all go the way of the one that
-    needs most.
+    After a write, a batch may mix reads, unconditional writes and commands that need
+    the primary.  All are then routed like the most demanding one.
 
-    Or only calls of PUBLISH, which wait for the other nodes together (R36).
+    A batch may instead hold only PUBLISH commands, which wait for the other nodes
+    together (R36).
     """
 
     first: RedisCall
@@ -72,7 +74,7 @@ class PipelineBatch:
         return True
 
     def _mixes(self, step: StepPlan) -> bool:
-        """Return whether a step may join the others, which may need something else."""
+        """Return whether a command may join the batch, given how each is routed."""
         if step.needs is self.batch.needs:
             return True
         # Reads of many keys may have long replies, which a write has no time for.

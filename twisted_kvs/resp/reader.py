@@ -17,11 +17,13 @@ from twisted_kvs.core.errors import TooLarge
 ARGUMENTS_MAX = 50_000
 DIVISIBLE = frozenset({b"DEL", b"UNLINK", b"MSET", b"MGET", b"EXISTS", b"TOUCH"})
 DIVISIBLE_MAX = 1_000_000, 64 * 2**20
-"""These commands run in parts, so they may have so many arguments and bytes."""
+"""Limits for the arguments and bytes of a ``DIVISIBLE`` command, which runs in
+parts."""
 ARGUMENT_BYTES = 48
 """The memory of an argument besides its content."""
 COUNT_MAX, BULK_BYTES_MAX = 2**31 - 1, 512 * 2**20
-"""What Redis accepts.  Larger commands are not even read and dropped."""
+"""Redis' own limits for the number and the size of arguments.  A command beyond them
+ends the connection."""
 WINDOW_BYTES = 256 * 1024
 """How much of the input that waits is taken at once, unless an argument needs more."""
 LINE_BYTES_MAX = 64 * 1024
@@ -33,20 +35,20 @@ _NUMBER = re.compile(rb"-?[0-9]{1,18}")
 _WORD = re.compile(
     rb"""\s*+([^ \t\r"']*+)(?:"((?:\\.|[^"])*+)"|'((?:\\'|[^'])*+)')?(?=\s|\Z)"""
 )
-"""Plain characters, then maybe a part in quotes."""
+"""One word of an inline command: unquoted characters, then maybe a quoted part."""
 _ESCAPE = re.compile(rb"\\(x[0-9A-Fa-f]{2}|.)", re.DOTALL)
 _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 
 class ProtocolFault(RedisError):
-    """What arrives is not this protocol; the connection must be closed."""
+    """The client's input is not valid RESP; the connection must be closed."""
 
     def __init__(self, problem: str) -> None:
         super().__init__(f"ERR Protocol error: {problem}")
 
 
 class CommandReader:
-    """Reads the commands of one connection."""
+    """An incremental RESP parser for the commands of one connection."""
 
     def __init__(self, bytes_max: int) -> None:
         """:param bytes_max: limit for the arguments of one command together."""
@@ -63,13 +65,13 @@ class CommandReader:
         self._missing = 0
         """How many arguments of the present command have not arrived."""
         self._size = 0
-        """Bytes of its arguments so far, also of those that are dropped."""
+        """Bytes of the present command's arguments so far, with dropped ones."""
         self._drop = 0
         """How many of the next bytes belong to an argument that is too large."""
 
     @property
     def held_bytes(self) -> int:
-        """The memory that waits for the rest of a command, about; 0: none has begun."""
+        """The approximate memory of buffered input and of an incomplete command."""
         held = len(self._input) - self._at + len(self._later)
         if self._missing:
             kept = min(self._size, self._limits()[1])
@@ -90,14 +92,17 @@ class CommandReader:
         )
 
     def feed(self, data: bytes) -> None:
-        """Add input."""
+        """Buffer bytes that have arrived from the client."""
         if self._later or self._needed or self._at < len(self._input):
             self._later += data
         else:
             self._input, self._at = data, 0
 
     def rest(self) -> tuple[bytes, int]:
-        """Return some input, and where the next command begins; empty within one."""
+        """
+        Return buffered input and the offset of the next command, for the fast path;
+        empty input while a command is partly parsed.
+        """
         if self._missing:
             return b"", 0
         if self._later and len(self._input) - self._at < LINE_BYTES_MAX:
@@ -105,7 +110,7 @@ class CommandReader:
         return self._input, self._at
 
     def skip(self, to: int) -> None:
-        """Continue at another place of the input that ``rest`` has returned."""
+        """Consume the input that ``rest`` has returned, up to offset ``to``."""
         self._at = to
         if to == len(self._input):
             # An idle connection must not keep its last command.
@@ -116,7 +121,7 @@ class CommandReader:
         Return the next command with its arguments.
 
         :returns: None if more must arrive first; an empty list: call it again.
-        :raises TooLarge: in place of a command that is.
+        :raises TooLarge: in place of a command that exceeds the limits.
         :raises ProtocolFault: if the connection must be closed.
         """
         if self._needed or self._at == len(self._input):
@@ -183,7 +188,7 @@ class CommandReader:
         return int(text)
 
     def _begin(self) -> bool:
-        """Begin a command; returns whether it could."""
+        """Parse an array header or an inline command; return False if incomplete."""
         if self._input[self._at] != 42:
             return self._read_text()
         count = self._line(42, "multibulk")
@@ -195,7 +200,7 @@ class CommandReader:
         return True
 
     def _read_arguments(self) -> bool:
-        """Read the arguments that are here; returns whether these are all."""
+        """Parse the buffered arguments; return whether the command is complete."""
         args, data = self._args, self._input
         while self._missing:
             if self._drop:
@@ -230,7 +235,7 @@ class CommandReader:
         return True
 
     def _skip(self) -> bool:
-        """Drop input; returns whether the argument has ended."""
+        """Discard input of an oversized argument; return whether it has ended."""
         here = min(self._drop, len(self._input) - self._at)
         self._at += here
         self._drop -= here
@@ -241,7 +246,7 @@ class CommandReader:
         return True
 
     def _read_text(self) -> bool:
-        """Read a line with a command, as people type it."""
+        """Parse an inline command, as people type it; return False if incomplete."""
         end = self._input.find(b"\n", self._at)
         if end < 0:
             if len(self._input) - self._at > LINE_BYTES_MAX:
@@ -256,7 +261,7 @@ class CommandReader:
 
 def split_line(line: bytes) -> list[bytes]:
     """
-    Return the words of a line; quotes keep spaces.
+    Return the words of an inline command; quotes keep spaces.
 
     :raises ProtocolFault: if a quote does not end.
     """
@@ -282,7 +287,7 @@ def _unescaped(found: re.Match[bytes]) -> bytes:
 
 
 def split_commands(data: bytes) -> list[list[bytes]]:
-    """Return the commands in some input that has only whole and valid ones."""
+    """Parse input that consists of complete, valid commands, and return them."""
     reader = CommandReader(len(data))
     reader.feed(data)
     return [command for command in iter(reader.next, None) if command]

@@ -1,4 +1,4 @@
-"""A line in the log for each command, if the operator wants that."""
+"""The optional request log of the Redis port: one line for each command."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """
-Sends Redis clients to the group that has their keys (G7).
+Redirects Redis Cluster clients to the group (shard) that has their keys (G7).
 
 Invariant: a command or transaction runs only if all keys that it names have one slot,
 and that belongs to this process.  So no later split can separate them.
@@ -26,10 +26,10 @@ _KEYS_AT_ONCE = 1000
 
 def key_places(command: Command[Any, Any]) -> KeyPlaces | None:
     """Return where cluster clients look for the keys of a command."""
-    # A script stands where a first key would; ``declared_keys`` leaves it out.
+    # The script is at the position of a first key; ``declared_keys`` omits it.
     if command.keys is UNNAMED:
         return ONE_AND_COUNTED
-    # WATCH is a command of the client, and its step has the keys.
+    # WATCH is listed without keys; its entry in ``KEY_COMMANDS`` has them.
     return command.keys or KEY_COMMANDS.get(command.name.upper().encode(), command).keys
 
 
@@ -40,17 +40,17 @@ def declared_keys(command: Command[Any, Any], words: list[bytes]) -> list[bytes]
 
 
 class SlotRouter:
-    """Checks the keys of commands at a process that has one of several groups."""
+    """Answers MOVED or CROSSSLOT unless a command's keys are in one local slot."""
 
     def __init__(self, slot_range: SlotRange, master: Master, turn: TurnBudget) -> None:
         self._slot_range, self._master, self._turn = slot_range, master, turn
         self._first, self._end = slot_range.slots.start, slot_range.slots.stop
 
     def __contains__(self, key: object) -> bool:
-        """Return whether the short path must leave a key to the long one."""
+        """Return whether a key is reserved or of another group, so not fast-path."""
         assert isinstance(key, str)
         # This runs for every miss of a cache, and ``SlotRange.has`` takes twice as
-        # long.  The keys of that path are ASCII, behind the mark of their database
+        # long.  The keys of the fast path are ASCII, after the prefix of their database
         # (R35).
         name = (key[1:] if key < FIRST_PLAIN else key).encode()
         return key in RESERVED or not self._first <= slot_of(name) < self._end
@@ -65,7 +65,10 @@ class SlotRouter:
         self._check(keys, reached)
 
     async def check_long(self, call: RedisCall, reached: Address) -> None:
-        """Like ``check``, for a call with so many keys that others need turns."""
+        """
+        Raise ``CROSSSLOT`` or ``MOVED`` for a command with very many keys; other
+        clients get turns meanwhile.
+        """
         keys = declared_keys(call.command, call.words)
         for at in range(0, len(keys), _KEYS_AT_ONCE):
             await self._turn.keep()
@@ -77,7 +80,8 @@ class SlotRouter:
             return
         slot, slot_range = _only_slot(keys), self._slot_range
         if distance := slot_range.owner(slot) - slot_range.number:
-            # The sibling lives as long as this process, and takes all commands (R30).
+            # The owner's process lives as long as this one, and takes all commands
+            # (R30).
             host, port = self._master.address(reached)
             raise RedisError(f"MOVED {slot} {host}:{port + distance}")
 

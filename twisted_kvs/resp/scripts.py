@@ -1,4 +1,4 @@
-"""What the node that has the client does for scripts: hashes, and messages."""
+"""Lua scripts at the client's node: the cache for EVALSHA, and their PUBLISH calls."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NAMES = frozenset({"eval", "eval_ro", "script", *_BY_HASH})
 
 
 class KnownScripts:
-    """The scripts that clients of this node have sent or used lately."""
+    """The script cache: Lua scripts that this node's clients have used lately."""
 
     def __init__(self, lua: LuaProcess) -> None:
         self._lua = lua
@@ -50,7 +50,7 @@ class KnownScripts:
         """
         Return a call as any replica can run it: with the script in place of its hash.
 
-        :raises KVSError: if it is about scripts, and they are turned off.
+        :raises KVSError: if the command is about scripts, and scripts are turned off.
         """
         name = call.command.name
         if name not in _NAMES:
@@ -67,7 +67,7 @@ class KnownScripts:
 
 
 async def publish_all(shards: Shards, messages: list[Reply]) -> None:
-    """Publish what the scripts of a step have left: a channel, its text, and so on."""
+    """Publish the pub/sub messages of scripts, given as channel, text, channel, ..."""
 
     async def publish(channel: Reply, text: Reply) -> None:
         assert isinstance(channel, bytes) and isinstance(text, bytes)

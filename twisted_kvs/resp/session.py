@@ -4,8 +4,8 @@ The session that all Redis clients of a node share, since they send no causal pa
 They see what any of them has seen or written, also when another node answers.  Clients
 that keep a pool of connections need that.
 
-The steps of one turn of the reactor share a request if they write, or go to another
-node (R30).
+A step is a command or transaction that a replica runs atomically.  The steps of one
+turn of the reactor share a request if they write, or go to another node (R30).
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ _ORDERED = RequestOptions(ordered=True)
 
 
 class StepBatch(Struct):
-    """Steps that fit into one request."""
+    """Steps (atomic commands or transactions) that fit into one request."""
 
     plans: list[StepPlan] = []
     keys: int = 0
     size: int = 0
     needs: Needs = Needs.READS
-    """The most that one of them needs."""
+    """What the most demanding step needs, which decides how the batch is routed."""
 
     def add(self, other: StepBatch) -> bool:
-        """Add steps if there is room; return whether there was."""
+        """Append another batch if the limits of a request allow; return whether so."""
         keys, size = self.keys + other.keys, self.size + other.size
         if self.plans and (keys > WRITES_MAX or size > SHARED_BYTES_MAX):
             return False
@@ -70,7 +70,7 @@ class StepBatch(Struct):
 
     @classmethod
     def of(cls, plan: StepPlan) -> StepBatch:
-        """Return one step."""
+        """Return a batch that holds only the given step."""
         size = 0
         for _, words, _ in plan.step.commands:
             size += sum(map(len, words))
@@ -78,7 +78,7 @@ class StepBatch(Struct):
 
 
 class _ClientSteps(Struct):
-    """The steps of one client."""
+    """One client's commands in a shared request, and the Deferred for their replies."""
 
     batch: StepBatch
     has_left: Callable[[], bool]
@@ -87,7 +87,7 @@ class _ClientSteps(Struct):
 
 @dataclass(slots=True)
 class _Leaving:
-    """Steps that share a request, and the clients that wait."""
+    """A request that collects the commands of several clients before it is sent."""
 
     since: float
     batch: StepBatch = field(default_factory=StepBatch)
@@ -98,14 +98,16 @@ class _Leaving:
 
 
 class RedisSession:
-    """Reads and writes for the clients of one port."""
+    """
+    The causal session that all Redis clients of a node share; runs their commands.
+    """
 
     def __init__(self, node: NodeApi) -> None:
         self._node, self._replica = node, node.replica
         self.past: Payload = EMPTY_PAYLOAD
-        """Covers all that the clients have seen."""
+        """The session's causal payload: covers all that the clients have seen."""
         self.written: VersionVector = EMPTY
-        """Covers what steps have written for them, at whichever node."""
+        """Covers the writes of the clients' commands, at whichever node; for WAIT."""
         self._last_written = EMPTY_PAYLOAD
         self._covering: Frontier | None = None
         """A durable state that covers ``past``."""
@@ -113,15 +115,15 @@ class RedisSession:
 
     def answers_alone(self) -> bool:
         """
-        Return whether ``show`` may be used in this turn of the reactor.
+        Return whether reads may use the local store in this turn of the reactor.
 
-        This node serves, and has all that the clients have seen.
+        They may if this node has caught up, and has all that its clients have seen.
         """
         durable = self._replica.durable
         if not self._node.reads.answers_alone:
             return False
         if durable is not self._covering:
-            # If VV is closed, it covers whatever this node shows in this turn.
+            # A causally closed version vector covers all that this turn shows.
             if durable.closed is not durable.vv or not leq(
                 self.past.vector, durable.vv
             ):
@@ -131,15 +133,19 @@ class RedisSession:
         return True
 
     def show(self, key: str, *, wall_us: int) -> Version | None:
-        """Return what a key shows, only if this node answers alone."""
+        """Return a key's visible durable version; call only if ``answers_alone``."""
         return visible(self._replica.antichains.durable(key), wall_us=wall_us)
 
     def show_applied(self, key: str, *, wall_us: int) -> Version | None:
-        """Return what a key shows to a write: with changes that are not durable."""
+        """
+        Return a key's visible version as a write sees it, with uncommitted changes.
+        """
         return visible(self._replica.antichains.applied(key), wall_us=wall_us)
 
     def learn(self, payload: Payload) -> None:
-        """Let the clients see all that a payload covers."""
+        """
+        Join a causal payload into the session, so that later reads see its writes.
+        """
         covering = self._covering
         if covering is None or not leq(payload.vector, covering.vv):
             vector, lamport = self.past
@@ -152,7 +158,8 @@ class RedisSession:
         self, batch: StepBatch, routing: Routing, has_left: Callable[[], bool]
     ) -> Deferred[list[Reply]]:
         """
-        Run the steps of one client in their order, at least the first one.
+        Run one client's steps (atomic commands or transactions) in their order, at
+        least the first one.
 
         It is no coroutine, because that would add a tenth to the cost of a step.
 
@@ -208,8 +215,8 @@ class RedisSession:
                 start, end = end, end + len(one.batch.plans)
                 if own := outcomes[start:end]:
                     served.append((one.outcomes, own))
-            # In requests that a turn has time for, so that all are in the queue of the
-            # primary before the next commands of the served clients.
+            # Resend the rest in requests that fit into a turn, so that all are queued
+            # at the primary before the next commands of the served clients.
             self._regroup(routing, waiting[len(served) :], len(served))
             for deferred, own in served:
                 deferred.callback(own)
@@ -243,7 +250,7 @@ class RedisSession:
         self, writes: tuple[Write, ...], client_left: Callable[[], bool]
     ) -> Deferred[None]:
         """
-        Write values at this node, all or nothing; only if it answers alone.
+        Execute the SETs of the fast path, all or none; only if ``answers_alone``.
 
         :raises KVSError: if nothing was written, or maybe nothing.
         """
@@ -260,9 +267,9 @@ class RedisSession:
         read: Callable[[], None],
     ) -> Deferred[None]:
         """
-        Do what ``write`` does, but never at another node.
+        Execute fast-path SETs that GETs follow: all or none, never at another node.
 
-        :param read: see ``KeyRequest.read_first``.
+        :param read: answers the GETs; called just before the writes are executed.
         """
         node, now = self._node, self._node.runtime.now()
         node.in_flight.check()

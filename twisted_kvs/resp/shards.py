@@ -1,4 +1,4 @@
-"""What Redis clients ask of the whole cluster: its shards, and its channels (G7)."""
+"""What Redis clients ask of the whole cluster: its shards, and pub/sub (G7)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,12 @@ Shard = dict[Name, Address]
 
 
 class Shards:
-    """A cluster without groups; ``groups/shards.py`` extends this to one with them."""
+    """
+    Describes the cluster's shards to Redis clients, and reaches all subscribers.
+
+    This class serves a cluster without groups, which is one shard; ``groups/shards.py``
+    extends it to several.
+    """
 
     slot_range = WHOLE
     """The slots of this process."""
@@ -28,16 +33,16 @@ class Shards:
 
     async def describe(self, reached: Address) -> list[Shard]:
         """
-        Return the shard of each group, in the order of the groups.
+        Return the nodes of each group (shard), in the order of the groups.
 
         :param reached: the local address of the client's connection.
         """
         return [await self._master.shard(reached)]
 
     def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
-        """Send a message to all subscribers, as ``PubSub.publish`` does."""
+        """Publish a message to the subscribers at all nodes; return their number."""
         return self._node.pubsub.publish(channel, text, self._session.past)
 
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
-        """Add up all subscribers, as ``PubSub.count`` does."""
+        """Count the subscribers at all nodes, by channel or pattern."""
         return await self._node.pubsub.count(question)

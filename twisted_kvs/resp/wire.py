@@ -123,7 +123,7 @@ def _many(mark: bytes, count: int, items: list[Reply], protocol: int) -> bytes:
 
 
 def encode_error(error: KVSError) -> bytes:
-    """Return an error; clients decide by its first word."""
+    """Encode an error reply; its first word is the code by which clients decide."""
     text = str(error).replace("\r", " ").replace("\n", " ")
     match error:
         case RedisError():

@@ -65,19 +65,20 @@ _Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
     "--since",
     metavar="FILE",
     type=click.Path(exists=True, dir_okay=False),
-    help="Only what has changed after this earlier backup of the same PREFIX.",
+    help="Save only what has changed after this earlier backup of the same PREFIX.",
 )
 @click.option(
     "--winners",
     is_flag=True,
-    help="Only what reads show, without concurrent versions; 0.2.0 can import that.",
+    help="Save only what reads show, without concurrent versions; 0.2.0 can import "
+    "that.",
 )
 @click.option(
     "--format",
     "form",
     type=click.Choice(["lines", "resp"]),
     default="lines",
-    help="resp: no backup, but commands for redis-cli --pipe.",
+    help="The output format; resp writes commands for redis-cli --pipe, not a backup.",
 )
 @asks
 def export(
@@ -144,7 +145,7 @@ def export(
 
 @click.command("import")
 @click.argument("files", metavar="FILE...|URL", nargs=-1, required=True)
-@click.option("--keep", is_flag=True, help="Leave keys alone that have a value.")
+@click.option("--keep", is_flag=True, help="Do not overwrite keys that have a value.")
 @click.option("--verbose", is_flag=True, help="Name every key that is left out.")
 @click.option(
     "--redis-ca",
@@ -167,7 +168,7 @@ def export(
     "--redis-key",
     metavar="FILE",
     type=click.Path(exists=True, dir_okay=False),
-    help="Its key, if that is not in the same file.",
+    help="The private key of the client certificate, if it is in another file.",
 )
 @asks
 def import_(

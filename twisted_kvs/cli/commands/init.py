@@ -47,8 +47,8 @@ PORT_DEFAULT = 8080
     "--redis-port",
     type=click.IntRange(0, PORT_MAX),
     metavar="PORT",
-    help="For Redis clients; further nodes on a host get the next ones.  0: none.  "
-    "[default: 6379]",
+    help="The port for Redis clients; further nodes on a host get the next ones.  "
+    "0: none.  [default: 6379]",
 )
 @click.option(
     "--name",

@@ -63,9 +63,9 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
 @click.option(
     "--if-etag",
     metavar="ETAG",
-    help='Only if the value has this ETag, from "get --json".',
+    help='Write only if the value has this ETag, from "get --json".',
 )
-@click.option("--new", is_flag=True, help="Only if KEY has no value.")
+@click.option("--new", is_flag=True, help="Write only if KEY has no value.")
 @click.option(
     "--ttl",
     type=click.IntRange(1),
@@ -77,7 +77,7 @@ def get(client: Client, key: str, raw: bool, as_json: bool) -> None:
     type=click.IntRange(1),
     default=1,
     metavar="N",
-    help="Wait until N replicas have it on disk, for 0.8 s at most.",
+    help="Wait until N replicas have the write on disk, for 0.8 s at most.",
 )
 @db_option
 @asks

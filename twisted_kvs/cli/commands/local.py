@@ -30,19 +30,20 @@ NODES_MAX = 16
     type=click.IntRange(1, NODES_MAX),
     default=DEMO_NODES,
     show_default=True,
-    help="How many nodes.",
+    help="The number of nodes.",
 )
 @click.option(
     "--replicas",
     type=click.IntRange(1, NODES_MAX),
     default=DEMO_REPLICAS,
     show_default=True,
-    help="K: how many of them keep the data; the others forward.",
+    help="K: the number of replicas; the other nodes are proxies.",
 )
 @click.option(
     "--port",
     type=click.IntRange(1, 65535),
-    help="Of the first node; the others take the next ones, then the page.  "
+    help="The HTTP port of the first node; the other nodes and then the demo's page "
+    "take the next ports.  "
     "Redis clients get the next free ones.  "
     f"[default: {DEMO_PORT}, or the next free ones]",
 )
@@ -86,47 +87,63 @@ _fault_choice = click.Choice(tuple(FAULTS))
 @click.option(
     "--runs",
     type=click.IntRange(1),
-    help="How many histories.  [default: 1000, or as many as --minutes allow]",
+    help="The number of histories to simulate.  [default: 1000, or as many as "
+    "--minutes allow]",
 )
 @click.option(
     "--seed",
     type=click.IntRange(0),
-    help="Of the first history, the next ones take the next numbers.  [default: drawn]",
+    help="The seed of the first history; later ones count up.  [default: random]",
 )
-@click.option("--minutes", type=click.FloatRange(0, min_open=True), help="Stop then.")
+@click.option(
+    "--minutes",
+    type=click.FloatRange(0, min_open=True),
+    help="Stop after about this many minutes.",
+)
 @click.option(
     "--jobs",
     type=click.IntRange(1),
     default=1,
     show_default=True,
-    help="How many processes.",
+    help="The number of processes that simulate in parallel.",
 )
-@click.option("--only", multiple=True, type=_fault_choice, help="Only this fault.")
-@click.option("--without", multiple=True, type=_fault_choice, help="Not this fault.")
-@click.option("--no-faults", is_flag=True, help="Clients alone, without faults.")
+@click.option(
+    "--only",
+    multiple=True,
+    type=_fault_choice,
+    help="Inject only this fault.  Can be repeated.",
+)
+@click.option(
+    "--without",
+    multiple=True,
+    type=_fault_choice,
+    help="Do not inject this fault.  Can be repeated.",
+)
+@click.option("--no-faults", is_flag=True, help="Run the clients without any faults.")
 @click.option(
     "--merging",
     is_flag=True,
-    help="Short histories of counters, hashes, sets and sorted sets.",
+    help="Run short histories of CRDTs: counters, hashes, sets and sorted sets.",
 )
 @click.option(
     "--groups",
     is_flag=True,
-    help="Short histories in which machines split into groups, and replicas move.",
+    help="Run short histories in which machines split into groups, and replicas move.",
 )
 @click.option(
     "--min-judged",
     type=click.IntRange(0, 100),
     default=0,
     metavar="PERCENT",
-    help="Fail if a checker has judged less of its cases, and excused the rest.",
+    help="Fail if a checker has judged less than PERCENT of its cases, and excused "
+    "the rest.",
 )
-@click.option("--faults", "list_faults", is_flag=True, help="List the faults and end.")
+@click.option("--faults", "list_faults", is_flag=True, help="List the faults and exit.")
 @click.option(
     "--trace",
     "trace_file",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Where all that happened in a history goes that broke a promise.",
+    help="Write the trace of a history that broke a guarantee to this file.",
 )
 def simulate(
     runs: int | None,

@@ -44,7 +44,7 @@ def _parse_rights(
     help="The file with the secrets that the nodes have.",
 )
 @click.option(
-    "--name", required=True, help="Of the client; appears in the log of requests."
+    "--name", required=True, help="The name of the client; appears in the request log."
 )
 @click.option(
     "--rights",
@@ -56,14 +56,14 @@ def _parse_rights(
 @click.option(
     "--prefix",
     default="",
-    help='Only keys that begin with this text; end it with "/".  [default: all keys]',
+    help='Allow only keys with this prefix; end it with "/".  [default: all keys]',
 )
 @click.option(
     "--days",
     type=click.IntRange(1, DAYS_MAX),
     default=DAYS_DEFAULT,
     show_default=True,
-    help="Until the token expires.",
+    help="The number of days until the token expires.",
 )
 @click.option(
     "--line",

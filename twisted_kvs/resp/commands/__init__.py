@@ -1,1 +1,1 @@
-"""The commands of Redis that the node of the client answers itself."""
+"""The Redis commands that name no key, which the client's own node handles."""

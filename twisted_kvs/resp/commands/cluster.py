@@ -34,17 +34,17 @@ class ShardNode(NamedTuple):
 
 
 class DescribedShard(NamedTuple):
-    """A group as cluster clients know it."""
+    """A group (shard) as cluster clients know it: its slot range and its nodes."""
 
     first: int
     last: int
-    """Of its slots."""
+    """The last slot of the group's range, inclusive."""
     nodes: list[ShardNode]
-    """The master first."""
+    """The nodes of the group, the master first."""
 
 
 def _id_of(name: Name, slot_range: SlotRange) -> bytes:
-    """Return 40 hexadecimal digits that stay the same when the node restarts."""
+    """Return a Redis Cluster node id: 40 hex digits that survive a restart."""
     text = name if slot_range == WHOLE else f"{name} {slot_range.label}"
     return blake2b(text.encode(), digest_size=20).hexdigest().encode()
 
@@ -131,7 +131,7 @@ _DESCRIPTIONS: dict[bytes, Callable[[RedisClient, list[DescribedShard]], Reply]]
 
 
 async def cluster(client: RedisClient, args: Args) -> Reply:
-    """Answer as a node of Redis Cluster."""
+    """CLUSTER: describe the slots and nodes, as a node of Redis Cluster does."""
     shared, groups = client.shared, client.shared.shards.slot_range.groups
     if groups == 1 and _PROBING(client.library.get(b"lib-name", b"")):
         raise RedisError("ERR This instance has cluster support disabled")
@@ -153,5 +153,5 @@ async def cluster(client: RedisClient, args: Args) -> Reply:
 
 
 def asking(client: RedisClient, args: Args) -> Reply:
-    """Do nothing: no slot is ever on its way to another group."""
+    """ASKING: do nothing, since no slot is ever migrating to another group."""
     return OK

@@ -1,4 +1,4 @@
-"""The commands about the connection itself."""
+"""The Redis commands about the connection: PING, AUTH, HELLO, SELECT, CLIENT etc."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from twisted_kvs.resp.client import RedisClient
 from .subscriptions import check_rights, leave_all
 
 VERSION = "7.0.0"
-"""Of Redis, whose commands these are; clients choose commands by it."""
+"""The Redis version that the node reports; clients choose commands by it."""
 NAME_BYTES_MAX = 100
 _CLIENT_TYPES = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _MISSING = {
@@ -43,7 +43,7 @@ _MISSING = {
 
 
 def ping(client: RedisClient, args: Args) -> Reply:
-    """Answer."""
+    """PING: reply with PONG, or with the argument."""
     if len(args) > 1:
         raise wrong_count(args.name)
     if client.subscribed and client.protocol == 2:
@@ -52,7 +52,7 @@ def ping(client: RedisClient, args: Args) -> Reply:
 
 
 def echo(client: RedisClient, args: Args) -> Reply:
-    """Return the argument."""
+    """ECHO: return the argument."""
     return args.take()
 
 
@@ -78,7 +78,7 @@ def _log_in(client: RedisClient, user: bytes | None, password: bytes) -> None:
 
 
 def auth(client: RedisClient, args: Args) -> Reply:
-    """Log in."""
+    """AUTH: log in with an access token as the password."""
     if len(args) > 2:
         raise RedisError(SYNTAX)
     _log_in(client, args.take() if len(args) == 2 else None, args.take())
@@ -86,7 +86,7 @@ def auth(client: RedisClient, args: Args) -> Reply:
 
 
 def hello(client: RedisClient, args: Args) -> Reply:
-    """Choose the version of the protocol, and log in."""
+    """HELLO: choose RESP2 or RESP3, optionally log in, and describe the server."""
     try:
         protocol = args.integer() if args else client.protocol
     except RedisError:
@@ -125,19 +125,19 @@ def _name(raw: bytes) -> bytes:
 
 
 def select(client: RedisClient, args: Args) -> Reply:
-    """Use another database."""
+    """SELECT: switch the connection to another database."""
     client.database = database_of(args.take())
     return OK
 
 
 def quit_(client: RedisClient, args: Args) -> Reply:
-    """Close the connection."""
+    """QUIT: close the connection after the reply."""
     client.leaves = True
     return OK
 
 
 def reset(client: RedisClient, args: Args) -> Reply:
-    """Begin anew, as if the client had just connected."""
+    """RESET: return the connection to the state of a new one."""
     leave_all(client)
     client.forget_transaction()
     client.protocol, client.name, client.password = 2, b"", b""
@@ -146,7 +146,7 @@ def reset(client: RedisClient, args: Args) -> Reply:
 
 
 def client_(client: RedisClient, args: Args) -> Reply:
-    """Describe clients, and let them describe themselves."""
+    """CLIENT: list the connections, or get and set the name and details of this one."""
     token = client.token()
     match args.take().upper(), args.rest():
         case b"SETNAME", [name]:
@@ -162,7 +162,7 @@ def client_(client: RedisClient, args: Args) -> Reply:
         case b"INFO", []:
             return _lines([client])
         case b"LIST", _ if token is not None and "admin" not in token.rights:
-            # It shows the addresses of others.
+            # CLIENT LIST shows the addresses of other clients.
             token.check_right("admin")
         case b"LIST", []:
             return _lines(client.shared.clients.values())

@@ -1,4 +1,4 @@
-"""The commands that list keys: pages of ``GET /v1/keys``."""
+"""SCAN, KEYS, DBSIZE, RANDOMKEY and FLUSHDB/FLUSHALL, which read pages of keys."""
 
 from __future__ import annotations
 
@@ -29,12 +29,13 @@ from twisted_kvs.resp.wire import encode
 LISTED_KEYS_MAX = 1_000_000
 """Limit for KEYS, whose answer is one reply."""
 FLUSH_REPEATS = 3
-"""Of one part.  Else a single lost answer of hundreds would leave the rest of a cache,
-and libraries do not clear it again."""
+"""How often a flush retries the delete of one page of keys.  Without retries one lost
+answer of hundreds would leave the rest of a cache, which libraries do not clear
+again."""
 
 
 def _prefixes(client: RedisClient, database: int, begins: bytes) -> list[str]:
-    """Return the prefixes of the stored keys whose names begin so (R35)."""
+    """Return the stored prefixes for key names that start with ``begins`` (R35)."""
     token = client.token()
     if token is not None:
         token.check_right("read")
@@ -54,7 +55,7 @@ async def _page(
     limit: int = LISTED_MAX,
     values: bool = False,
 ) -> tuple[list[Entry], str | None]:
-    """Return the next keys, and after which one more may follow; None: no more."""
+    """Return a page of keys, and the key after which to continue; None at the end."""
     entries: list[Entry] = []
     for prefix in prefixes:
         if after > prefix and not after.startswith(prefix):
@@ -90,7 +91,7 @@ async def _matching(
 
 
 async def scan(client: RedisClient, args: Args) -> Reply:
-    """Return some keys, and a cursor for the next ones."""
+    """SCAN: return some keys, and a cursor for the next ones."""
     shared, cursor = client.shared, cursor_of(args.take())
     options = args.options({b"MATCH": 1}, {b"COUNT": 1}, {b"TYPE": 1})
     (pattern,) = options.get(b"MATCH", [b"*"])
@@ -133,7 +134,7 @@ async def _walk(
     prefixes: list[str],
     take: Callable[[list[bytes]], Awaitable[object]],
 ) -> int:
-    """Let a function take the names of all keys, page by page; return their number."""
+    """Pass the names of all keys to ``take``, page by page; return their number."""
     after: str | None = ""
     count = 0
     while after is not None:
@@ -145,7 +146,7 @@ async def _walk(
 
 
 async def keys(client: RedisClient, args: Args) -> Reply:
-    """Return all keys that match a pattern."""
+    """KEYS: return all keys that match a pattern."""
     pattern, found, quota = args.take(), list[bytes](), Quota()
     matches, count = matcher(pattern), 0
 
@@ -169,19 +170,19 @@ async def keys(client: RedisClient, args: Args) -> Reply:
 
 
 async def dbsize(client: RedisClient, args: Args) -> Reply:
-    """Return the number of keys."""
+    """DBSIZE: return the number of keys in the client's database."""
     prefixes = _prefixes(client, args.database, b"")
     return await _walk(client, prefixes, lambda names: client.shared.turn.keep())
 
 
 async def randomkey(client: RedisClient, args: Args) -> Reply:
-    """Return one of the first keys."""
+    """RANDOMKEY: return a random one of the database's first 100 keys."""
     entries, _ = await _page(client, _prefixes(client, args.database, b""), limit=100)
     return client.shared.node.runtime.rng.choice(_names(entries)) if entries else None
 
 
 async def flush(client: RedisClient, args: Args, *, everywhere: bool = False) -> Reply:
-    """Delete all keys that the client may, in its database or in all."""
+    """FLUSHDB and FLUSHALL: delete all keys that the client's token allows."""
     if len(args) > 1:
         raise RedisError(SYNTAX)
     args.options({b"SYNC": 0, b"ASYNC": 0})

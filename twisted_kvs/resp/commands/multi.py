@@ -1,4 +1,4 @@
-"""The commands of transactions."""
+"""Redis transactions: MULTI, EXEC, DISCARD, WATCH and UNWATCH."""
 
 from __future__ import annotations
 
@@ -23,11 +23,12 @@ QUEUED_MAX, QUEUED_WORDS_MAX = 10_000, 50_000
 WATCHED_MAX = 10_000
 QUEUED = Status("QUEUED")
 BRACKETS = (b"MULTI", b"DISCARD")
-"""Never refused for overload: the commands behind them would change their meaning."""
+"""Commands that are never refused for overload, because the commands after them would
+change their meaning."""
 
 
 def multi(client: RedisClient, args: Args) -> Reply:
-    """Keep the next commands for EXEC."""
+    """MULTI: begin a transaction, which queues the next commands for EXEC."""
     if client.queue is not None:
         raise RedisError("ERR MULTI calls can not be nested")
     client.queue, client.spoilt = [], False
@@ -36,7 +37,7 @@ def multi(client: RedisClient, args: Args) -> Reply:
 
 
 def enqueue(client: RedisClient, call: RedisCall) -> None:
-    """Keep a command for EXEC."""
+    """Queue a command for EXEC, if the token and the transaction's limits allow."""
     assert client.queue is not None
     call = replace(call, database=client.queued_database)
     if len(call.words) <= QUEUED_WORDS_MAX:
@@ -71,10 +72,11 @@ def refuse(client: RedisClient, name: bytes, error: KVSError) -> KVSError:
 
 async def execute(client: RedisClient, args: Args) -> Reply:
     """
-    Run the commands since MULTI: those with keys together, then the others.
+    EXEC: run the queued commands; those with keys atomically, then the others.
 
     A command that lists keys takes several turns, so it ends a part that is atomic.
-    Messages follow the writes of their part, and are not sent if these fail (R36).
+    Pub/sub messages follow the writes of their part, and are not sent if these fail
+    (R36).
     """
     queue, spoilt, watched = client.queue, client.spoilt, client.watched
     if queue is None:
@@ -143,7 +145,7 @@ async def _without_keys(client: RedisClient, call: RedisCall, quota: Quota) -> R
 
 
 def discard(client: RedisClient, args: Args) -> Reply:
-    """Drop what waits for EXEC."""
+    """DISCARD: drop the queued commands and the watched keys."""
     if client.queue is None:
         raise RedisError("ERR DISCARD without MULTI")
     client.forget_transaction()
@@ -151,7 +153,7 @@ def discard(client: RedisClient, args: Args) -> Reply:
 
 
 async def watch(client: RedisClient, args: Args) -> Reply:
-    """Let EXEC do nothing if one of these keys changes."""
+    """WATCH: let the next EXEC do nothing if one of the given keys changes."""
     if client.queue is not None:
         raise RedisError("ERR WATCH inside MULTI is not allowed")
     call = client.call(b"WATCH", args.rest())
@@ -167,6 +169,6 @@ async def watch(client: RedisClient, args: Args) -> Reply:
 
 
 def unwatch(client: RedisClient, args: Args) -> Reply:
-    """Watch no key any more."""
+    """UNWATCH: forget all watched keys."""
     client.watched = {}
     return OK

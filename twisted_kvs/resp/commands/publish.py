@@ -1,4 +1,4 @@
-"""The commands by which a client publishes, and asks who listens (R36)."""
+"""The pub/sub commands PUBLISH and PUBSUB (R36)."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def check_message(client: RedisClient, words: Sequence[bytes]) -> None:
 
 
 async def publish(client: RedisClient, args: Args) -> Reply:
-    """Send a message to the subscribers at all nodes; return how many have got it."""
+    """PUBLISH: send a message to the subscribers at all nodes; return their number."""
     channel, text = args.rest()
     check_message(client, (channel, text))
     return await client.shared.shards.publish(channel, text)
 
 
 async def pubsub(client: RedisClient, args: Args) -> Reply:
-    """Describe the subscriptions at all nodes, as far as the token allows."""
+    """PUBSUB: describe the subscriptions at all nodes, as far as the token allows."""
     token, count = client.token(), client.shared.shards.count
     allowed = literal(token.prefix if token else "") + b"*"
     match args.take().upper(), args.rest():

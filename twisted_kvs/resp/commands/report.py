@@ -17,7 +17,7 @@ from .connection import VERSION
 
 Fields = dict[str, object]
 REST = 20
-"""A count of many keys is shown for this many times its duration."""
+"""INFO reuses a count of many keys for this many times as long as the count took."""
 _NOT_COMMANDS = frozenset({Kind.PEER, Kind.HEALTH, Kind.METRICS, Kind.STATUS})
 
 
@@ -140,7 +140,7 @@ _SECTIONS: dict[str, Callable[[RedisClient], Fields]] = {
 
 
 async def info(client: RedisClient, args: Args) -> Reply:
-    """Describe the node."""
+    """INFO: return the node's figures, in the sections that the client asks for."""
     wanted = {raw.decode("latin-1").lower() for raw in args.rest()}
     everything = not wanted or wanted & {"all", "default", "everything"}
     sections = {

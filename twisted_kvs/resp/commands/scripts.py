@@ -21,7 +21,7 @@ _HELP = (
 
 
 def script(client: RedisClient, args: Args) -> Reply:
-    """Change or examine the scripts that this node knows."""
+    """SCRIPT: load, look up or flush the Lua scripts in this node's script cache."""
     known = client.shared.scripts
     match args.take().upper(), args.rest():
         case b"LOAD", [source]:
@@ -34,7 +34,7 @@ def script(client: RedisClient, args: Args) -> Reply:
             if [word.upper() for word in how] not in ([], [b"SYNC"], [b"ASYNC"]):
                 raise RedisError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
             if token := client.token():
-                # The scripts of all clients go.
+                # The flush drops the scripts of all clients.
                 token.check_right("write")
                 token.check_key("")
             known.clear()

@@ -49,7 +49,7 @@ async def _master(client: RedisClient) -> Reply:
 
 
 async def sentinel(client: RedisClient, args: Args) -> Reply:
-    """Answer as a Sentinel."""
+    """SENTINEL: name the master, as a Redis Sentinel does; refused with groups."""
     master, groups = client.shared.master, client.shared.shards.slot_range.groups
     if groups > 1:
         raise RedisError(
@@ -72,7 +72,7 @@ async def sentinel(client: RedisClient, args: Args) -> Reply:
 
 
 def role(client: RedisClient, args: Args) -> Reply:
-    """Return the role: a master without replicas, or a replica without a master."""
+    """ROLE: report a master without replicas, or a replica without a master."""
     if client.shared.is_master:
         return [b"master", 0, []]
     return [b"slave", b"?", 0, b"connect", -1]

@@ -1,4 +1,4 @@
-"""The commands by which clients and tools learn about the node."""
+"""TIME, CONFIG, SLOWLOG, LATENCY and COMMAND: how tools learn about the node."""
 
 from __future__ import annotations
 
@@ -35,13 +35,16 @@ _CONFIG = {
 
 
 def time(client: RedisClient, args: Args) -> Reply:
-    """Return the time of the node: seconds, and microseconds."""
+    """TIME: return the node's wall clock, as seconds and microseconds."""
     seconds, micros = divmod(client.shared.node.runtime.wall_us(), 1_000_000)
     return [b"%d" % seconds, b"%d" % micros]
 
 
 def config(client: RedisClient, args: Args) -> Reply:
-    """Show how a Redis would be configured that behaves like this node."""
+    """
+    CONFIG: show the settings of a Redis that would behave like this node; only
+    ``notify-keyspace-events`` can be set.
+    """
     match args.take().upper(), args.rest():
         case b"GET", [_, *_] as patterns:
             check_length(sum(map(len, patterns)))
@@ -79,7 +82,7 @@ def _choose_events(client: RedisClient, flags: frozenset[str]) -> None:
 
 
 def slowlog(client: RedisClient, args: Args) -> Reply:
-    """Answer as a Redis whose log of slow commands is turned off."""
+    """SLOWLOG: answer as a Redis whose slow log is turned off."""
     match args.take().upper(), args.rest():
         case b"GET", [] | [_]:
             return []
@@ -91,7 +94,7 @@ def slowlog(client: RedisClient, args: Args) -> Reply:
 
 
 def latency(client: RedisClient, args: Args) -> Reply:
-    """Answer as a Redis whose monitor of latency is turned off."""
+    """LATENCY: answer as a Redis whose latency monitor is turned off."""
     match args.take().upper(), args.rest():
         case (b"LATEST", []) | (b"HISTORY", [_]):
             return []
@@ -103,7 +106,7 @@ def latency(client: RedisClient, args: Args) -> Reply:
 
 
 def command(client: RedisClient, args: Args) -> Reply:
-    """Describe the commands."""
+    """COMMAND: list the supported commands, with their arity, flags and keys."""
     names = client.shared.commands
     match args.take().upper() if args else b"INFO", args.rest():
         case b"COUNT", []:

@@ -1,4 +1,4 @@
-"""The commands that wait until nodes have what a client has written or seen."""
+"""WAIT, KVS.SESSION, READONLY and READWRITE: a client's choices of consistency."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from twisted_kvs.commands.replies import (
 from twisted_kvs.resp.client import RedisClient
 
 WAIT_MAX_S = 30.0
-"""Limit for WAIT, which takes the place of another request meanwhile."""
+"""Time limit for WAIT, which counts as a request in flight while it waits."""
 
 
 async def wait(client: RedisClient, args: Args) -> Reply:
     """
-    Wait until replicas have all writes of this node's clients; return how many have.
+    WAIT: wait until replicas have all writes of this node's clients; count them.
 
-    As in Redis, the one that has taken the writes is not counted.
+    As in Redis, the replica that has taken the writes is not counted.
     """
     node, wanted, limit_s = client.shared.node, args.integer(), args.integer() / 1000
     if limit_s < 0:
@@ -32,7 +32,12 @@ async def wait(client: RedisClient, args: Args) -> Reply:
 
 
 async def move_session(client: RedisClient, args: Args) -> Reply:
-    """Return a causal payload, or wait until this node has all that one covers."""
+    """
+    KVS.SESSION: carry a session to another node.
+
+    Without an argument, return the session's causal payload.  With a payload, wait
+    until this node has all writes that it covers.
+    """
     shared = client.shared
     client.token()
     session, node = shared.session, shared.node
@@ -48,6 +53,6 @@ async def move_session(client: RedisClient, args: Args) -> Reply:
 
 
 def choose_reads(client: RedisClient, args: Args, *, here: bool) -> Reply:
-    """Read at this node from now on, or again at the replica that decides (R30)."""
+    """READONLY and READWRITE: read at this node, or again at the primary (R30)."""
     client.readonly = here
     return OK

@@ -1,4 +1,4 @@
-"""The commands by which a client chooses its channels."""
+"""The pub/sub commands SUBSCRIBE, PSUBSCRIBE, UNSUBSCRIBE and PUNSUBSCRIBE."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from twisted_kvs.resp.client import RedisClient
 
 
 async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
-    """Subscribe the client to channels."""
+    """SUBSCRIBE and PSUBSCRIBE: subscribe the client to channels or patterns."""
     token, hub = client.token(), client.shared.channels
     names = args.rest()
     mine = client.patterns if pattern else client.channels
@@ -49,7 +49,7 @@ def check_rights(token: AccessToken, names: Iterable[bytes], *, pattern: bool) -
 
 
 def unsubscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
-    """End subscriptions of the client; without arguments all of them."""
+    """UNSUBSCRIBE and PUNSUBSCRIBE: end the named subscriptions, or all of the kind."""
     mine = client.patterns if pattern else client.channels
     replies: list[Reply] = []
     for name in args.rest() or list(mine):

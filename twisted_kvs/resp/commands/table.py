@@ -1,4 +1,4 @@
-"""All commands: those that use keys, and those that are functions of their client."""
+"""The table of all Redis commands: those with keys, and those of this package."""
 
 from __future__ import annotations
 

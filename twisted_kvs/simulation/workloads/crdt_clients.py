@@ -5,7 +5,8 @@ commands in flight.
 ``checks/crdts.py`` judges what nodes make of the commands.  These clients check the
 rest:
 
-* Each command is answered within a second, and without an error while all is well.
+* Each command is answered within the limit of ``reply_limit_s`` (a second in a healthy
+  cluster), and without an error while all is well.
 * An increment that was acknowledged counts once, one that got ``UNKNOWN`` or no reply
   at most once, and one that got another error not at all.
 * In the end all nodes show the same, in lists too, and a delete leaves nothing behind.
