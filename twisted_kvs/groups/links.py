@@ -94,7 +94,7 @@ class Link(Protocol):
     _log = Logger()
 
     def __init__(self, clock: IReactorTime, group: int, served: _Served) -> None:
-        self._clock, self._replica_set, self._served = clock, group, served
+        self._clock, self._group, self._served = clock, group, served
         self._numbers = count(1)
         self._waiting: dict[int, _OpenCall] = {}
         self._sweeping: IDelayedCall | None = None
@@ -119,7 +119,7 @@ class Link(Protocol):
 
     def call(self, procedure: Procedure[_A, _R], argument: _A) -> Deferred[_R]:
         if self._absent:
-            absent = f"the process of group {self._replica_set} {self._absent}"
+            absent = f"the process of group {self._group} {self._absent}"
             return fail(NotServing(f"{absent}; ask another node"))
         if self._unsent > UNSENT_BYTES_MAX:
             return fail(self._clogged())
@@ -156,9 +156,7 @@ class Link(Protocol):
         """Do nothing; Twisted calls ``connectionLost`` next."""
 
     def _clogged(self) -> KVSError:
-        return Overloaded(
-            f"overloaded: the process of group {self._replica_set} is behind"
-        )
+        return Overloaded(f"overloaded: the process of group {self._group} is behind")
 
     def dataReceived(self, data: bytes) -> None:
         held, self._absent = self._input, None
@@ -220,7 +218,7 @@ class Link(Protocol):
             n for n, one in self._waiting.items() if self._absent or one.until < now
         ]
         for answered in [self._waiting.pop(number).answered for number in late]:
-            silent = f"the process of group {self._replica_set} did not answer"
+            silent = f"the process of group {self._group} did not answer"
             answered.errback(Unanswered(silent))
         if self._waiting and self._sweeping is None:
             self._sweeping = self._clock.callLater(SWEEP_S, self._sweep)

@@ -21,6 +21,7 @@ from twisted_kvs.simulation.excuses.promises import BELIEVED_DEAD, NO_ORDER, SET
 from twisted_kvs.simulation.model.linearizability import RaceCall, demand_order
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.redis_calls import RacingClient
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
@@ -58,7 +59,7 @@ class Overload:
         self._clients.finish()
         self._redis_races.finish()
         crowd = ConcurrentClients(testbed, self._redis_races)
-        awake, since = crowd.awake(), testbed.cluster.clock.seconds() - SETTLED_S
+        awake, since = self._members(crowd), testbed.cluster.clock.seconds() - SETTLED_S
         if not awake:
             return
         nodes = rng.choice((awake, awake, [rng.choice(awake)]))
@@ -73,10 +74,21 @@ class Overload:
             ]
         crowd.run(self._look)
         for key, racers in races.items():
-            for process in crowd.awake()[:1]:
+            for process in self._members(crowd)[:1]:
                 racers.append(crowd.add(process, self._script(key, 0, 1)))
         crowd.run(self._look)
         self._check([*races.values()], since)
+
+    def _members(self, crowd: ConcurrentClients) -> list[Process]:
+        """Return the processes that take clients, but no store that was never added."""
+        timeline = self._testbed.timeline
+        return [
+            process
+            for process in crowd.awake()
+            if not timeline.find(
+                [Cause.NOT_ADDED], since=timeline.now, node=process.name
+            )
+        ]
 
     def _check(self, races: Sequence[Sequence[RacingClient]], since: float) -> None:
         find, judges = self._testbed.timeline.find, self._testbed.verdicts.judges
