@@ -51,7 +51,8 @@ class Mirror(Mapping[str, Value]):
         self._lock = Lock()
         self._found: dict[str, Found] = {}
         self._confirmed: float | None = None
-        """When a node last confirmed the content; None until the first time."""
+        """When a node last confirmed that the mirror is up to date, from which its age
+        is computed; None until the first time."""
         self.stale = False
         """Whether the node may lack writes that the session should see."""
         self.error: KVSError | None = None

@@ -110,9 +110,11 @@ class ChangeFeed:
         self._values = values
         self._more = more or {}
         self._begun = False
-        """Whether a checkpoint has ever arrived."""
+        """Whether the feed has ever delivered a checkpoint.  From then on, failed
+        connections are retried without a time limit."""
         self._failures = 0
-        """How many tries failed since the last checkpoint."""
+        """How many tries to connect failed since the last checkpoint; decides the
+        backoff."""
         self._node: NodeAddress | None = None
         """The node that sends the current stream; None while there is no stream."""
         self._response = Response()
@@ -120,7 +122,8 @@ class ChangeFeed:
         """The line that is not complete yet."""
         self._keys: dict[str, Found | None] = {}
         self._reset = False
-        """Whether a reset has arrived since the last checkpoint."""
+        """Whether the node has restarted the feed since the last checkpoint, so that
+        the next changes tell the caller to discard its copy."""
         self._groups: deque[tuple[Changes, str]] = deque()
         """Batches of changes that are ready to return, with their causal payloads."""
         self._payload = ""

@@ -31,7 +31,8 @@ class TurnBudget:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock, self._now = clock, clock.seconds
         self._began: float | None = None
-        """When the first work of this turn began."""
+        """When the first work of this reactor turn began, from which the turn's time
+        budget runs."""
         self._queue: deque[Callable[[], object]] = deque()
 
     def has_time(self) -> bool:

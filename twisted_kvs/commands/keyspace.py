@@ -174,11 +174,15 @@ class Keyspace:
         """The work quota that the commands on this keyspace share."""
         self._read_quota = Quota()
         self._antichains: dict[str, Antichain] = {}
-        """The stored siblings of each key that was read or written."""
+        """A cache of the stored siblings of each key that the commands have read or
+        written."""
         self.stored_bytes = 0
-        """The total size of the stored values that the commands have loaded."""
+        """The total size of the stored values that the commands have loaded.  It limits
+        the work of one request: above a bound, a multi-key command is split, or further
+        commands wait for the next request."""
         self._scripts_s: float | None = None
-        """The Lua CPU clock, ``StoreView.scripts_s``, when the first script began."""
+        """The Lua CPU clock, ``StoreView.scripts_s``, when the first script began; the
+        scripts' shared time limit runs from there."""
         self.messages: list[Reply] = []
         """The pub/sub messages of scripts, as a flat list: channel, text, and so on."""
 

@@ -146,8 +146,9 @@ class Settings:
     """Limit for the writes that wait to be pushed to one peer, in bytes.  A queue over
     its limit is dropped, and the peer pulls these writes later."""
     fold_versions: int = 500
-    """How many staged versions of a received multi-part delta one commit folds, that
-    is, merges into the ordinary versions (R7)."""
+    """Slice size for the cleanup after a large anti-entropy transfer: how many of the
+    received versions, which were stored apart, one commit merges into the ordinary ones
+    (R7)."""
     compact_interval_s: float = 2.0
     """Interval between two passes of compaction (R9 to R12)."""
     leaving_s: float = 30.0

@@ -27,7 +27,8 @@ from twisted_kvs.core.payload import (
 from twisted_kvs.slots import COUNTS, SlotRange
 
 PAYLOAD, CHECKPOINT = "v", "c"
-"""The letters with which tokens begin."""
+"""The letters with which the tokens of a sharded cluster begin, to tell a causal
+payload from a change feed checkpoint."""
 _LABELS = {str(label): label for label in range(2, 2 * COUNTS[-1])}
 
 

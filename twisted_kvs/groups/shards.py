@@ -35,7 +35,8 @@ SUBSCRIBERS: Procedure[CountSubscribers, dict[bytes, int]] = Procedure(
 MARGIN_S = 0.2
 """How much longer a process waits for another group than that waits for its peers."""
 ADDRESSES_MAX = 16
-"""For how many local addresses of this machine the list of shards is cached."""
+"""Cache size for the shard list that Redis Cluster clients get: it is kept for each
+local address at which clients connect, up to this many."""
 
 _A = TypeVar("_A")
 _R = TypeVar("_R")

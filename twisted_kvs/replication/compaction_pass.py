@@ -44,11 +44,13 @@ class CompactionGoal(NamedTuple):
     stable: VersionVector
     """The version vector of the writes that every member has confirmed (R12)."""
     seal: bool
-    """Whether this node writes seals: the markers that replace tombstones and expired
-    values, and that every replica drops later (R9)."""
+    """Whether this node is the one that finishes deletes: it replaces tombstones that
+    every member has, and expired values, by final tombstones (seals), which every
+    replica drops later (R9)."""
     due: Expiry | None
-    """The expiry of the most recently expired version; the pass seals expired values up
-    to it.  None: the pass does not look for expired values."""
+    """The expiry of the most recently expired version; this compaction pass replaces
+    the values that expired up to then by tombstones.  None: the pass does not look for
+    expired values."""
 
 
 class Interrupted(Exception):
@@ -69,7 +71,8 @@ class CompactionPasses:
         self._resting: Deferred[None] | None = None
         self._pause: IDelayedCall | None = None
         self._writes = 0
-        """What ``_count_writes`` returned when the pass began."""
+        """The node's count of applied writes when the compaction pass began.  The pass
+        paces itself by the writes since then."""
         self._visits = 0.0
         self._valid: Callable[[], bool] = lambda: True
         self._turn_ends = self._slice_began = self._counted_at = 0.0
@@ -81,8 +84,9 @@ class CompactionPasses:
         none to build on."""
         self.examined = 0
         self.compacted = 0
-        """How many versions have lost their past (causal history), plus how many keys
-        had a seal (final tombstone) written or dropped."""
+        """The work that compaction has done, for status and metrics: versions that have
+        lost their causal history, plus keys whose final tombstone (seal) was written or
+        dropped."""
         self.seals = 0
 
     @property
@@ -212,8 +216,10 @@ class CompactionPasses:
 
     def _count_writes(self) -> int:
         """
-        Return a number that grows with each applied write, except for the seals (final
-        tombstones) that this node's compaction writes.
+        Return a counter of the writes that this node has applied, by which compaction
+        paces itself.
+
+        The tombstones that its own compaction writes do not count.
         """
         return sum(self._replica_set.replica.applied.vv.values()) - self.seals
 

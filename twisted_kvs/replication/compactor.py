@@ -89,8 +89,9 @@ class Compactor:
     @property
     def compacted(self) -> int:
         """
-        How many versions have lost their past (causal history), plus how many keys had
-        a seal (final tombstone) written or dropped.
+        The work that compaction has done, for status and metrics: versions that have
+        lost their causal history, plus keys whose final tombstone (seal) was written or
+        dropped.
         """
         return self._passes.compacted
 
@@ -259,7 +260,9 @@ class Compactor:
 
     def _seals(self) -> bool:
         """
-        Whether this node writes seals, the markers that replace confirmed tombstones.
+        Whether this node is the one that finishes deletes, by replacing tombstones that
+        every member has with final ones (seals) that can be dropped.
+
         The replica with the lowest name does, once it has caught up (R9).
         """
         members = self._members

@@ -61,8 +61,9 @@ class _Session:
     index: int
     touched: float
     listed: Cursor | None = None
-    """Where the list of live versions continues, which a full join (complete resync)
-    sends after the missing writes (R10); None if nothing is left to list."""
+    """The cursor in the list of all this node's versions, which a full
+    resynchronisation sends after the missing writes so that the peer can remove what
+    was deleted (R10); None if nothing is left to list."""
     last: PartAnswer | None = None
 
     @property

@@ -41,14 +41,15 @@ EXAMINED_MAX = 100
 """How many versions a node examines in one reactor turn while it rewrites writes that
 the cluster had given up as lost."""
 BYTES_MAX = 2**20
-"""A node that rewrites given-up writes waits for the disk when more than this many
-bytes are uncommitted."""
+"""Bounds the memory for rescuing writes that the cluster has wrongly declared lost: the
+node that writes them again waits for the disk when more than this many bytes are
+uncommitted."""
 
 
 class _Copied(NamedTuple):
     cuts: VersionVector
-    """The cuts (for each actor, the last counter before its lost writes) above which
-    this node has rewritten all versions."""
+    """Which of the writes that peers had declared lost this node has rescued under new
+    ids: for each actor, those above this counter."""
     returned: ReturnedWrites
     at: float
 
@@ -70,16 +71,17 @@ class LostWrites:
 
     def __post_init__(self) -> None:
         self._read: VersionVector = EMPTY
-        """The join of the causal payloads of reads that waited in vain for missing
-        writes."""
+        """The writes that reads have waited for in vain, as the join of their causal
+        payloads.  They are declared lost if no member has them."""
         self._named: tuple[float, VersionVector] | None = None
         """A time, and the vector of all writes that members and clients had heard of by
         then; None unless this node lacks one of those writes."""
         self._writing = False
-        """Whether this node is rewriting writes that others have given up as lost."""
+        """Whether this node is rescuing writes that it still has although peers have
+        declared them lost, by writing them again under new ids."""
         self._copied: _Copied | None = None
-        """The finished rewrite of given-up writes, kept until this node adopts the cuts
-        that mark them as lost."""
+        """The finished rescue of writes that peers had declared lost, while this node
+        waits for other replicas to receive the copies."""
         self.given_up = 0
 
     def wanted(self, vector: VersionVector) -> None:
@@ -91,8 +93,10 @@ class LostWrites:
 
     def learn(self, peer: Name, cuts: VersionVector) -> bool:
         """
-        Record a peer's cuts: for each actor, the counter after which the peer has given
-        up writes as lost.
+        Record which writes a peer has declared lost and no longer waits for (its cuts):
+        for each actor, those after a counter.
+
+        This node must come to agree before the two exchange data.
 
         Call this before anything else of the peer's message is used.
 
@@ -107,8 +111,8 @@ class LostWrites:
 
     def _take_over(self) -> None:
         """
-        Adopt the cuts (starts of given-up writes) heard from peers: at once if this
-        node has no version above them, else after rewriting those versions.
+        Come to agree with peers on which writes are lost: at once if this node has none
+        of them, else after it has rescued them by writing them again under new ids.
         """
         replica = self.replica_set.replica
         cuts, vv = replica.cuts, replica.applied.vv
@@ -126,8 +130,8 @@ class LostWrites:
 
     def _write_below_cuts(self) -> None:
         """
-        Take a new writer identity (incarnation) if peers have given up writes of the
-        present one; they would ignore its next writes.
+        Take a new writer identity (incarnation) if peers have declared writes of the
+        present one lost; they would ignore its next writes.
         """
         replica = self.replica_set.replica
         if any(actor in replica.cuts.heard for actor in both_actors(replica.actor)):
@@ -135,8 +139,8 @@ class LostWrites:
 
     def _leads(self) -> bool:
         """
-        Return whether this node is the one that rewrites given-up writes which several
-        replicas still have.
+        Return whether this node is the one that rescues, under new ids, writes that
+        were declared lost although several replicas still have them.
 
         If each of these replicas did, there would be as many copies.
         """
@@ -153,8 +157,10 @@ class LostWrites:
 
     async def _write_again(self) -> None:
         """
-        Rewrite, under new dots, all versions here that peers have given up as lost.
-        ``_finish`` then adopts the cuts.
+        Rescue all versions here that peers have declared lost, and so ignore: write
+        them again under new ids (dots).
+
+        ``_finish`` then accepts the old ids as lost.
         """
         replica, committer = self.replica_set.replica, self.replica_set.committer
         if committer.full or committer.result.unfolded or replica.antichains.validating:
@@ -180,8 +186,9 @@ class LostWrites:
 
     def _finish(self, copied: _Copied) -> None:
         """
-        End a rewrite of given-up writes and adopt the cuts, once the other replicas
-        that hold those writes have the copies, or after ``dead_after_s``.
+        End the rescue of writes that peers had declared lost, and accept their old ids
+        as lost: once the other replicas that hold those writes have the copies, or
+        after ``dead_after_s``.
         """
         replica_set, members, runtime = self.replica_set, self.members, self.runtime
         late = runtime.now() >= copied.at + runtime.settings.dead_after_s
@@ -205,7 +212,10 @@ class LostWrites:
             )
 
     def beat(self) -> None:
-        """Give up writes that no member has; call in every round of gossip."""
+        """
+        Declare writes lost that no member has, so that reads and compaction stop
+        waiting for them; call in every round of gossip.
+        """
         self._take_over()
         replica, now = self.replica_set.replica, self.runtime.now()
         if not (

@@ -44,8 +44,9 @@ from .standing import OwnStanding
 
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = Push, PushAnswer
-"""Message types in which retired actors are never abbreviated by a marker.  They hold
-only the pasts of new versions, and vectors of a few actors (R20)."""
+"""Message types whose version vectors are sent as they are, without abbreviating the
+entries of ended processes.  They hold only the causal pasts of new versions, and
+vectors of a few actors (R20)."""
 AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, Tell, Join
 """Requests that are always sent in the protocol version that all members have agreed
 on, never in a newer, assumed one.  They must reach members of an older release, or this

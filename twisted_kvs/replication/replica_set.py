@@ -110,8 +110,9 @@ class PeerState:
     """Until when this node has all writes that the peer had on its disk; used to detect
     lost writes (R28)."""
     cuts: VersionVector = field(default_factory=dict)
-    """The peer's cuts: for each actor, the counter after which the peer has given up
-    writes as lost (R28)."""
+    """The lost writes that the peer has stopped waiting for: for each actor, the last
+    counter before them.  Shows whether the peer agrees with this node on what is lost
+    (R28)."""
     named: VersionVector = field(default_factory=dict)
     """The causally closed vector of all writes that the peer has heard of, received or
     not (R28)."""

@@ -66,8 +66,8 @@ class OwnStanding:
         """Requests for immediate gossip exchanges; ``Exchanges`` takes and starts
         them."""
         self.was_replica: bool | None = None
-        """Whether this node was a replica at the last ``settle``; None before the
-        first."""
+        """Whether this node was a replica when its role was last decided, to notice a
+        promotion or demotion; None before the first time."""
         self._alive: frozenset[Name] = frozenset()
         self._demoted_at: float | None = None
         self._covered_since: float | None = None

@@ -71,7 +71,8 @@ class Testbed:
         self.new_nodes: list[Name] = []
         """The nodes that were added after the start of the cluster."""
         self.pauses: dict[int, int] = {}
-        """How often each process was suspended, by boot id."""
+        """How often each process was suspended, by boot id, so that a client can tell
+        whether a pause fell into its request."""
 
     def at(self, index: int) -> Name:
         return self.names[index % len(self.names)]

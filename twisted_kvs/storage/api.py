@@ -104,7 +104,10 @@ class Snapshot(Protocol):
 
     @property
     def result(self) -> CommitResult:
-        """The store's checksum, and its count of staged versions not merged yet."""
+        """
+        The store's checksum, by which replicas are compared, and how many versions from
+        large anti-entropy transfers are still to be merged into it.
+        """
 
     def missing(
         self,
@@ -169,7 +172,8 @@ class Storage(VersionReader, Protocol):
     @property
     def result(self) -> CommitResult:
         """
-        The store's checksum, and its count of staged versions not merged yet.
+        The store's checksum, by which replicas are compared, and how many versions from
+        large anti-entropy transfers are still to be merged into it.
 
         Both belong to the last commit whose Deferred has fired.
         """

@@ -79,7 +79,8 @@ class Committer:
         self._starting: IDelayedCall | None = None
         self._gathering: IDelayedCall | None = None
         self._answered_after_s = 0.0
-        """Seconds from the last writes' commit to their answer to the clients."""
+        """Seconds from the last writes' commit to their answer to the clients.  Added
+        to the time that the next commit waits for these clients' next writes."""
         self._crowd = 0
         """How many writes the next commit waits for: as many as were in progress at the
         last commit, or 0 if that was small."""

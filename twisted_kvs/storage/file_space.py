@@ -43,7 +43,8 @@ class Due(enum.IntEnum):
 
     NOTHING = 0
     SWEEP = 1
-    """Delete the rows of abandoned or finished delta transfers (dropped stages)."""
+    """Delete the leftover rows of abandoned or finished anti-entropy transfers, to free
+    their disk space."""
     CHECKPOINT = 2
     """Copy the write-ahead log into the database file."""
     GIVE_BACK = 3
@@ -71,12 +72,14 @@ class FileSpace:
         self._connection = connection
         self._page_bytes = _page_bytes(connection)
         self._pages = 0
-        """Pages written to the log since the last checkpoint, estimated."""
+        """Pages written to the write-ahead log since the last checkpoint, estimated;
+        decides when the next checkpoint is due."""
         self._free_max: int | None = None
         """The vacuum in progress ends at this many free pages; None: there is none."""
         self._given_back_pages = GIVEN_BACK_PAGES
         self._removed = removed
-        """Rows that were removed or became smaller since the file was rewritten."""
+        """Rows that were removed or became smaller since the file was rewritten;
+        decides whether a ``VACUUM`` is worth it."""
         self._pack_wanted = self._cut = False
 
     def count(self, pages: int, *, removed: int = 0) -> None:

@@ -25,8 +25,9 @@ from twisted_kvs.core.gc.fence import Fence, LiveDots
 from .rows import ActorNumbers
 
 DROPPED_AT_ONCE = 16
-"""How many parts of a full join's list of live versions one transaction deletes; each
-has some kilobytes."""
+"""Slice size for deleting a peer's list of versions to keep, when its full
+resynchronisation is over: the parts that one transaction deletes.  Each has some
+kilobytes."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[list[int]]).decode
@@ -36,7 +37,10 @@ def store_listed(
     connection: sqlite3.Connection, actors: ActorNumbers, *, stage: int, live: LiveDots
 ) -> int:
     """
-    Store one part of the list of live versions that a peer sends in a full join.
+    Store one part of the list of versions that a peer still has.
+
+    It comes with a full resynchronisation, after which this node removes the versions
+    that the peer has deleted; storing it lets that continue after a restart.
 
     A dot (write id) usually takes one byte.
 
@@ -63,9 +67,11 @@ def read_fence(
     claim: VersionVector,
 ) -> Fence:
     """
-    Load the stored list of a full join as a ``Fence``.
+    Load a peer's stored list of the versions that it still has, to continue the cleanup
+    after a full resynchronisation.
 
-    The fence says which local versions the sender has overwritten or deleted.
+    The returned ``Fence`` says which local versions the sender has overwritten or
+    deleted.
     """
     live: defaultdict[int, array[int]] = defaultdict(lambda: array("q"))
     for (packed,) in connection.execute(
@@ -83,14 +89,21 @@ def read_fence(
 
 
 def listed_stages(connection: sqlite3.Connection) -> list[int]:
-    """Return the stages (staged deltas) that have a stored list of live versions."""
+    """
+    Return the numbers of the full resynchronisations (stages) whose list of the
+    sender's versions is still on disk.
+
+    A starting store uses them to delete the lists of abandoned transfers, and to reuse
+    no number.
+    """
     rows = connection.execute("SELECT DISTINCT stage FROM listed").fetchall()
     return [stage for (stage,) in rows]
 
 
 def drop_listed(connection: sqlite3.Connection, stage: int) -> bool:
     """
-    Delete up to ``DROPPED_AT_ONCE`` parts of a full join's list of live versions.
+    Free disk space after a full resynchronisation has ended or was abandoned: delete up
+    to ``DROPPED_AT_ONCE`` parts of the sender's list of versions to keep.
 
     :returns: whether the whole list is gone.
     """

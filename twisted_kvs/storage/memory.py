@@ -41,8 +41,9 @@ from .memory_rows import ActorRows, Durable, Row, Rows
 from .tally import Tally
 
 EXAMINED_PER_REMOVED = 20
-"""Bounds one step of the cleanup after a full join: it examines at most this many
-versions per version that it may remove, since usually nearly all of them stay."""
+"""Bounds one step of removing the versions that a full resynchronisation found deleted:
+it examines at most this many versions per version that it may remove, since usually
+nearly all of them stay."""
 
 
 class MemoryStorage(Storage):

@@ -34,7 +34,8 @@ class Row:
     hash: int
     stage: int
     since: int
-    """Number of the commit that made the version visible; 0 while it is staged."""
+    """Number of the commit that made the version visible; 0 while it is hidden because
+    the anti-entropy transfer that brought it is incomplete."""
 
 
 class Durable(NamedTuple):

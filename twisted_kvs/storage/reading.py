@@ -20,7 +20,10 @@ T = TypeVar("T")
 
 
 class DatabaseReader(Protocol):
-    """An object with methods that read the database."""
+    """
+    What the decorator ``reads`` needs of a store or snapshot: a way to report that a
+    read has found the SQLite database damaged, so that the node stops.
+    """
 
     def cannot_read(self, error: sqlite3.DatabaseError) -> None:
         """React to a read that has found the database damaged: the node must stop."""

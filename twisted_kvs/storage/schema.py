@@ -117,11 +117,14 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     live_hash: int
     visible: int
     valid: list[tuple[int, int]]
-    """The received deltas (valid stages) that are not fully merged, the oldest first:
-    the number of each, and how many of its versions are left."""
+    """The large anti-entropy transfers that are visible but not fully merged into the
+    store, so that merging continues after a restart.  The oldest first: the number of
+    each, and how many of its versions are left."""
     fences: list[tuple[int, int, WireVector]] = []
-    """The full joins whose cleanup is unfinished: for each its stage, how far the
-    cleanup has come (``ActiveFence.searched``), and the sender's version vector."""
+    """The full resynchronisations after which versions that the sender has deleted are
+    still to be removed, so that this continues after a restart.  For each: its transfer
+    number (stage), how far the removal has come (``ActiveFence.searched``), and the
+    sender's version vector."""
 
     def tally(self, fences: Mapping[int, Fence]) -> Tally:
         """

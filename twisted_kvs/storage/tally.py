@@ -22,15 +22,19 @@ from twisted_kvs.core.replica.state import CommitResult
 
 @dataclass(frozen=True, slots=True)
 class Filling:
-    """The counts of a staging area whose delta is still arriving from a peer."""
+    """
+    The counts of the versions received so far in a large anti-entropy transfer.
+
+    They stay out of the store's own counts and checksum until the transfer is complete.
+    """
 
     rows: int = 0
     hash: int = 0
-    """XOR of the staged versions' hashes; it goes into the store's checksum when the
-    delta is complete."""
+    """XOR of the hashes of the versions received so far in a large anti-entropy
+    transfer; it goes into the store's checksum when the transfer is complete."""
     incomplete: bool = False
-    """Whether another transfer has taken over some of the staged versions; then this
-    delta must never become visible."""
+    """Whether another anti-entropy transfer has taken over some of the versions
+    received in this one.  This one then has gaps, and must never become visible."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,10 +95,10 @@ class Tally:
 
     def shows(self, stage: int) -> bool:
         """
-        Whether reads see the versions of a stage (staging area).
+        Whether reads see the versions stored under the transfer number ``stage``.
 
-        They see stage 0 and complete deltas, except for versions that a full join
-        hides.
+        They see ordinary versions (0) and those of complete anti-entropy transfers,
+        except for versions that a full resynchronisation found deleted.
         """
         return not stage or stage in self.valid
 
@@ -103,16 +107,18 @@ class Tally:
 
     def claims(self, dot: Dot) -> bool:
         """
-        Whether a peer had seen the write ``dot`` when it sent its list of live
-        versions.
+        Whether the write ``dot`` falls under the unfinished cleanup after a full
+        resynchronisation, because the sender had seen it.
 
-        Only full joins whose cleanup is unfinished count.
+        The stores assert that they insert no such version, which the cleanup could
+        remove.
         """
         return any(covers(s.fence.claim, dot) for s in self.active_fences.values())
 
     def count_added(self, stage: int, *, rows: int, joined_hash: int) -> None:
         """
-        Count added versions: ordinary ones (stage 0), or those of an arriving delta.
+        Update the store's counts and checksum for added versions: ordinary ones
+        (``stage`` 0), or those of an anti-entropy transfer that is still arriving.
 
         :param rows: how many.
         :param joined_hash: the XOR of their hashes, 64 bits.
@@ -151,7 +157,8 @@ class Tally:
 
     def count_searched(self, stage: int, upto: int | None) -> None:
         """
-        Record how far the cleanup after a full join has removed obsolete versions.
+        Record how far the store has come in removing the versions that a full
+        resynchronisation found deleted, so that the next slice continues there.
 
         :param upto: a position in the store's order of dots; None: all are removed.
         """

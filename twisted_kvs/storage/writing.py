@@ -51,12 +51,14 @@ from .unsettled import UnsettledRows
 
 T = TypeVar("T")
 _Present: TypeAlias = tuple[int, int, int, str]
-"""Dot, stage, hash and key of an existing row."""
+"""What a commit looks up about a version that is already stored: its dot (write id),
+the number of the transfer that brought it (stage), its hash and its key."""
 
 SWEEP_ROWS = 1000
 EXAMINED_PER_REMOVED = 20
-"""Bounds one step of the cleanup after a full join: it examines at most this many
-versions per version that it may remove, since usually nearly all of them stay."""
+"""Bounds one step of removing the versions that a full resynchronisation found deleted:
+it examines at most this many versions per version that it may remove, since usually
+nearly all of them stay."""
 _COMMIT_PAGES = 3
 _FRESH_PAGES = 16
 """For estimating the size of the write-ahead log: a small commit writes a page for each
@@ -115,7 +117,9 @@ class CommitWriter:
         self._state: ReplicaState | None = None
         """The replica's state in the last commit; None until this process commits."""
         self.fences: dict[int, Fence] = {}
-        """By stage, the senders' lists of live versions in unfinished full joins."""
+        """For each unfinished full resynchronisation, by its transfer number: the
+        filter that says which local versions the sender has deleted, and that are still
+        to be removed."""
         self._tally = Tally()
         if record is not None:
             for stage, _, claim in record.fences:
@@ -127,8 +131,9 @@ class CommitWriter:
         found = {*self._stages_found(), *listed_stages(connection)}
         self._garbage = sorted(found - self._tally.valid.keys())
         self.first_stage = max(found | self._tally.valid.keys(), default=0)
-        """The greatest stage number left by earlier processes; the stages (staging
-        areas for deltas) of this process get greater ones."""
+        """The offset for this process's numbers of incoming anti-entropy transfers
+        (stages): the greatest number that earlier processes left on disk, so that none
+        is used twice."""
         # At the start it is not known how many rows were removed: assume all.
         removed = max(1, self._tally.rows) if record is not None else 0
         self.space = FileSpace(connection, removed=removed)
@@ -311,7 +316,10 @@ class CommitWriter:
             follow_protocol(self._connection, state.membership.protocol)
 
     def _can_wait(self, commit: Commit) -> bool:
-        """Whether a commit can use the write buffer: small, and no delta is staged."""
+        """
+        Whether a commit can take the fast path through the write buffer: it is small,
+        and no large anti-entropy transfer is being received or cleaned up.
+        """
         tally = self._tally
         return (
             self._state is not None

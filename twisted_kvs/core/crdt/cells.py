@@ -134,8 +134,9 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
 
     def fold(self, writers: set[bytes]) -> None:
         """
-        Combine the running totals of ``writers`` into the one of ``FOLDED``, so that a
-        counter does not grow with every process that has ever written it (R34).
+        Garbage-collect a CRDT counter: combine the running totals of the ended
+        processes ``writers`` into one shared total (``FOLDED``), so that the counter
+        does not grow with every process that has ever written it (R34).
         """
         for writer in sorted(writers.intersection(self.shares)):
             share = self.shares.pop(writer)

@@ -235,16 +235,20 @@ def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> 
 
 def _lead(one: History, other: History, horizon: int) -> int:
     """
-    Return which of two CRDT siblings has seen all old writers that were compacted
-    (folded) up to ``horizon``: 1 if only ``other``, -1 if only ``one``, else 0.
+    Return which of two CRDT siblings is ahead in garbage collection, so that a merge
+    starts from its counter totals: 1 if only ``other`` has seen all the old writers
+    that were compacted up to the time ``horizon``, -1 if only ``one`` has, else 0.
     """
     return _is_kin(other, horizon) - _is_kin(one, horizon)
 
 
 def _is_kin(history: History, horizon: int) -> bool:
     """
-    Return whether a CRDT sibling has seen all old writers that were compacted (folded)
-    up to ``horizon``; it has if it has seen the last one.
+    Return whether a CRDT sibling has seen all the old writers whose entries garbage
+    collection has dropped up to the time ``horizon``; it has if it has seen the last
+    one.
+
+    If not, a merge may ignore its changes.
     """
     return not horizon or horizon in (history.horizon, *history.seen.values())
 
@@ -275,8 +279,10 @@ def _later(one: WriterShare, other: WriterShare) -> WriterShare:
 
 def _has_removed_folded(cell: Cell) -> bool:
     """
-    Return whether an item has no increments left from the old writers whose totals were
-    combined into one (folded).
+    Return whether a CRDT item has no increments left in the shared total into which
+    garbage collection combines old writers.
+
+    A merge needs this so that it does not bring removed increments back.
     """
     folded = cell.shares.get(FOLDED)
     return folded is None or folded.last <= folded.spent_at
@@ -321,8 +327,11 @@ def _join_lifetimes(joined: State, states: list[State]) -> None:
 
 def _doubted(histories: list[History]) -> list[int]:
     """
-    Return the indexes of the siblings whose changes a merge may ignore: they have
-    writers that another sibling wrongly takes for compacted (folded), and so for seen.
+    Return the indexes of the CRDT siblings whose changes a merge may lose, so that the
+    node can warn of it.
+
+    They have writers that another sibling has never seen, but takes for seen because
+    they are older than its garbage-collected history.
     """
     top = max(histories, key=lambda history: history.horizon)
     if not top.horizon:

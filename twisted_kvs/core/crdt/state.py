@@ -84,7 +84,9 @@ class History(msgspec.Struct, array_like=True, gc=False):
     """The highest timestamp of the old writers that were removed from ``seen``.
     Changes of any unlisted writer count as seen up to this time (R34)."""
     born: int = 0
-    """When the key last got a value after it had none, by the wall clock."""
+    """When the key last got a value after it had none, by the wall clock.  A merge
+    compares it with the expiry of concurrent versions, to drop those that had expired
+    before."""
     lifetime: Lifetime = Lifetime()
     size: int = 0
     """The bytes of the names and contents of all items."""

@@ -109,8 +109,8 @@ def _is_emptied(won: Version | None) -> bool:
 
 def dropped_seals(before: Antichain, after: Antichain) -> list[Version]:
     """
-    Return the seals (compaction's tombstones) that ``forget_stable`` has dropped from
-    the siblings of a key.
+    Return the final tombstones (seals) of a deleted key that compaction has just
+    dropped in ``forget_stable``, so that the change feed can still report the delete.
     """
     return [v for v in before if v.is_seal and all(v is not left for left in after)]
 

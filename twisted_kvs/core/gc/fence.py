@@ -22,21 +22,28 @@ from typing import TypeAlias
 from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers
 
 LiveDots: TypeAlias = dict[Actor, list[int]]
-"""The ids (dots) of all live versions that a full resynchronisation lists: for each
-actor, the counters in ascending order."""
+"""The ids (dots) of all versions that a node stores, sent to a replica that has missed
+deletes so that it can remove the versions which are not listed: for each actor, the
+counters in ascending order."""
 
 
 class Fence:
     """
-    Decides which local versions a full resynchronisation (full join) removes: those
-    that the sender's version vector covers and its list of live dots lacks.  Takes
-    eight bytes for each listed dot.
+    Finds the local versions that were deleted or overwritten while this replica was
+    away, when the tombstones are already compacted.
+
+    A peer lists the ids (dots) of all its versions; those that its version vector
+    covers and its list lacks must go.
+
+    Takes eight bytes for each listed dot.
     """
 
     def __init__(self, claim: VersionVector) -> None:
         """
-        Start with no live dots listed, so that every version which the sender's vector
-        ``claim`` covers would be removed.
+        Start the filter for versions that a peer has deleted or overwritten.
+
+        Until the peer's remaining versions are listed, it would remove every version
+        that the peer's version vector ``claim`` covers.
         """
         self.claim = claim
         self._live: dict[Actor, array[int]] = {}
@@ -62,8 +69,8 @@ class Fence:
 
     def dooms(self, dot: Dot) -> bool:
         """
-        Return whether a local version must be removed, because the sender of a full
-        join has overwritten or deleted it.
+        Return whether a local version must be removed in a full resynchronisation: the
+        peer has seen it and no longer has it, so it was overwritten or deleted.
         """
         if not covers(self.claim, dot):
             return False

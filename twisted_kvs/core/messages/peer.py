@@ -107,7 +107,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """Hash of all generations of retired actors that the sender knows
     (``Retired.log``)."""
     wall_us: Natural
-    """The sender's wall clock, microseconds since the epoch."""
+    """The sender's wall clock, microseconds since the epoch.  Compaction removes an
+    expired value only when all members' clocks have passed its expiry."""
     speaks: Protocol = PROTOCOL_MIN
     """The newest protocol version that the sender knows (R29)."""
     protocol: Protocol = PROTOCOL_MIN
@@ -148,8 +149,9 @@ class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tr
     (R15).  A receiver may use the sender's vectors for compaction only if it has these
     writes, too (R12)."""
     cuts: Cuts = {}
-    """The writes that the sender has given up as lost: for each actor, the last counter
-    before them (R28)."""
+    """The lost writes (on no member's disk) that the sender has stopped waiting for:
+    for each actor, the last counter before them.  Nodes exchange data only if they
+    agree on these (R28)."""
 
 
 class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -182,8 +184,9 @@ class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True
     """The records of the requests that made this delta's writes, so that the receiver
     recognises their retries (R22)."""
     cuts: Cuts = {}
-    """The writes that the sender has given up as lost: for each actor, the last counter
-    before them.  ``claim`` covers the lost writes (R28)."""
+    """The lost writes (on no member's disk) that the sender has stopped waiting for:
+    for each actor, the last counter before them.  ``claim`` covers them, so the
+    receiver applies the delta only if it agrees on them (R28)."""
 
 
 class Hello(PeerMessage, frozen=True, tag="Hello"):
@@ -287,8 +290,9 @@ class PartAnswer(PeerMessage, frozen=True, kw_only=True, tag="PartAnswer"):
     versions: list[Version]
     more: bool
     live: LiveDots = {}
-    """In a full join: dots of versions that are live at the sender, so that the
-    receiver keeps them.  Each dot is in one part only (R10)."""
+    """In a full resynchronisation: ids (dots) of versions that the sender still has.
+    The receiver keeps these, and removes the others that the sender has seen.  Each dot
+    is in one part only (R10)."""
 
 
 class Push(PeerMessage, frozen=True, kw_only=True, tag="Push"):
@@ -303,8 +307,9 @@ class Push(PeerMessage, frozen=True, kw_only=True, tag="Push"):
     """The records of the requests that made the pushed versions, so that the receiver
     recognises their retries (R22)."""
     cuts: Natural = 0
-    """A hash (``cuts_id``) of the writes that the sender has given up as lost; the
-    receiver takes the push only if it has given up the same (R28)."""
+    """A hash (``cuts_id``) of the lost writes that the sender has stopped waiting for.
+    The receiver takes the push only if it agrees on them: else the push could replace
+    versions that its sender wrongly takes for lost (R28)."""
 
 
 class PushAnswer(PeerMessage, frozen=True, tag="PushAnswer"):

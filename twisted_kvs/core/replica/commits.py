@@ -92,15 +92,18 @@ class CommitCollector:
 
     def drop_stage(self, stage: int) -> None:
         """
-        Let the open commit discard the stored parts of a multi-part delta.  It must not
-        store or discard parts already (``staging``).
+        Let the next disk commit delete the parts received so far of an abandoned
+        anti-entropy transfer (a stage).
+
+        That commit must not store or delete such parts already (``staging``).
         """
         self._drop_stage = stage
 
     def fold(self, versions: int) -> None:
         """
-        Let the open commit merge up to ``versions`` staged versions of a multi-part
-        delta into the ordinary versions of the store.
+        Let the next disk commit do one slice of the cleanup after a large anti-entropy
+        transfer: merge up to ``versions`` of the received versions, which were stored
+        apart, into the ordinary ones.
         """
         self._fold_versions = versions
 

@@ -43,7 +43,8 @@ class Forgettable(NamedTuple):
 
     stable: VersionVector = EMPTY
     passed_us: int = 0
-    """A time that the wall clocks of all members have passed (R27)."""
+    """A time that the wall clocks of all members have passed; only CRDT writers older
+    than that may be forgotten (R27)."""
     kept_from_us: int = COUNTER_MAX
     """CRDT history from this wall-clock time on is kept, for a removed node that may
     return."""
@@ -94,8 +95,11 @@ class CrdtEditor:
 
     def take_doubted(self) -> list[Dot]:
         """
-        Return and clear the dots of the CRDT siblings whose changes a merge may have
-        ignored, as ``inspect`` has recorded them.
+        Return and clear the ids (dots) of the CRDT versions whose increments or members
+        a merge may have lost, so that the node can log a warning and count them.
+
+        That happens to a version that arrives after its key has dropped the history
+        needed to merge it, as from a node that was removed for long.
         """
         found, self._doubted = list(self._doubted), {}
         return found

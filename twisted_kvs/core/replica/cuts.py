@@ -24,7 +24,10 @@ ID_BITS = 56
 
 def earliest(cuts: VersionVector, more: VersionVector) -> VersionVector:
     """
-    Merge two records of lost writes (cuts): for each actor, keep the lower counter.
+    Merge two nodes' records of lost writes that the cluster has stopped waiting for.
+
+    A record has, for each actor, the last counter before the lost writes (the cut); the
+    lower one wins.
     """
     new = {a: n for a, n in more.items() if a not in cuts or n < cuts[a]}
     return {**cuts, **new} if new else cuts
@@ -32,8 +35,9 @@ def earliest(cuts: VersionVector, more: VersionVector) -> VersionVector:
 
 def below(vector: VersionVector, cuts: VersionVector) -> VersionVector:
     """
-    Return a version vector without the writes that were given up as lost: each counter
-    is capped at its actor's cut.
+    Return a version vector without the lost writes that the cluster has stopped waiting
+    for, so that it claims no write that is gone: each counter is capped at the last one
+    before its actor's lost writes (the cut).
     """
     if not cuts:
         return vector
@@ -43,8 +47,8 @@ def below(vector: VersionVector, cuts: VersionVector) -> VersionVector:
 
 def cuts_id(cuts: VersionVector) -> int:
     """
-    Return a hash by which nodes check that they have given up the same lost writes; 0
-    if there are none.
+    Return a short hash by which nodes check that they agree on which writes are lost
+    for good, before one takes versions from the other; 0 if none are lost.
     """
     if not cuts:
         return 0
@@ -55,20 +59,23 @@ def cuts_id(cuts: VersionVector) -> int:
 
 class Cuts:
     """
-    The lost writes that one replica knows to be given up: for each actor the *cut*, the
-    last counter before them.
+    One replica's record of the writes that no member has any more, as after the loss of
+    a disk, and that reads and compaction no longer wait for.
+
+    For each actor it has the *cut*: the last counter before the lost writes.
     """
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         """
-        Start with no writes given up as lost.
+        Start an empty record of the lost writes that the replica no longer waits for.
 
         :param on_change: called after each change, which the next commit stores.
         """
         self.known: VersionVector = EMPTY
         self.heard: VersionVector = EMPTY
-        """All cuts (last counters before lost writes) that this node has heard of,
-        including those that it has not adopted yet."""
+        """For each actor, the counter above which any node is known to have declared
+        its writes lost.  Ahead of ``known`` while this node may still have such writes,
+        which it must first save under new ids."""
         self._on_change = on_change
 
     def load(self, stored: VersionVector) -> None:
@@ -78,16 +85,18 @@ class Cuts:
     @property
     def settled(self) -> bool:
         """
-        Whether this node has adopted every cut (record of lost writes) that it has
-        heard of.
+        Whether this node agrees with all that its peers have told it about which writes
+        are lost.
+
+        If not, it may still have such writes, and must first save them under new ids.
         """
         return self.heard is self.known
 
     @property
     def new(self) -> VersionVector:
         """
-        The cuts (last counters before lost writes) that this node has heard of and not
-        adopted yet.
+        The writes that peers have declared lost and this node has not yet, because it
+        may still have them: for each actor, the last counter before them.
         """
         return {a: n for a, n in self.heard.items() if self.known.get(a) != n}
 
@@ -115,16 +124,20 @@ class Cuts:
 
     def above(self, dot: Dot) -> bool:
         """
-        Return whether a write is among those given up as lost, by any cut that this
-        node has heard of.
+        Return whether this node or a peer has declared a write lost.
+
+        Peers ignore such a write, so a node that still has it must write it again under
+        a new id.
         """
         actor: Actor = dot[0]
         return actor in self.heard and dot[1] > self.heard[actor]
 
     def take_over(self) -> None:
         """
-        Adopt all cuts (records of lost writes) that this node has heard of.  It must
-        have no version above them any more.
+        Accept as lost all writes that peers have declared lost, so that this node can
+        exchange data with them again.
+
+        It must have none of these writes any more.
         """
         if not self.settled:
             self.known = self.heard
@@ -132,8 +145,8 @@ class Cuts:
 
     def give_up(self, lost: VersionVector, vv: VersionVector) -> None:
         """
-        Record writes as lost: cut each actor in ``lost`` at the last counter that this
-        node has.
+        Declare writes lost that no member has, so that nothing waits for them: for each
+        actor in ``lost``, all after the last counter that this node has.
 
         :param vv: this node's version vector.
         """

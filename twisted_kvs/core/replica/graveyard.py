@@ -24,19 +24,25 @@ from .reader import Change, VersionReader
 from .state import GraveyardChanges, ReplicaState
 
 GRAVES_SHARE = 10
-"""The records of compacted deletes (graves) are discarded when they outnumber both
-``Settings.graves_min`` and the visible versions divided by this number."""
+"""Bounds the disk space for remembering deleted keys, which readers of the change feed
+need after the tombstones are gone.  These records (graves) are discarded when they
+outnumber both ``Settings.graves_min`` and the visible versions divided by this
+number."""
 
 
 class Graveyard:
     """
-    Keeps a bounded list of compacted deletes (graves) for the change feed, and the
-    horizon: the version vector above which that list is complete.
+    Remembers deleted keys after compaction has dropped their tombstones, so that a
+    reader of the change feed who was away still learns of the deletes.
+
+    The list of these records (graves) is bounded; it is complete above the version
+    vector ``horizon``.
     """
 
     def __init__(self, reader: VersionReader, *, graves_min: int) -> None:
         """
-        Start without records of compacted deletes (graves); call ``load`` next.
+        Start the list of deleted keys (graves) that the change feed reports after their
+        tombstones are gone; call ``load`` next.
 
         :param reader: counts the durable graves and versions.
         :param graves_min: up to this many graves are never discarded for their number.
@@ -45,9 +51,9 @@ class Graveyard:
         self._graves_min = graves_min
         self.horizon: VersionVector = EMPTY
         self.packed_horizon: VersionVector = EMPTY
-        """The horizon (the version vector above which all compacted deletes are
-        remembered) in stored form, with retired actors abbreviated (R20).  Packed only
-        when it rises, because every commit stores it."""
+        """The version vector above which the change feed can still report every delete,
+        in stored form: with retired actors abbreviated (R20).  Packed only when it
+        rises, because every commit stores it."""
         self._clear(0)
 
     def _clear(self, graves: int) -> None:
@@ -57,7 +63,8 @@ class Graveyard:
 
     def load(self, stored: ReplicaState, horizon: VersionVector) -> None:
         """
-        Reset the count of compacted deletes and the horizon to what is on disk.
+        Reload from disk how many deleted keys are remembered for the change feed, and
+        the version vector above which none is missing (the horizon).
 
         :param horizon: the horizon of ``stored``, with its retired actors listed in
             full.

@@ -33,7 +33,8 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     """The node's Lamport counter, as in causal payloads (R18)."""
     floor: VersionVector = {}
     """The compaction floor: the version vector below which causal pasts and tombstones
-    were removed (R10, R11)."""
+    were removed (R10, R11).  A peer that lacks writes below it may have missed deletes,
+    and needs a full resynchronisation."""
     retired: Retired = NOBODY
     """The retired actors: writer identities of ended processes, which vectors in
     messages and payloads abbreviate (R20)."""
@@ -44,8 +45,9 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     """The version vector above which the change feed knows every delete.  A reader
     whose checkpoint does not cover it must start over (R26)."""
     cuts: VersionVector = {}
-    """The writes that were given up as lost: for each actor, the last counter before
-    them (R28)."""
+    """The lost writes (on no member's disk) that this replica has stopped waiting for,
+    and that ``vv`` covers all the same: for each actor, the last counter before them
+    (R28)."""
 
     @classmethod
     def of(cls, state: ReplicaState, retired: Retired) -> Frontier:
@@ -137,11 +139,12 @@ class Stage:
     """A version vector that covers the received versions and their causal pasts.  It is
     merged into the node's clock when the delta becomes visible."""
     floor: VersionVector = field(default_factory=dict)
-    """The sender's compaction floor; merged into this node's floor when the delta
-    becomes visible."""
+    """The version vector below which the sender of this transfer has compacted
+    tombstones and history.  The receiver gets none of these either, so it raises its
+    own such vector (floor) when the transfer becomes visible."""
     fence: Fence | None = None
-    """For a full join: says which local versions to keep, and which the sender has
-    deleted or overwritten (R10)."""
+    """If this transfer is a full resynchronisation: tells the local versions to keep
+    from those that the sender has deleted or overwritten (R10)."""
     versions: int = 0
     executed: list[Executed] = field(default_factory=list)
     """The records of the requests that made the delta's versions, to recognise
@@ -153,8 +156,10 @@ class Stage:
     """The actor of the last version received; the sender lists one actor after the
     other."""
     relists: bool = False
-    """Whether the next part restarts the full join's list of live dots, because the
-    delta was resumed from a new snapshot."""
+    """Whether the sender of a full resynchronisation starts its list of the versions to
+    keep anew with the next part, because the transfer was resumed from a new
+    snapshot."""
     cuts: VersionVector = field(default_factory=dict)
-    """The writes that the sender has given up as lost: for each actor, the last counter
-    before them (R28)."""
+    """The lost writes that the sender of this transfer has stopped waiting for: for
+    each actor, the last counter before them.  The transfer may be applied only if this
+    node agrees on them (R28)."""

@@ -46,7 +46,10 @@ version without its value, and of one entry in a causal past."""
 
 @dataclass(frozen=True, slots=True)
 class _Validation:
-    """A multi-part delta (stage) that a commit in flight makes visible."""
+    """
+    A large anti-entropy transfer that has arrived completely, while the disk commit
+    that makes it visible is still under way.
+    """
 
     commit: int
     stage: int
@@ -62,7 +65,8 @@ class Difference(NamedTuple):
     without_past: list[Dot]
     """The dots of the versions whose causal past compaction drops (R11)."""
     conflicts: int
-    """The number of keys that got a new version and have several siblings now."""
+    """The number of keys that got a new version and have several siblings now, for the
+    metric of conflicts."""
 
 
 class PendingSiblings:

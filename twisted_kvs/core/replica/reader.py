@@ -70,6 +70,8 @@ class VersionReader(Protocol):
 
     def staged(self, stage: int, key: str) -> Antichain:
         """
-        Return the siblings of a key within a multi-part delta that is stored under the
-        number ``stage`` and not visible yet.
+        Return the versions of a key that have arrived in the large anti-entropy
+        transfer number ``stage``.
+
+        They are on disk, but ordinary reads do not see them yet.
         """

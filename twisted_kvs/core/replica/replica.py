@@ -394,8 +394,9 @@ class Replica(AppliedState):
 
     def fold(self, versions: int) -> None:
         """
-        Let the next commit merge up to ``versions`` staged versions of a received
-        multi-part delta into the ordinary versions of the store (R7).
+        Let the next commit do one slice of the cleanup after a large anti-entropy
+        transfer: merge up to ``versions`` of the received versions, which were stored
+        apart, into the ordinary ones (R7).
         """
         self._commits.fold(versions)
 
@@ -502,8 +503,11 @@ class Replica(AppliedState):
 
     def raise_floor(self, upto: VersionVector) -> None:
         """
-        Raise the compaction floor to ``upto``, which this node's version vector must
-        cover.  Peers below the floor then resynchronise by a full join (R10).
+        Record that tombstones and causal history up to ``upto`` may be gone from this
+        replica (its compaction floor).
+
+        A peer that lacks such writes then gets a full resynchronisation, so that it
+        misses no delete (R10).  This node's version vector must cover ``upto``.
         """
         self._know(self._vv, upto)
 

@@ -26,9 +26,13 @@ class ReturnedWrites:
 
     def __init__(self, replica: Replica, rng: random.Random) -> None:
         """
-        Prepare to rewrite given-up versions of ``replica`` under fresh actors.
+        Prepare to rescue writes that ``replica`` still has, although the cluster has
+        declared them lost and now ignores their ids.
 
-        :param rng: draws these actors (writer identities).
+        They are written again under fresh writer identities (actors), so that the other
+        nodes accept them.
+
+        :param rng: draws these identities.
         """
         self._replica = replica
         self._rng = rng
@@ -43,8 +47,9 @@ class ReturnedWrites:
 
     def write(self, key: str) -> list[Version]:
         """
-        Rewrite all siblings of a key under new dots, if one of them was given up as
-        lost.
+        Rescue a key of which this node still has a write that the cluster has declared
+        lost: write all its siblings again under new ids (dots), so that the other nodes
+        accept them.
 
         The copies stay concurrent with each other, and replace what the originals had
         replaced.
@@ -71,8 +76,8 @@ class ReturnedWrites:
 
     def end(self) -> None:
         """
-        Finish the recovery of given-up writes: make the other nodes apply the deletes
-        among them.
+        Finish the rescue of writes that the cluster had wrongly declared lost: make the
+        other nodes apply the deletes among them.
 
         Compaction may have left no trace of such a delete here.  So this writes a seal
         (a tombstone) that replaces nothing, and raises the compaction floor over it.

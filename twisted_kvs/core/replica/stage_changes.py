@@ -25,11 +25,12 @@ class StagePart:
     the number of an old stage."""
     versions: tuple[Version, ...]
     live: LiveDots = field(default_factory=dict)
-    """In a full join: more dots of versions that are live at the sender, stored with
-    the delta's parts (R10)."""
+    """In a full resynchronisation: more ids (dots) of versions that the sender still
+    has.  They are stored so that the receiver can remove the unlisted ones, also after
+    a restart (R10)."""
     relists: bool = False
-    """Whether the sender's list of live dots starts again, so that the dots stored so
-    far are removed."""
+    """Whether the sender of a resumed full resynchronisation starts its list of the
+    versions to keep anew, so that the list stored so far is deleted."""
 
 
 @dataclass(frozen=True, slots=True)

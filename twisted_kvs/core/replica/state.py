@@ -28,7 +28,8 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     membership: ViewRecord = NO_MEMBERSHIP
     floor: WireVector = {}
     """The compaction floor: the version vector below which causal pasts and tombstones
-    were removed; at most ``vv`` (R10, R11)."""
+    were removed; at most ``vv`` (R10, R11).  A peer that lacks writes below it may have
+    missed deletes, and needs a full resynchronisation."""
     retired: bytes = b""
     """The encoded generations (agreed sets) of retired actors (R20).  One marker entry
     may replace a generation in ``clock`` and ``floor``, but not in ``vv``, which says
@@ -44,8 +45,9 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     change feed (R26).  None in a store of an older release, which remembered none: the
     floor is used then."""
     cuts: Cuts = {}
-    """The writes that were given up as lost: for each actor, the last counter before
-    them (R28)."""
+    """The lost writes (on no member's disk) that this replica has stopped waiting for,
+    and that ``vv`` covers all the same: for each actor, the last counter before them
+    (R28)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,8 +60,8 @@ class GraveyardChanges:
     emptied: bool
     """Whether the commit first removes all earlier records of compacted deletes."""
     graves: tuple[tuple[Dot, str], ...]
-    """The records to add: dot and key of each seal (compaction's tombstone) that the
-    commit drops."""
+    """The deletes to remember for readers of the change feed, because this commit drops
+    their last tombstones: the dot (write id) and the key of each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,9 +118,10 @@ class Commit:
     validate: ValidateStage | None = None
     drop_stage: int | None = None
     fold_versions: int = 0
-    """How many staged versions of the oldest completed multi-part delta to merge into
-    the store (*fold*): those that another version of their key replaces are dropped,
-    the others become ordinary versions."""
+    """How much of the cleanup after a large anti-entropy transfer this commit does: the
+    number of received versions, of the oldest complete transfer, to merge into the
+    store.  Those that another version of their key replaces are dropped, the others
+    become ordinary versions."""
     forget_all: bool = False
     """Whether to drop all versions, staged deltas and records of compacted deletes
     first, because the replica becomes a proxy (R15)."""
@@ -139,6 +142,6 @@ class CommitResult(msgspec.Struct, frozen=True, gc=False):
     """The store's checksum: the 64-bit XOR of ``version_hash`` over all visible
     versions (R17)."""
     unfolded: int
-    """How many staged versions of completed multi-part deltas are still to be merged
-    into the store.  Also above 0 while versions that a full join has ruled out are
-    still to be removed."""
+    """The cleanup that is left after large anti-entropy transfers: how many received
+    versions are still to be merged into the ordinary ones.  Also above 0 while versions
+    that a full resynchronisation found deleted are still to be removed."""

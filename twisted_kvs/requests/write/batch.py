@@ -211,8 +211,11 @@ class BatchWriter:
 
 def with_rest(payload: Payload, unread: VersionVector) -> Payload:
     """
-    Return a causal payload joined with ``unread``: the part of the client's payload
-    that this node could not use, such as an unknown marker (R20).
+    Return the causal payload for a write's answer, with ``unread`` added back so that
+    the client's session loses nothing.
+
+    That is the part of the client's payload that this node could not use, such as an
+    abbreviation that it does not know (R20).
     """
     if not unread:
         return payload

@@ -88,8 +88,9 @@ class CrdtChecks:
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._settled: set[ModelVersion] = set()
-        """The modelled versions that have been stable (confirmed by all members) at any
-        node."""
+        """The modelled versions that any node has taken for stable (confirmed by all
+        members).  A CRDT may have dropped the history that a write needs to merge with
+        them, if it is made without them."""
         self._had: dict[Name, set[ModelVersion]] = {}
         """For each node, the modelled versions that any of its processes has had, and
         so may have confirmed to its peers."""
@@ -256,7 +257,8 @@ class CrdtChecks:
 
     def _expired_under(self, seal: Write) -> set[Effect]:
         """
-        Return the effects that a seal (compaction's tombstone) replaces as expired.
+        Return the additions and increments of a CRDT that may rightly vanish, because
+        they had expired when compaction wrote its tombstone (``seal``) over the key.
         """
         oracle, found = self._oracle, set[Effect]()
         # The node of the seal may still count writes that others have given up.
@@ -481,7 +483,10 @@ class CrdtChecks:
         self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
     ) -> list[Dot]:
         """
-        Return the CRDT writes that a seal (compaction's tombstone) would wrongly hide.
+        Return the CRDT writes that should still show, and that would be lost if
+        compaction wrote its tombstone (``seal``) over the key.
+
+        Any such write is a violation.
         """
         if seal.key not in KEYS:
             return []

@@ -49,19 +49,21 @@ class IdempotencyChecks:
         self._ids: dict[bytes, str] = {}
         """The id of the request that writes a value; empty if its client gave none."""
         self._blind: set[bytes] = set()
-        """Values of requests without an id that a client has repeated."""
+        """Values of requests without an id that a client has repeated.  No node can
+        recognize such a retry, so they may be written twice."""
         self._first: dict[str | bytes, _Execution] = {}
         """The first execution of each request, by value and by id."""
         self._stamps: dict[bytes, set[int]] = {}
         """The timestamps with which each value was written."""
         self._minted: dict[int, list[Version]] = {}
-        """What each process has written in this step, by boot id."""
+        """The versions that each process has written in this simulation step, by boot
+        id, until they are checked for repeated requests."""
         self._known: dict[int, VersionVector] = {}
-        """The version vector of each process at the end of the last step, by boot
-        id."""
+        """The version vector of each process at the end of the last step, by boot id:
+        the executions that it knew of, and must not repeat."""
         self._grown: dict[int, list[tuple[float, VersionVector]]] = {}
-        """By boot id: each version vector that the process has had, and from when
-        on."""
+        """By boot id: each version vector that the process has had, and from when on,
+        to tell when it learned of a request's execution."""
 
     def sent(self, writes: tuple[Write, ...], name: str) -> None:
         """

@@ -72,12 +72,15 @@ class Invariants:
         self._last: dict[
             Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
         ] = {}
-        """The state in which each replica was last checked."""
+        """The state in which each replica was last checked, so that an unchanged
+        replica is skipped."""
         self._shown: dict[tuple[object, ...], frozenset[Dot]] = {}
-        """A cache of checked keys: the live versions, by all inputs of the check."""
+        """The versions found for each key that has passed the check, by all inputs of
+        the check, so that an unchanged key is not checked again."""
         self._seen: dict[tuple[object, ...], frozenset[Dot]] = {}
-        """The live versions first seen with each version vector, cuts and foreign
-        keys."""
+        """The stored versions first seen with each version vector, record of lost
+        writes and set of other groups' keys.  Any replica in the same state must have
+        the same versions."""
         self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
         self._forgotten_among: dict[Dot, set[Dot]] = {}
         """For each version whose causal past was compacted: its siblings at that
@@ -173,7 +176,12 @@ class Invariants:
     def _check_key(
         self, key: str, versions: Antichain, state: Frontier
     ) -> frozenset[Dot]:
-        """Check the siblings of a key, and return their dots, except those of seals."""
+        """
+        Check the replica invariants for the siblings of a key.
+
+        Return their dots (write ids) for comparison with other replicas, without
+        compaction's tombstones.
+        """
         vv, writes = state.vv, self.oracle.by_key[key]
         siblings = [self._as_minted(version, state.floor) for version in versions]
         for write in siblings:

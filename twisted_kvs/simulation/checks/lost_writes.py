@@ -45,32 +45,44 @@ class LostWriteChecks:
     """
 
     def __init__(self, facts: Facts) -> None:
-        """Watch a cluster, and tell its oracle which writes are given up as lost."""
+        """
+        Start to check that nodes declare a write lost only if no member has it.
+
+        The oracle, the model of all writes, is told which ones they have declared lost.
+        """
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._events, self._late = facts.events, facts.late
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._known: dict[int, tuple[VersionVector, VersionVector]] = {}
-        """By boot id: the version vector and the cuts at the end of the last step."""
+        """By boot id: the version vector and the record of lost writes after the last
+        simulation step, to find what a process has newly declared lost or rescued."""
         self._copied: dict[Dot, list[Dot]] = {}
-        """For each given-up write that a node has written again or had replaced: the
+        """Tells which disks have the rescued copy of a write that was wrongly declared
+        lost.  For each such write that a node has written again or had replaced: the
         node's last write at that time.  A disk with that last write has the copies,
         too."""
         self._cuts: dict[Dot, VersionVector] = {}
-        """For each write except copies, the cuts that its node knew when it made the
-        write."""
+        """For each write, except the copies of rescued ones: which writes its node had
+        declared lost by then.  The write does not count as a replacement of those."""
         self._missing: dict[Dot, list[Write]] = {}
-        """For each write, those that it replaces and that its node lacked."""
+        """For each write, those that it replaces and that its node lacked.  A tombstone
+        must be kept for them, in case they are declared lost and then return."""
         self._cuts_seen: dict[frozenset[Dot], float] = {}
-        """For each set of cuts, when a process was last seen with it."""
+        """When any process last had each record of lost writes on disk.  An answer is
+        judged by the records that were in use while its request ran."""
         self._grown_at: dict[tuple[Name, Actor], float] = {}
-        """When a node's version vector last grew for an actor."""
+        """When a node last received writes of an actor, to tell whether a write came
+        only after the node was asked for it."""
         self.last_at = -math.inf
-        """The last time at which a node gave up a write that no node had given up
-        before."""
+        """When a node last declared a write lost that no node had before.  The cluster
+        gets time to converge again from then on."""
 
     def minted(self, node: Node, version: Version) -> None:
         """
-        Record which writes the node of a new version has given up, and which it lacks.
+        Record, for a new version, which writes its node takes for lost, and which it
+        replaces without having them.
+
+        A tombstone must go on hiding the latter if they return.
         """
         self._cuts[version.dot] = node.replica.cuts.known
         self._missing[version.dot] = [
@@ -82,8 +94,11 @@ class LostWriteChecks:
 
     def cuts_at(self, process: Process) -> list[VersionVector]:
         """
-        Return a process's cuts (where it has given up lost writes) before this step and
-        now.
+        Return which writes a process takes for lost and no longer waits for: for each
+        actor, the counter above which they lie.
+
+        If that has changed in this simulation step, return both records, since a
+        checker must accept a write made under either.
         """
         cuts = process.node.replica.cuts.known
         knew = self._known.get(process.boot_id, (EMPTY, cuts))[1]
@@ -91,8 +106,11 @@ class LostWriteChecks:
 
     def cuts_since(self, moment: float) -> list[VersionVector]:
         """
-        Return all cuts (where lost writes were given up) that any process has had on
-        disk since ``moment``.
+        Return every record of lost writes (for each actor, the counter above which they
+        lie) that any process has had on disk since ``moment``.
+
+        Any replica may have answered a request, so a checker must accept an answer that
+        fits one of them.
         """
         self._see_cuts()
         return [dict(cuts) for cuts, at in self._cuts_seen.items() if at >= moment]
@@ -106,7 +124,10 @@ class LostWriteChecks:
         self, delete: Write, cuts: VersionVector, *, passed_us: int
     ) -> list[Write]:
         """
-        Return the given-up writes that a tombstone must still hide if they return.
+        Return the writes, declared lost, that a tombstone has deleted and must still
+        hide if their node returns.
+
+        Compaction must keep the tombstone while there are any.
 
         :param passed_us: a time that the wall clocks of all members have passed.
         """
@@ -182,8 +203,9 @@ class LostWriteChecks:
 
     def _excuse(self, node: Node, member: Name, dot: Dot) -> Cause | Event | None:
         """
-        Return the excuse for a member having a given-up write that it lacked when
-        asked.
+        Return the fault that excuses a node for declaring a write lost although a
+        member has it, such as an old disk that came back after the member was asked;
+        None if there is none.
         """
         asked = node.replica_set.of(member).stored.until(node.replica.durable.vv)
         asked_at = self._cluster.clock.seconds() - (node.runtime.now() - asked.steady_s)
@@ -223,7 +245,10 @@ class LostWriteChecks:
         self._oracle.gone |= self._copied.keys() & set(dots)
 
     def settle(self, nodes: Iterable[Node]) -> None:
-        """Let given-up writes count again if no remaining node treats them as lost."""
+        """
+        Before the check of convergence, expect those writes again that were once
+        declared lost, but that a remaining node has and none still takes for lost.
+        """
         states = [node.replica.durable for node in nodes]
         for dot in list(self._oracle.gone):
             # A write that no node has may still be given up again.

@@ -159,10 +159,12 @@ class Monitor:
         self._stamps: dict[Actor, int] = {}
         self._retired = NOBODY
         self._could_read: dict[Dot, Retired] = {}
-        """For each write, the retired actors that its node knew just before it
+        """For each write, the retired actors that its node knew just before it.  Tells
+        whether the node could expand the abbreviations in the client's causal payload
         (R20)."""
         self._known_retired: dict[int, Retired] = {}
-        """The retired actors that each process knew after the last step, by boot id."""
+        """The retired actors (ended writers) that each process knew after the last
+        step, by boot id; it can read only causal payloads that abbreviate these."""
         self.renewals = RenewalChecks(self.oracle, events, self.verdicts)
         self.repeats = IdempotencyChecks(facts)
         self.unseen = UnseenChecks(self.oracle, events)

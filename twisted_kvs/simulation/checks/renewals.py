@@ -57,7 +57,8 @@ class RenewalChecks:
         """Writes whose timestamp was raised to just after a sibling that they could not
         replace."""
         self._executed: set[Words] = set()
-        """The commands that have gone into a version."""
+        """The TTL commands that have gone into a version, to notice one that reported
+        success and wrote nothing."""
         self._asked: set[tuple[str, int]] = set()
         """The key and the TTL of each TTL change that clients have sent."""
 

@@ -72,13 +72,14 @@ class StabilityChecks:
         self._given_up = given_up
         self._merges = merges
         self._stable_at: dict[int, VersionVector] = {}
-        """By boot id: the vector of the writes that were stable at the last check."""
+        """By boot id: the writes that the process took for confirmed by all members
+        (stable) at the last check, so that only new ones are checked."""
         self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
         """By boot id: the version vector and the peers' reports at the last check.
         These are replaced, never modified."""
         self._settled: VersionVector = {}
         """The vector of the writes that all serving replicas have had at the same
-        moment."""
+        moment; a new replica must get them before it serves."""
         self._owed: dict[int, VersionVector] = {}
         """By boot id: the writes that a new replica must have before it serves."""
         self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
@@ -87,7 +88,8 @@ class StabilityChecks:
         self._promoted_at: dict[int, float] = {}
         self._serving: set[int] = set()
         self._views: dict[int, View] = {}
-        """The view of each process at the last check, by boot id."""
+        """The view of each process at the last check, by boot id, to notice a change of
+        membership."""
         self._owed_by: dict[View, VersionVector] = {}
         """For each view, the writes that all replicas had when it was made."""
 
@@ -121,8 +123,8 @@ class StabilityChecks:
         self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
     ) -> str:
         """
-        Return why compaction must not replace these siblings with a seal; empty if it
-        may.
+        Return why compaction must not replace the siblings of a key with its final
+        tombstone (a seal), such as a value that would be lost; empty if it may.
         """
         won = shown_of(live)
         if seal.key in self._oracle.merging:

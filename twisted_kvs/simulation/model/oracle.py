@@ -46,8 +46,9 @@ class Write:
 
 def reaped(write: Write, seals: Iterable[Write], floor: VersionVector) -> bool:
     """
-    Return whether compaction may have removed a write: it is, or was replaced by, a
-    seal (compaction's tombstone) that ``floor`` covers (R9).
+    Return whether a write may be missing from a replica because its key was deleted and
+    compacted: it is, or was replaced by, compaction's final tombstone (a seal), and
+    ``floor``, the vector of compacted history, covers that (R9).
     """
     return any(
         (seal is write or after(seal, write))
@@ -79,8 +80,9 @@ def covered(write: Write, vector: VersionVector) -> bool:
 
 def above(dot: Dot, cuts: VersionVector) -> bool:
     """
-    Return whether a write is given up as lost: its counter is above the one that
-    ``cuts`` has for its actor (R28).
+    Return whether a node takes a write for lost, and no longer waits for it: the
+    write's counter is above the one that the node's record ``cuts`` has for its actor
+    (R28).
     """
     return dot[0] in cuts and dot[1] > cuts[dot[0]]
 
@@ -126,9 +128,11 @@ class Oracle:
         """For each write of an atomic batch but the last, the dot of the batch's last
         write."""
         self.given_up: set[Dot] = set()
-        """The writes that any node has ever given up as lost (R28)."""
+        """The writes that any node has ever declared lost because no member had them,
+        even if they have returned since (R28)."""
         self.gone: set[Dot] = set()
-        """The writes that were given up as lost and have not returned."""
+        """The writes that were declared lost because no member had them, and have not
+        returned.  The model expects no read to show them."""
         self.renewals: set[Dot] = set()
         """Writes that change only the expiry of a value, as a client asked (R31)."""
         self.merging: set[str] = set()

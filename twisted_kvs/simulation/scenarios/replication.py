@@ -553,7 +553,8 @@ class Scenarios:
     @property
     def _forgets_s(self) -> float:
         """
-        Seconds until compaction has sealed a delete that all members have confirmed.
+        Seconds until compaction has replaced the tombstone of a delete, which all
+        members have confirmed, by its final one (a seal).
         """
         return 2 * self.cluster.settings.compact_interval_s
 

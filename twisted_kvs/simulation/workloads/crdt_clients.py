@@ -80,7 +80,8 @@ class _Connection:
     """Each command that has no reply yet, with the commands that it runs."""
     since: float = 0.0
     pauses: int = 0
-    """How often the node had been suspended when the client sent its commands."""
+    """How often the node had been suspended when the client sent its commands, to tell
+    whether it was suspended since."""
     reply: object = None
     began: float = 0.0
     needs: Requires = Requires.NOTHING

@@ -70,7 +70,8 @@ class _Connected:
     since: float
     """When the client last sent or received something."""
     pauses: int
-    """How often the client's process had been suspended when it connected."""
+    """How often the client's process had been suspended when it connected, to tell
+    whether it was suspended since."""
     sent: float = 0.0
     """When the client sent its last pipeline."""
     lacked_at: float = -1.0

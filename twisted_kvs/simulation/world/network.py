@@ -132,13 +132,16 @@ class Network:
         """Called when gossip arrives at a process of the last release, with the link
         and whether the process refuses it."""
         self.doubled: list[bytes] = []
-        """The encoded requests that the network has delivered twice."""
+        """The encoded requests that the network has delivered twice; checkers allow for
+        their second execution."""
         self.heard: set[int] = set()
         """Boot ids of processes that have received a message from another one."""
         self.last_sent: dict[Link, str] = {}
-        """Kind of the last message sent over each link."""
+        """Kind of the last message sent over each link, so that a fault can strike
+        while such a message is in flight."""
         self.forwards: Counter[Name] = Counter()
-        """Number of requests that each node has forwarded."""
+        """Number of requests that each node has forwarded; checkers tell by it whether
+        a node has answered by itself."""
         self.keys: dict[int, tuple[bytes, ...]] = {}
         """By boot id: the keys that sign a process's messages.  It refuses other
         signatures."""
