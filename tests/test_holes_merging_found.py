@@ -298,8 +298,8 @@ class FoundTests(RedisCase):
         """Found by seed 52201482: the guarantees did not say that a field returns."""
         history: list[Op] = [("change_crdts_at_all", 948), ("change_crdts_at_all", 993)]
         history += [
-            ("pause", 3, 1100),
-            ("pause", 4, 1100),
+            ("pause", 3, 4000),
+            ("pause", 4, 4000),
             ("change_crdts_at_all", 389),
         ]
 

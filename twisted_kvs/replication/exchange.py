@@ -43,6 +43,7 @@ from twisted_kvs.core.messages.peer import (
     Push,
     PushAnswer,
     Refused,
+    Standing,
     Vectors,
 )
 from twisted_kvs.core.replica.cuts import cuts_id
@@ -271,9 +272,13 @@ class Exchanges:
         state hashes are equal.
         """
         mine = self.messenger.header()
-        # Before any answer, the Hello may be older than this process and its disk.
-        has_answered = self.members.peer(peer).answered_at > -math.inf
-        if has_answered and request.header.digest == mine.digest:
+        # Before any answer, the Hello may be older than this process and its disk, so
+        # it cannot show that this node has caught up with a serving replica.
+        is_doubtful = (
+            request.header.standing is Standing.SERVING
+            and self.members.peer(peer).answered_at == -math.inf
+        )
+        if request.header.digest == mine.digest and not is_doubtful:
             vv = self.replica_set.replica.durable.vv
             self._equal(peer, mine, request.header, vv, self.members.reported_view)
 

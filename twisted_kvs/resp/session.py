@@ -250,7 +250,9 @@ class RedisSession:
         self, writes: tuple[Write, ...], client_left: Callable[[], bool]
     ) -> Deferred[None]:
         """
-        Execute the SETs of the fast path, all or none; only if ``answers_alone``.
+        Write the values of simple SET commands, all or none, without building steps.
+
+        Call it only if this node answers without other nodes (``answers_alone``).
 
         :raises KVSError: if nothing was written, or maybe nothing.
         """

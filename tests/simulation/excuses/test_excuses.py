@@ -230,7 +230,7 @@ class OutdatedValueTests(ExcuseCase):
 
     def test_a_plain_value_before_is_not(self) -> None:
         """Here no member waits for the last writes of the removed one."""
-        self.patch(Members, "leaving", lambda _: [])
+        self.patch(Members, "leaving", lambda *_: [])
         # That checker would notice it first.
         self.patch(StabilityChecks, "look", lambda _: None)
         with self.caught("merging", "shows w1+2^0"):

@@ -230,7 +230,10 @@ class PendingSiblings:
 
     @property
     def validating(self) -> bool:
-        """Whether a commit in flight makes a multi-part delta visible."""
+        """
+        Whether a commit that is not durable yet completes a large anti-entropy
+        transfer, whose versions arrived in parts and become visible together.
+        """
         return bool(self._validations)
 
     def difference(self, keys: Iterable[str], commit: int) -> Difference:

@@ -122,9 +122,10 @@ class RenewalChecks:
             self.raised.add(write.dot)
             renewal = replace(write, ts=write.ts - 1)
         had = [one for one in here if twins(one, renewal)]
-        # A client that sends its write again may get the same microsecond.
+        # A write that is sent again, or copied back, may get the same microsecond.
         is_new = oracle.latest_us() - write.ts <= STEP_S * 1e6
-        if not had or (is_new and all(one.expires == write.expires for one in had)):
+        is_same = all(one.expires == write.expires for one in had)
+        if not had or (is_new and (is_same or _is_replaced(had, here))):
             self._demand_no_renewal(write, writes)
             return
         oracle.renewals.add(write.dot)
@@ -172,6 +173,13 @@ class RenewalChecks:
                     continue
                 for write in oracle.live(key, node.replica.durable.vv, seals=False):
                     assert write.ts <= shown.ts, f"{shown} has undone {write}"
+
+
+def _is_replaced(had: Sequence[Write], here: Sequence[Write]) -> bool:
+    """Return whether a later write has replaced all writes that had a value."""
+    return any(
+        one not in had and all(covered(old, one.past) for old in had) for one in here
+    )
 
 
 def _must_outrank(write: Write, old: Write) -> bool:

@@ -147,7 +147,7 @@ class GroupSplits:
         self._held = False
 
     def finish(self) -> None:
-        """Split all machines that are still to be split."""
+        """Finish a resharding: restart the remaining machines with more shards."""
         self._due, self._awaited = [], []
         self._level(self._wanted)
 
