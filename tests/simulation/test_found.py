@@ -150,3 +150,12 @@ class FoundTests(SynchronousTestCase):
             older=True,
             brief=True,
         )
+
+    def test_k_is_raised_in_a_partition(self) -> None:
+        """New replicas without data do not take each other for caught up (R15)."""
+        self.assert_passes(
+            "write_in_one_turn 0 0 799; k 2 3; readd_on_both_sides 0 0",
+            seed=7200154,
+            nodes=3,
+            k=1,
+        )

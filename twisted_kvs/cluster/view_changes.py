@@ -33,8 +33,8 @@ class ViewChange(NamedTuple):
     """Whether other nodes were removed from the view; they may have writes that no
     member has."""
     moved: bool
-    """Whether the order of the members has changed; a former replica may then have
-    writes that the new one lacks."""
+    """Whether members have changed places, or K was raised.  Several nodes without
+    data may then be replicas at once, and must not take each other for caught up."""
 
 
 class ViewChanges:
@@ -89,6 +89,9 @@ class ViewChanges:
                     kept=count.k,
                 )
             membership.set_started_with_k(k_given)
+        is_raised = bool(membership.view) and count.k > membership.replica_count.k
+        if is_raised and not stored.holds_all:
+            membership.set_after_move(True)
         membership.set_view(view, count)
 
     def adopt(self, theirs: View, count: ReplicaCount | None) -> ViewChange | None:
@@ -188,6 +191,7 @@ class ViewChanges:
         removed = bool(mine.members - view.members - {members.me})
         stayed = (mine.members & view.members).__contains__
         moved = [*filter(stayed, mine.order)] != [*filter(stayed, view.order)]
+        moved |= bool(mine) and count.k > members.k
         self._replica.membership.set_view(view, count)
         commit = self._replica.last_commit
         self._log.info(

@@ -271,9 +271,8 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     of the program that created the store. 0 once the node has heard of a member that
     uses an older one (R29)."""
     after_move: bool = False
-    """Whether the order of the view was changed while this node was a replica that had
-    not caught up, and it has not caught up since.  It then waits for the data of all
-    members (R16)."""
+    """Whether members were moved, or K was raised, while this node had not caught up,
+    and it has not served since.  It then waits for the data of all members (R16)."""
 
 
 NO_MEMBERSHIP = ViewRecord()
