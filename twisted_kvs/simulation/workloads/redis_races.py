@@ -28,6 +28,7 @@ from twisted_kvs.simulation.excuses.promises import (
 )
 from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
 from twisted_kvs.simulation.model.linearizability import RaceCall, demand_order
+from twisted_kvs.simulation.model.oracle import covered
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
@@ -330,9 +331,11 @@ class RedisRaces:
         if self._testbed.verdicts.judges("order", excuse):
             (_, *opened), *others = (calls or [] for calls in executed)
             # The reply to the first call depends on what the keys had before.
+            # A DEL of a missing key may have to delete a write that no node can send.
+            known, writes = self._testbed.known(), self._monitor.oracle.writes.values()
+            is_missing = not all(covered(write, known) for write in writes)
             with checking("order"):
-                # A DEL of a missing key may have to delete a lost write.
-                demand_order([opened, *others], may_abort=bool(self._monitor.lost))
+                demand_order([opened, *others], may_abort=is_missing)
             self._testbed.events["order found"] += 1
 
 
