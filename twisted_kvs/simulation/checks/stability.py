@@ -11,6 +11,7 @@ which compaction replaces a deleted or expired key.
 * A seal comes after what its node has and nothing else, and hides no value.  It
   replaces no delete that still has to hide a write that was given up (R28).
 * A node that begins to serve has everything that all replicas had when it became one.
+  A replica that restarts and reaches no other still has its own part of that.
 
 A write that compaction need not wait for is excused: see ``excuses/late_writes.py``.
 """
@@ -39,6 +40,8 @@ _APART = (Cause.REMOVED, Cause.NOT_ADDED)
 it."""
 _GONE = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.DOWN, Cause.REMOVED)
 """The faults after which the replicas that had a write may be gone."""
+_OTHER_DISK = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.TWIN)
+"""The faults after which a node may not have the data with which it has served."""
 _UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.SPLIT)
 """The faults in which a new replica may not reach the remaining replicas."""
 
@@ -85,6 +88,8 @@ class StabilityChecks:
         self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
         """For each node, the boot id of the process that became a replica, and the
         writes that it had to catch up with."""
+        self._served: dict[Name, tuple[float, VersionVector]] = {}
+        """For each replica, when it last served, and its version vector then."""
         self._promoted_at: dict[int, float] = {}
         self._serving: set[int] = set()
         self._views: dict[int, View] = {}
@@ -196,6 +201,7 @@ class StabilityChecks:
             if not node.standing.was_replica:
                 self._owed.pop(process.boot_id, None)
                 self._first_owed.pop(process.name, None)
+                self._served.pop(process.name, None)
                 self._serving.discard(process.boot_id)
                 continue
             if process.boot_id not in self._owed:
@@ -214,11 +220,36 @@ class StabilityChecks:
             if process.boot_id not in self._serving:
                 self._serving.add(process.boot_id)
                 self._check_caught_up(process)
+            self._served[process.name] = now, vv
         if low is not None and not leq(low, self._settled):
             self._settled = joined(self._settled, low)
 
     def _check_caught_up(self, process: Process) -> None:
         owed, vv = self._owed[process.boot_id], process.node.replica.durable.vv
+        if not owed:
+            return
+        due, excuse = owed, self._excuse_for_missing(process, owed)
+        if excuse and (own := self._served_with(process.name)):
+            # A replica that has only restarted is itself one of "all replicas".
+            due, excuse = meet(owed, own), None
+        if due and self._verdicts.judges("stability: catching up", excuse):
+            assert leq(due, vv), (
+                f"{process.name} serves with {vv}, but all replicas had {due}"
+            )
+        if not leq(owed, vv):
+            # Later replicas may catch up with this one.
+            self._settled = meet(self._settled, vv)
+            self._owed = {one: meet(its, vv) for one, its in self._owed.items()}
+
+    def _served_with(self, name: Name) -> VersionVector:
+        """Return the writes that a replica had when it last served from its disk."""
+        at, vv = self._served.get(name, (0.0, {}))
+        return {} if self._timeline.find(_OTHER_DISK, since=at, node=name) else vv
+
+    def _excuse_for_missing(
+        self, process: Process, owed: VersionVector
+    ) -> Cause | None:
+        """Return the fault, if any, that may keep ``owed`` writes from a replica."""
         since = self._promoted_at[process.boot_id] - SETTLED_S
         find = self._timeline.find
         excuse = find(_APART, since=since, node=process.name)
@@ -232,20 +263,13 @@ class StabilityChecks:
         unreached = find(_UNREACHED, since=since)
         if not has_source or unreached:
             excuse = excuse or find(_GONE, since=since)
-        # A replica that has only restarted is itself one of "all replicas".
         boot_id, first_owed = self._first_owed.get(
             process.name, (process.boot_id, owed)
         )
+        vv = process.node.replica.durable.vv
         if boot_id != process.boot_id and leq(first_owed, vv):
             excuse = excuse or unreached
-        if self._verdicts.judges("stability: catching up", excuse):
-            assert leq(owed, vv), (
-                f"{process.name} serves with {vv}, but all replicas had {owed}"
-            )
-        elif not leq(owed, vv):
-            # Later replicas may catch up with this one.
-            self._settled = meet(self._settled, vv)
-            self._owed = {one: meet(due, vv) for one, due in self._owed.items()}
+        return excuse
 
     def _common(self) -> VersionVector:
         """Return the writes that every replica has, or must have before it serves."""
