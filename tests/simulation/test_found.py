@@ -159,3 +159,41 @@ class FoundTests(SynchronousTestCase):
             nodes=3,
             k=1,
         )
+
+    def test_removed_node_that_is_added_again(self) -> None:
+        """No replica catches up with a node that served before its removal (R15)."""
+        history = (
+            "pause 4 300; script 501 0; twin 0 1; put 0 0 0; view 3 4; stop 3 0; "
+            "concurrent_requests 1 2 2; compare_and_set 0 4 1; restart_primary 650 1; "
+            "compare_and_set 1 2 2; join 2 0"
+        )
+        self.assert_passes(
+            history, seed=8003281, nodes=4, k=3, keys=3, settings="small limits"
+        )
+
+    def test_k_is_raised_at_a_former_stand_in(self) -> None:
+        """A node that once stood in for a replica still waits for it (R15)."""
+        history = (
+            "twin 3 0; restart_in_partition 3 2; restart_at_message 4 4 NextPart; "
+            "restart 1; get_with_max_staleness 2 3 2; put 0 1 1; "
+            "get_with_max_staleness 0 2 0; fold_in_partition 1 1; pause 1 40; advance "
+            "50; return_after_compaction 2 2; change_crdt 2 454; heal; "
+            "suspend_faults; race 439 1 1; race_compare_and_set 1 1; slow 2 900; "
+            "advance 700; batch 2 0 1; partition 30; advance 200; skew 4 1; "
+            "concurrent_requests 0 2 1; publish 893; stop_twin 1; kill 0; "
+            "get_with_max_staleness 2 3 2; k 4 3; put 1 4 1"
+        )
+        self.assert_passes(history, seed=8003313, nodes=3, k=1, settings="local")
+
+    def test_removed_primary_that_is_added_again(self) -> None:
+        """A removed primary does not say that it serves (R15)."""
+        history = (
+            "delete_and_compact 1 2; change_crdts_at_all 778; move_primary 1 618; "
+            "remove_primary 4 318; delete 1 4 0; move_crdt_session 3 2 907; kill 1; "
+            "write_at_same_time 2 3 2; race 825 0 1; script 116 0; "
+            "get_with_max_staleness 1 4 0; import_siblings 1 3 0; forget 0; batch 1 2 "
+            "0; busy 30 100 551; overwrite_crdt 2 1; put_with_ttl 2 1 1 1; renew 2; "
+            "remove_primary 3 703; get 0 2 1; stop 1 1; change_crdt 0 492; delete 2 0 "
+            "2; list 2 2 1; overwrite_crdt 2 0; write_at_same_time 0 0 1"
+        )
+        self.assert_passes(history, seed=8002409, nodes=3, k=3, settings="small limits")

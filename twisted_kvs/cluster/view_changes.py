@@ -89,8 +89,9 @@ class ViewChanges:
                     kept=count.k,
                 )
             membership.set_started_with_k(k_given)
-        is_raised = bool(membership.view) and count.k > membership.replica_count.k
-        if is_raised and not stored.holds_all:
+        old_k = membership.replica_count.k
+        is_raised = bool(membership.view) and count.k > old_k
+        if is_raised and self._members.me not in view.order[:old_k]:
             membership.set_after_move(True)
         membership.set_view(view, count)
 

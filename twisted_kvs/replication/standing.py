@@ -284,9 +284,9 @@ class OwnStanding:
             return
         self._replica_set.forget_strangers()
         late = self._members.is_replica and not self.serves
-        if change.moved and not self._members.is_replica:
+        if self._members.removed or (change.moved and not self._members.is_replica):
             # Stop serving at once, or a starting peer could take this node's data for
-            # the newest.
+            # the newest.  A peer may hear first that a removed node was added again.
             self.level = Standing.LAGGING
         elif late and change.moved:
             self._replica_set.replica.membership.set_after_move(True)
