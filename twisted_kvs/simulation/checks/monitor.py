@@ -61,6 +61,7 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.events import Cause, Event, Timeline, Verdicts
+from twisted_kvs.simulation.excuses.feed_resets import LostGraves
 from twisted_kvs.simulation.excuses.late_writes import LateWrites
 from twisted_kvs.simulation.excuses.promises import NO_COPY, SETTLED_S
 from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined, shown_of
@@ -147,6 +148,7 @@ class Monitor:
             events=events,
             verdicts=self.verdicts,
         )
+        self.lost_graves = LostGraves(self.oracle, cluster.settings.graves_min)
         self.given_up = LostWriteChecks(facts)
         self.merges = CrdtChecks(cluster, self.oracle, events, self.verdicts)
         self.stability = StabilityChecks(
@@ -207,6 +209,7 @@ class Monitor:
         except Violation as violation:
             # Not raised here: the node would take it for a failed commit.
             self.cluster.deaths.append(violation)
+        self.lost_graves.committing(name, commit, seals=self.events["sealed"])
         self.events["delta in parts"] += commit.validate is not None
         fenced = commit.validate is not None and commit.validate.fence is not None
         self.events["full join"] += fenced

@@ -17,7 +17,7 @@ from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
-from twisted_kvs.simulation.excuses.events import Cause, Timeline, Verdicts
+from twisted_kvs.simulation.excuses.events import STALL_S, Cause, Timeline, Verdicts
 from twisted_kvs.simulation.excuses.promises import (
     DISK_RETRY_S,
     NO_ANSWER,
@@ -125,9 +125,11 @@ class RefusalChecks:
         if Requires.DISK in needs:
             # A process that was suspended learns late that there is room again.
             since = self._timeline.awake_since(node, sent - DISK_RETRY_S)
+            slow = find((Cause.SLOW_DISK,), since=sent - DISK_RETRY_S, node=node)
+            # A slow disk delays the commit that fails, and the one that finds room.
+            since -= 2 * STALL_S if slow else 0.0
             full = find((Cause.FULL_DISK,), since=since, node=node)
             paused = find((Cause.PAUSE,), since=sent, node=node)
-            slow = find((Cause.SLOW_DISK,), since=sent - DISK_RETRY_S, node=node)
             again = again or find((Cause.STALL,), since=sent, node=node)
             unknown = slow or paused
         if Requires.ANSWER in needs:

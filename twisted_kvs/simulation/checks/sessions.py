@@ -216,6 +216,9 @@ class ReadChecks:
     def _check_siblings(self, asking: Asking, keys: Mapping[str, object]) -> None:
         """Check that a read's payload covers all siblings, not only the winner (H3)."""
         known, payload = asking.node.replica.durable.vv, asking.session.payload
+        if asking.operation is Operation.KEYS and self._timeline.now > asking.sent:
+            # A page may be listed first, and then wait for writes that it depends on.
+            known = asking.had
         with checking("sessions"):
             for write in (w for key in keys for w in self._oracle.live(key, known)):
                 # The node may lack the copy of a write that was given up (R28).

@@ -30,6 +30,7 @@ from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import SETTLED_S
 from twisted_kvs.simulation.model.oracle import Write, covered, joined, shown_of
 from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 from .crdts import CrdtChecks
 from .facts import Facts
@@ -40,9 +41,7 @@ _APART = (Cause.REMOVED, Cause.NOT_ADDED)
 it."""
 _GONE = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.DOWN, Cause.REMOVED)
 """The faults after which the replicas that had a write may be gone."""
-_OTHER_DISK = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.TWIN)
-"""The faults after which a node may not have the data with which it has served."""
-_UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.SPLIT)
+_UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.PAUSE, Cause.SPLIT)
 """The faults in which a new replica may not reach the remaining replicas."""
 
 
@@ -88,8 +87,8 @@ class StabilityChecks:
         self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
         """For each node, the boot id of the process that became a replica, and the
         writes that it had to catch up with."""
-        self._served: dict[Name, tuple[float, VersionVector]] = {}
-        """For each replica, when it last served, and its version vector then."""
+        self._served: dict[SimulatedDisk, VersionVector] = {}
+        """For the disk of each replica, its version vector when it last served."""
         self._promoted_at: dict[int, float] = {}
         self._serving: set[int] = set()
         self._views: dict[int, View] = {}
@@ -201,7 +200,7 @@ class StabilityChecks:
             if not node.standing.was_replica:
                 self._owed.pop(process.boot_id, None)
                 self._first_owed.pop(process.name, None)
-                self._served.pop(process.name, None)
+                self._served.pop(process.disk, None)
                 self._serving.discard(process.boot_id)
                 continue
             if process.boot_id not in self._owed:
@@ -220,7 +219,7 @@ class StabilityChecks:
             if process.boot_id not in self._serving:
                 self._serving.add(process.boot_id)
                 self._check_caught_up(process)
-            self._served[process.name] = now, vv
+            self._served[process.disk] = vv
         if low is not None and not leq(low, self._settled):
             self._settled = joined(self._settled, low)
 
@@ -229,7 +228,7 @@ class StabilityChecks:
         if not owed:
             return
         due, excuse = owed, self._excuse_for_missing(process, owed)
-        if excuse and (own := self._served_with(process.name)):
+        if excuse and (own := self._served.get(process.disk)):
             # A replica that has only restarted is itself one of "all replicas".
             due, excuse = meet(owed, own), None
         if due and self._verdicts.judges("stability: catching up", excuse):
@@ -240,11 +239,6 @@ class StabilityChecks:
             # Later replicas may catch up with this one.
             self._settled = meet(self._settled, vv)
             self._owed = {one: meet(its, vv) for one, its in self._owed.items()}
-
-    def _served_with(self, name: Name) -> VersionVector:
-        """Return the writes that a replica had when it last served from its disk."""
-        at, vv = self._served.get(name, (0.0, {}))
-        return {} if self._timeline.find(_OTHER_DISK, since=at, node=name) else vv
 
     def _excuse_for_missing(
         self, process: Process, owed: VersionVector

@@ -148,6 +148,8 @@ class Timeline:
         self._stopping: set[Process] = set()
         self._new: set[Process] = set()
         """Processes that were started without a view, and have none yet."""
+        self._unsaved: set[Process] = set()
+        """The same, until the view is on disk: a failed commit takes it back."""
         self._removed: set[Name] = set()
         """Nodes whose removal an operator has ever asked for."""
         self._replica_since: dict[Process, float] = {}
@@ -249,6 +251,7 @@ class Timeline:
             self.note(Cause.START, name)
         if not process.node.members.view:
             self._new.add(process)
+            self._unsaved.add(process)
 
     def ends(self, process: Process, keep_disk: bool) -> None:
         """
@@ -263,6 +266,7 @@ class Timeline:
         self._down.add(process.name)
         self._stopping.discard(process)
         self._new.discard(process)
+        self._unsaved.discard(process)
 
     def stepped(self) -> None:
         """
@@ -338,7 +342,7 @@ class Timeline:
         if cluster.is_divided:
             note(Cause.SPLIT)
         self._look_at_network()
-        if self._new or self._removed:
+        if self._unsaved or self._removed:
             self._look_at_views()
 
     def _look_at_network(self) -> None:
@@ -361,8 +365,11 @@ class Timeline:
                 self.note(Cause.STALL)
 
     def _look_at_views(self) -> None:
-        for process in tuple(self._new):
+        for process in tuple(self._unsaved):
             self.note(Cause.NOT_ADDED, process.name)
+            if process.node.replica.membership.durable.entries:
+                self._unsaved.remove(process)
+        for process in tuple(self._new):
             has_seeds = process.name in self._cluster.seeds
             if has_seeds:
                 self.note(Cause.JOINING, process.name)

@@ -64,9 +64,7 @@ class Clients:
         """Called with a line of text for everything that happens."""
         self.converged_at = -math.inf
         """When the cluster was last seen to have converged, after all faults."""
-        self.readers = Readers(
-            self.cluster, self.monitor.oracle, self.events, testbed.verdicts, self._tell
-        )
+        self.readers = Readers(testbed, self._tell)
         self.serial = 0
         self._ids = 0
 

@@ -20,7 +20,6 @@ What is checked:
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
@@ -30,10 +29,9 @@ from twisted_kvs.core.queries.feed import Feed, FeedPage, for_reader, from_reade
 from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
-from twisted_kvs.simulation.excuses.events import Verdicts
-from twisted_kvs.simulation.model.oracle import Oracle, covered
+from twisted_kvs.simulation.model.oracle import covered
+from twisted_kvs.simulation.testbed import Testbed
 from twisted_kvs.simulation.violation import checking
-from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 PAGES_MAX = 1000
 """The most pages that a reader may need to catch up with the feed of an idle node."""
@@ -68,23 +66,15 @@ class Readers:
     The readers of a simulated cluster's change feed, and the checks of what they get.
     """
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        oracle: Oracle,
-        events: Counter[str],
-        verdicts: Verdicts,
-        tell: Callable[[str], None],
-    ) -> None:
+    def __init__(self, testbed: Testbed, tell: Callable[[str], None]) -> None:
         """
         Start with readers that have received nothing.
 
-        :param events: counts what has happened.
         :param tell: called with a line of text for every page.
         """
-        self._cluster = cluster
-        self._oracle = oracle
-        self._events, self._verdicts = events, verdicts
+        self._cluster, self._oracle = testbed.cluster, testbed.monitor.oracle
+        self._events, self._verdicts = testbed.events, testbed.verdicts
+        self._lost_graves = testbed.monitor.lost_graves
         self._tell = tell
         self._readers = (
             Reader(0, examined_max=1),
@@ -208,14 +198,10 @@ class Readers:
         if from_reader(since, durable) is None:
             self._events["feed reset: writes given up"] += 1
             return
-        # Only these remove keys without a grave, the feed's record of a delete.
-        events, room = self._events, self._cluster.settings.graves_min
-        assert events["full join"] or events["sealed"] > room, (
-            f"{node.me} has a grave of each deletion and resets the feed"
+        assert self._lost_graves.excuse_reset(node.me, since.done), (
+            f"{node.me} has a grave of each deletion that the reader lacks, "
+            "and resets the feed"
         )
-        assert any(
-            covered(w, durable.horizon) and not covered(w, since.done) for w in writes
-        ), f"{node.me} resets the feed of a reader that it can continue"
         self._events["feed reset: graves missing"] += 1
 
 

@@ -68,6 +68,7 @@ class PubSubClients:
         began, awake = self._testbed.cluster.clock.seconds(), crowd.awake()
         if not awake:
             return
+        self._listen()  # What an earlier round has sent, perhaps in a partition.
         for one in self._subscriptions.values():
             if one.line.closed and one.process in awake:
                 one.line.hang_up()  # Else its node would go on counting it.

@@ -1,0 +1,43 @@
+"""
+Excuses for a reset of the change feed: deletes of which a node has no record (R26).
+
+A node remembers compacted deletes as *graves*.  It loses graves in a full join, when it
+deletes all its data as a proxy, and when there are more than its limit.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from twisted_kvs.core.causality import Name, VersionVector
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.simulation.model.oracle import Oracle, covered
+
+
+class LostGraves:
+    """Records when each node has last lost records of deletes (graves)."""
+
+    def __init__(self, oracle: Oracle, graves_min: int) -> None:
+        """:param graves_min: how many graves every node must be able to keep."""
+        self._oracle, self._graves_min = oracle, graves_min
+        self._writes_before: dict[Name, int] = {}
+        """For each node, how many writes had been made when it last lost graves."""
+
+    def committing(self, name: Name, commit: Commit, *, seals: int) -> None:
+        """
+        Record whether a node may lose graves with this commit.
+
+        :param seals: how many deletes all nodes have compacted so far.
+        """
+        is_full_join = commit.validate is not None and commit.validate.fence is not None
+        may_overflow = commit.burials is not None and seals > self._graves_min
+        if is_full_join or commit.forget_all or may_overflow:
+            self._writes_before[name] = len(self._oracle.writes)
+
+    def excuse_reset(self, name: Name, done: VersionVector) -> bool:
+        """
+        Return whether a node may reset a reader that has received the writes ``done``:
+        the reader lacks a write from before the node lost graves.
+        """
+        earlier = islice(self._oracle.writes.values(), self._writes_before.get(name, 0))
+        return not all(covered(write, done) for write in earlier)
