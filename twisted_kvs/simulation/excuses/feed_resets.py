@@ -21,7 +21,8 @@ class LostGraves:
         """:param graves_min: how many graves every node must be able to keep."""
         self._oracle, self._graves_min = oracle, graves_min
         self._writes_before: dict[Name, int] = {}
-        """For each node, how many writes had been made when it last lost graves."""
+        """For each node, how many writes had been made when it last dropped records of
+        deletes.  The node may reset a feed reader that lacks one of these writes."""
 
     def committing(self, name: Name, commit: Commit, *, seals: int) -> None:
         """
