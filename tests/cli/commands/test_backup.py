@@ -12,7 +12,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.commands.backup import arriving
 from twisted_kvs.cli.transfer.backup_files import (
+    BackupChain,
     choose,
+    increment_head,
     pieces_of,
     place_of,
     read_backup,
@@ -60,6 +62,30 @@ class FileTests(SynchronousTestCase):
         ):
             with self.assertRaises(BadRequest):
                 read_backup(self.file(*lines, last=last))
+
+    def test_joined_backups(self) -> None:
+        """In one file or pipe, too, each backup must continue the one before it."""
+        full = [RESET, key("a"), end("c1")]
+        first = [increment_head("c1").decode().strip(), key("b"), end("c2")]
+        second = [increment_head("c2").decode().strip(), key("c"), end("c3")]
+        for lines, sent, is_whole in (
+            ([*full, *first, *second], 9, True),
+            ([*first, *second], 6, True),
+            ([*full, *second], 4, False),
+            ([*full[:2], *first], 3, False),
+            ([*full, *first[:2]], 5, False),
+        ):
+            text = "\n".join(lines).encode()
+            for size in (1, 7, len(text)):
+                pipe = BackupChain()
+                pieces = (text[at : at + size] for at in range(0, len(text), size))
+                passed = b"".join(pipe.until_gap(pieces)).decode().splitlines()
+                self.assertEqual(passed, lines[:sent])
+                self.assertEqual(pipe.is_complete and not pipe.gap, is_whole)
+            if is_whole:
+                self.assertEqual(read_backup(self.save(text)).checkpoint, "c3")
+            else:
+                self.assertRaises(BadRequest, read_backup, self.save(text))
 
     def test_files_of_other_programs(self) -> None:
         """Files saved by editors or gzip are read; errors name the damage."""

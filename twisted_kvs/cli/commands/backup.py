@@ -24,12 +24,13 @@ from twisted_kvs.cli.terminal import echo, is_terminal, standard_input
 from twisted_kvs.cli.transfer.backup_files import (
     PIECE_BYTES,
     Backup,
+    BackupChain,
     begins_backup,
     choose,
     content_of,
-    has_live_checkpoint,
     head_of,
     in_utf_8,
+    increment_head,
     pieces_of,
     place_of,
     read_backup,
@@ -46,8 +47,6 @@ from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest
 
-CHECKPOINT_BYTES_MAX = 2**20
-"""How much of an unfinished input line is kept, to detect the final checkpoint."""
 _Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
 
 
@@ -118,9 +117,7 @@ def export(
                 f"backup of those that begin with {prefix!r}"
             )
         checkpoint = before.checkpoint
-        # Not live: if no node answers, this line alone must be no complete backup.
-        line = {"type": "checkpoint", "checkpoint": checkpoint, "live": False}
-        head = [json.dumps(line).encode() + b"\n"]
+        head = [increment_head(checkpoint)]
     everything = form == "lines" and not winners
     # On a terminal the backup itself shows the progress.
     is_printed = output == "-"
@@ -187,10 +184,9 @@ def import_(
     one that has all keys.  If one is incomplete or missing, nothing is written.  Other
     keys of the cluster stay as they are.
 
-    "-" stands for standard input, whose lines are written as they arrive: kvs watch
-    --json
+    "-" stands for standard input, whose lines are written as they arrive:
 
-    kvs import --node HOST:PORT -
+    kvs watch --json | kvs import --node HOST:PORT -
 
     FILE may also be the JSON of "consul kv export" or "etcdctl get -w json".  A URL
     names a running Redis, Valkey or KeyDB, or any node of a Redis Cluster:
@@ -253,28 +249,20 @@ def _file(path: str) -> str:
 
 def _restore_input(load: _Load, head: bytes, pieces: Iterable[bytes]) -> Loaded:
     """
-    Import standard input, and raise if it is empty or a truncated backup.
+    Import standard input, and raise if it is empty, or a part of a backup is missing.
 
     A shell does not tell this process that the writer of its pipe has failed.
     """
     if not in_utf_8(head).decode(errors="replace").strip("\ufeff \t\r\n"):
         raise BadRequest("standard input is empty; has the command before it failed?")
-    lacks_end = begins_backup(head)
-
-    def watched() -> Iterator[bytes]:
-        nonlocal lacks_end
-        text = b""
-        for piece in pieces:
-            if lacks_end:
-                text = text.rpartition(b"\n")[2][-CHECKPOINT_BYTES_MAX:] + piece
-                lacks_end = not has_live_checkpoint(text)
-            yield piece
-
-    loaded = _restore(load, watched(), head=head)
-    if lacks_end:
+    if not begins_backup(head):
+        return _restore(load, pieces, head=head)
+    backups = BackupChain()
+    loaded = _restore(load, backups.until_gap(pieces), head=head)
+    if backups.gap or not backups.is_complete:
         raise BadRequest(
-            f"standard input has ended before the backup did; {loaded.written} keys "
-            "were written or deleted"
+            f"standard input {backups.gap or 'has ended before the backup did'}; "
+            f"{loaded.written} keys were written or deleted"
         )
     return loaded
 

@@ -62,11 +62,7 @@ def watch(client: Client, prefix: str, since: str | None, as_json: bool) -> None
 
 
 def is_abandoned(output: IO[str]) -> bool:
-    """
-    Whether ``output`` is a pipe whose reader has gone, as in ``kvs watch
-
-    head``.
-    """
+    """Whether ``output`` is a pipe whose reader has gone: ``kvs watch | head``."""
     try:
         ready = select.poll()
         ready.register(output, 0)

@@ -13,7 +13,7 @@ import json
 import re
 import zlib
 from codecs import BOM_UTF8
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from io import BufferedReader, TextIOWrapper
 from itertools import islice, pairwise
@@ -26,6 +26,8 @@ from twisted_kvs.groups.parts import prefix_of
 from .foreign_files import EXPECTED, HEAD_BYTES, describe
 
 PIECE_BYTES = 2**17
+CHECKPOINT_BYTES_MAX = 2**20
+"""How much of an unfinished input line is kept, to recognize a checkpoint."""
 _RESET = re.compile(rb'\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
 _OF_FEED = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
 _OF_LOAD = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
@@ -81,10 +83,58 @@ def begins_backup(head: bytes) -> bool:
     return bool(_RESET.fullmatch(first) or checkpoint)
 
 
-def has_live_checkpoint(text: bytes) -> bool:
-    """Return whether a text has the live checkpoint that completes a backup."""
-    lines = text.splitlines() if _LOOKS_LIVE.search(text) else []
-    return any(_checkpoint(line)[1] for line in lines)
+def increment_head(checkpoint: str) -> bytes:
+    """Return the first line of an incremental backup that begins at ``checkpoint``."""
+    # Not live: if no node answers, this line alone must be no complete backup.
+    line = {"type": "checkpoint", "checkpoint": checkpoint, "live": False}
+    return json.dumps({**line, "incremental": True}).encode() + b"\n"
+
+
+class BackupChain:
+    """Checks that backups which are joined in one file or pipe continue each other."""
+
+    def __init__(self) -> None:
+        self.gap = ""
+        """Where a part is missing, as a predicate for the input's name; else empty."""
+        self.is_complete = False
+        """Whether the last backup so far has reached its live checkpoint."""
+        self._lines = 0
+        self._reached: str | None = None
+        """The last checkpoint; empty after a reset, None before either."""
+
+    def take(self, line: bytes) -> None:
+        """Follow the next line of the input."""
+        self._lines += 1
+        line = line.removeprefix(BOM_UTF8)
+        if _RESET.fullmatch(line):
+            self.gap, self.is_complete, self._reached = "", False, ""
+        checkpoint, live = _checkpoint(line) if b'"live"' in line else ("", False)
+        if not checkpoint:
+            return
+        if b'"incremental"' in line:
+            self.is_complete = False
+            if self._reached not in (None, checkpoint):
+                self.gap = self.gap or (
+                    f"has a backup from line {self._lines} on that does not continue "
+                    "the one before it: that is cut off, or one is missing"
+                )
+        self._reached = checkpoint
+        self.is_complete |= live
+
+    def until_gap(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the chunks of a pipe, up to the first line that shows a gap."""
+        begun = b""
+        for piece in pieces:
+            *lines, rest = piece.split(b"\n")
+            for count, line in enumerate(lines, 1):
+                self.take(begun + line)
+                begun = b""
+                if self.gap:
+                    yield b"\n".join(lines[:count])
+                    return
+            begun = (begun + rest)[:CHECKPOINT_BYTES_MAX]
+            yield piece
+        self.take(begun)
 
 
 def content_of(path: str) -> Iterator[bytes]:
@@ -105,6 +155,7 @@ def _unpacking(path: str) -> Iterator[None]:
 def _examine(path: str) -> Backup:
     before = count = 0
     first = last = b""
+    joined = BackupChain()
     try:
         for count, line in enumerate(_lines(path), start=1):
             # Editors leave empty lines at the end.
@@ -112,12 +163,15 @@ def _examine(path: str) -> Backup:
             first = first or last
             if len(line) < 100 and _RESET.fullmatch(line):
                 before = count
+            joined.take(line)
     except _Unreadable as error:
         fault = "" if _OF_FEED.match(first) else describe(head_of(path))
         raise BadRequest(f"{path} {fault or error}") from None
     checkpoint, live = _checkpoint(last)
     if not live:
         raise BadRequest(f"{path} {_fault(path, first, last, has_reset=before > 0)}")
+    if joined.gap:
+        raise BadRequest(f"{path} {joined.gap}")
     return Backup(path, before, count, _checkpoint(first)[0], checkpoint)
 
 
