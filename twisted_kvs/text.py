@@ -14,6 +14,8 @@ _MARKS = {
     "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
 }
 _ASCII = re.compile(rb"[ -~\r\n]{8}")
+_APPENDED = re.compile(rb"\n(?:export |K=|[A-Z_]{4,}=|\w{16})")
+"""A setting or secret in ASCII, after a last line of UTF-16 that had no line end."""
 _PEM = re.compile(
     r"-----BEGIN [A-Z0-9 ]+-----[ -~\s]*?-----END [A-Z0-9 ]+-----", re.ASCII
 )
@@ -34,7 +36,8 @@ def decode(content: bytes) -> str:
     with suppress(UnicodeDecodeError):
         text = content.decode(encoding)
         # Two bytes of ASCII are a valid character of UTF-16, too.
-        if not any(_ASCII.match(line.encode("utf-16-le")) for line in text.split("\n")):
+        lines = (line.encode("utf-16-le") for line in text.split("\n"))
+        if not (any(map(_ASCII.match, lines)) or _APPENDED.search(content)):
             return text
     # A shell leaves such a file when it appends a line in another encoding.
     name = encoding.upper().removesuffix("-LE").removesuffix("-BE")

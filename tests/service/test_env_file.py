@@ -77,6 +77,7 @@ class EnvFileTests(SynchronousTestCase):
             ("K=1\nview=a:1", "has view, expected VIEW"),
             ("KVS_SECRET=hunter2ü".encode("cp1252"), "is not UTF-8"),
             ("K=1\n".encode("utf-16") + b"K=22\n", "only in part UTF-16"),
+            ("# end".encode("utf-16") + b"\nKVS_AUTH_FILE=auth\n", "only in part"),
         ):
             said = str(self.assertRaises(SystemExit, self.read, text))
             self.assertIn(words, said)

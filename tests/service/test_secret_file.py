@@ -48,6 +48,16 @@ class SecretFileTests(SynchronousTestCase):
             self.assertEqual(self.start(b"# ours\nreal\n#old\n", b"real"), "")
             self.assertEqual(self.start("real\r\n".encode("utf-16"), b"real"), "")
 
+    def test_headings_in_other_styles(self) -> None:
+        """They are comments, too; text that may be a passphrase gets a warning."""
+        rules = "\u2500" * 12, "== ours ==", "===the-shop===", "-- ours"
+        for line in (*rules, "[cluster]", "/* old */", "<!-- old -->"):
+            self.assertEqual(self.start(f"{line}\nreal".encode(), b"real"), "")
+        for secret in (b"---x9", b"[x9!]", b"/*x9"):
+            self.assertEqual(self.start(b"real\n" + secret, b"real", secret), "")
+        said = self.start(b"real\nOld one:\nold", b"real", b"Old one:", b"old")
+        self.assertIn("line 2 looks like a heading", said)
+
     def test_joined_files(self) -> None:
         """A byte order mark within the file does not make a comment a secret."""
         joined = "real\n".encode("utf-8-sig") + "# next\nnew\n".encode("utf-8-sig")

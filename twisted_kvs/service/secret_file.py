@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from twisted_kvs.core.auth.secret_lines import ESCAPE_ADVICE
+from twisted_kvs.core.auth.secret_lines import ESCAPE_ADVICE, secret_lines
 from twisted_kvs.core.auth.secrets import (
     DEFAULT_LINE,
     DEFAULT_SECRET,
@@ -39,6 +39,11 @@ _ACCEPTS = (
     "now signs with the first secret, and accepts that line until its next start; "
     "restart it once more when all nodes are updated"
 )
+_HEADING = (
+    "line {number} looks like a heading, but is a secret: anyone who guesses it can "
+    "pose as a member; if it is a heading, retire it as under 'Change the secret' "
+    "in the documentation"
+)
 _SIGNS = (
     "this node has signed with line {number}, which is no secret in this release, and "
     f"goes on with it; new nodes cannot use this file: {ESCAPE_ADVICE}; else see "
@@ -53,7 +58,8 @@ def read_secret_file(
     Return the secrets of a node, the one that it signs with first.
 
     :param directory: its data directory; None: it has none.
-    :param warn: gets a line for the log if the node depends on a comment.
+    :param warn: gets a line for the log if the node depends on a comment, or a secret
+        looks like one.
     :raises BadConfiguration: if the file cannot be read, or has no secret.
     """
     content = read_bytes(path)
@@ -65,6 +71,11 @@ def read_secret_file(
         if bound is None:
             raise
         secrets = ()
+    if len(secrets) > 1:
+        for number, line, is_comment in secret_lines(decode(content)):
+            # Such a line may also be a passphrase, so it stays a secret.
+            if not is_comment and (" " in line or line.endswith(":")):
+                warn(_HEADING.format(number=number))
     if bound is None or bound in secrets:
         return secrets
     # Members that are not updated yet must know the secret that this node signs with.

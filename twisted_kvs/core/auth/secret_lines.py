@@ -14,7 +14,14 @@ _COMMENT = re.compile(
     [#;] .*
     # One of 4096 secrets in Base64 begins with two slashes.
     | (?! (?: [A-Za-z0-9+/=]{4} )+ $ ) // .*
+    # Rules, with or without a heading; also of dashes and box-drawing characters.
     | [-=*_~+./ ]{3,}
+    | (?P<rule> [-=*_~+] ) (?P=rule){2} .* (?P=rule){3}
+    | [-=*]{2,} \s .*
+    | [\u2013-\u2015\u2500-\u259f]{2} .*
+    | /\* .* \*/
+    | <!-- .* -->
+    | \[ [-A-Za-z_ ]+ \]
     """,
     re.VERBOSE,
 )
