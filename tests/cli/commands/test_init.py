@@ -210,8 +210,8 @@ class InitTests(SynchronousTestCase):
         self.assertNotIn(".gitignore", self.files())
         self.assertEqual(self.top.stat().st_mode & 0o777, 0o755)
 
-    def test_key_identifier_of_the_ca(self) -> None:
-        """A CA may have derived it in another way than by SHA-1."""
+    def make_own_ca(self, *extensions: x509.ExtensionType) -> None:
+        """Provide a CA with an unusual key identifier, and these extensions."""
         self.top.mkdir(parents=True)
         (self.top / "ca.key").write_bytes(pem := make_key())
         key = load_key(pem)
@@ -220,13 +220,23 @@ class InitTests(SynchronousTestCase):
             *(usual.issuer, usual.subject, key.public_key(), 1),
             *(usual.not_valid_before_utc, usual.not_valid_after_utc),
         ).add_extension(x509.SubjectKeyIdentifier(b"k" * 20), critical=False)
-        for one in usual.extensions:
-            if one.critical:
-                own = own.add_extension(one.value, critical=True)
+        for one in (*(x.value for x in usual.extensions if x.critical), *extensions):
+            own = own.add_extension(one, critical=True)
         signed = own.sign(key, hashes.SHA256())
         (self.top / "ca.crt").write_bytes(
             signed.public_bytes(serialization.Encoding.PEM)
         )
+
+    def test_ca_for_some_names(self) -> None:
+        """Certificates have only names that the CA allows; other nodes are refused."""
+        self.make_own_ca(x509.NameConstraints([x509.DNSName(".corp.example")], None))
+        self.assert_refused("permitted subtree violation", "a")
+        self.init("a.corp.example")
+        self.connect("a.corp.example_8080", "a.corp.example")
+
+    def test_key_identifier_of_the_ca(self) -> None:
+        """A CA may have derived it in another way than by SHA-1."""
+        self.make_own_ca()
         self.init("a")
         self.connect("a_8080", "a")
 

@@ -7,9 +7,11 @@ Certificates have the extensions of RFC 5280, without which Python 3.13 refuses 
 from __future__ import annotations
 
 import ipaddress
+import ssl
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
+from tempfile import NamedTemporaryFile
 from typing import TypeAlias
 
 from cryptography import x509
@@ -19,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.peers.certificates import shake_hands
 from twisted_kvs.text import repaired_pem
 
 CA_LIFE = timedelta(days=3650)
@@ -105,6 +108,27 @@ class Authority:
             .sign(self._key, hashes.SHA256())
             .public_bytes(_PEM)
         )
+
+    def objection(self, hosts: Iterable[str]) -> str:
+        """
+        Return why OpenSSL refuses this CA's certificates for these hosts; else "".
+
+        An operator's own CA may be limited to some names or uses.
+        """
+        key = make_key()  # Not a node's: OpenSSL reads a key only from a file.
+        server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        with NamedTemporaryFile(buffering=0) as file:
+            file.write(key + self.certify(load_key(key), hosts))
+            server.load_cert_chain(file.name)
+        client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        client.check_hostname = False
+        client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        client.load_verify_locations(cadata=self._own.public_bytes(_PEM).decode())
+        try:
+            shake_hands(server, client)
+        except ssl.SSLCertVerificationError as error:
+            return error.verify_message
+        return ""
 
     def _identifier(self) -> x509.AuthorityKeyIdentifier:
         """Return the CA's own key identifier: there are many ways to derive one."""

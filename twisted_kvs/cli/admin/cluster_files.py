@@ -66,7 +66,7 @@ COPIED = SECRET, AUTH, CA_CERT
 OPERATOR = "# operator"
 """The comment in the auth file above the secret that signs the token of client.env."""
 LOCAL_HOSTS = "localhost", "127.0.0.1"
-"""Host names that every node's certificate has, for clients on the same machine."""
+"""Host names in every node's certificate, if the CA allows them, for local clients."""
 
 
 class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -265,10 +265,16 @@ class ClusterFiles:
                 )
             return
         certificates, key = self._read(top / CA_CERT), self._key(top / CA_KEY)
+        hosts = [split_name(node)[0], *plan.names]
         with _blaming(top / CA_CERT):
             authority = Authority(certificates, key, self._now)
+            if objection := authority.objection(hosts):
+                raise BadConfiguration(
+                    f"nodes would refuse this CA's certificate for {', '.join(hosts)} "
+                    f"({objection}); expected other names, or another CA"
+                )
         self._make(own / NODE_KEY, make_key)
-        hosts = split_name(node)[0], *plan.names, *LOCAL_HOSTS
+        hosts += [host for host in LOCAL_HOSTS if not authority.objection([host])]
         self._new[own / NODE_CERT] = authority.certify(self._key(own / NODE_KEY), hosts)
 
     def _original(self, name: str) -> bytes:
