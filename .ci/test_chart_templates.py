@@ -168,6 +168,17 @@ def _has_spec(one: Object) -> bool:
 class NameTests(ChartCase):
     """Kubernetes takes the names for every release that Helm takes."""
 
+    def test_names_that_look_like_numbers(self) -> None:
+        """The name of a secret stays a text."""
+        objects = self.render(QUICK, "secret.name=20.27")
+        self.assertEqual(only(objects, "Secret")["metadata"]["name"], "20.27")
+        self.assertNotIn(": 20.27", json.dumps(objects))
+
+    def test_values_that_are_null(self) -> None:
+        """A value without which the cluster would not work is refused by its name."""
+        for value in ("tls.days", "tls.mode", "storage.size"):
+            self.assert_refused(value.partition(".")[2], f"{value}=null")
+
     def test_long_names(self) -> None:
         """Names and labels fit, differ between releases, and agree with each other."""
         seen: list[str] = []

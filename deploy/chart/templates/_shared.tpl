@@ -116,11 +116,11 @@ defaultMode: {{ ternary "0444" "0440" (eq (toString .Values.userId) "auto") }}
     {{ include "kvs.mode" . }}
     sources:
       - secret:
-          name: {{ include "kvs.secret" . }}
+          name: {{ include "kvs.secret" . | toYaml }}
           items: [{key: auth, path: auth}]
       {{- if ne .Values.tls.mode "none" }}
       - secret:
-          name: {{ include "kvs.tlsSecret" . }}
+          name: {{ include "kvs.tlsSecret" . | toYaml }}
           items: [{key: ca.crt, path: ca.crt}]
       {{- end }}
 {{- end }}

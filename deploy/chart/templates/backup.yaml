@@ -21,7 +21,7 @@ metadata:
 spec:
   accessModes: [ReadWriteOnce]
   {{- with $backup.className | default .Values.storage.className }}
-  storageClassName: {{ . }}
+  storageClassName: {{ . | toYaml }}
   {{- end }}
   resources:
     requests:
@@ -81,5 +81,5 @@ spec:
             {{- include "kvs.accessVolume" . | nindent 12 }}
             - name: backup
               persistentVolumeClaim:
-                claimName: {{ $backup.claim | default $name }}
+                claimName: {{ $backup.claim | default $name | toYaml }}
 {{- end }}

@@ -11,7 +11,7 @@ uninstall" the volumes that remain open only with their secret.
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ $name }}
+  name: {{ toYaml $name }}
   labels:
     {{ include "kvs.label" . }}
   annotations:
@@ -45,14 +45,15 @@ stringData:
 {{- $inside := printf "%s.%s.svc" $host $.Release.Namespace }}
 {{- $names = concat $names (list $inside (printf "%s.%s" $inside $.Values.clusterDomain)) }}
 {{- end }}
-{{- $ca := genCA (printf "%s CA" $base) (int $tls.days) }}
-{{- $node := genSignedCert $base $addresses $names (int $tls.days) $ca }}
+{{- $days := required "tls.days: expected for how many days the certificate is valid" $tls.days | int }}
+{{- $ca := genCA (printf "%s CA" $base) $days }}
+{{- $node := genSignedCert $base $addresses $names $days $ca }}
 ---
 apiVersion: v1
 kind: Secret
 type: kubernetes.io/tls
 metadata:
-  name: {{ $name }}
+  name: {{ toYaml $name }}
   labels:
     {{ include "kvs.label" . }}
   annotations:

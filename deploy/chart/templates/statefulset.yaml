@@ -154,12 +154,12 @@ spec:
       volumes:
         - name: secrets
           secret:
-            secretName: {{ include "kvs.secret" . }}
+            secretName: {{ include "kvs.secret" . | toYaml }}
             {{ include "kvs.mode" . }}
         {{- if $tls }}
         - name: tls
           secret:
-            secretName: {{ include "kvs.tlsSecret" . }}
+            secretName: {{ include "kvs.tlsSecret" . | toYaml }}
             {{ include "kvs.mode" . }}
         {{- end }}
   volumeClaimTemplates:
@@ -170,7 +170,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ . | toYaml }}
         {{- end }}
         resources:
           requests:
