@@ -48,6 +48,11 @@ class TokenTests(SynchronousTestCase):
         self.path.write_text("#" * 40)
         self.assertIn("only comments", self.issue().stderr)
 
+    def test_blank_lines(self) -> None:
+        """The command names the line that an operator must delete to revoke a token."""
+        self.path.write_text(f"{FIRST}\n\n\n{SECOND}\n")
+        self.assertIn("line 2 (line 4 in an editor", self.issue("--line=2").stderr)
+
     def test_days(self) -> None:
         """A token for a day more expires a day later; the command says when."""
         expires = []

@@ -15,6 +15,7 @@ from twisted_kvs.core.auth.access_tokens import (
     encode_token,
     parse_auth_file,
 )
+from twisted_kvs.core.auth.secret_lines import secret_lines
 from twisted_kvs.core.errors import BadConfiguration
 
 DAYS_DEFAULT = 90
@@ -89,7 +90,8 @@ def token(
 
     expires_s = int(time.time()) + days * DAY_S
     with one_line_errors():
-        secrets = parse_auth_file(read_text(auth_file)).by_line
+        content = read_text(auth_file)
+        secrets = parse_auth_file(content).by_line
         if not secrets:
             raise BadConfiguration(
                 f"{auth_file} is empty, or has only comments; expected a secret"
@@ -105,5 +107,8 @@ def token(
     allowed = " and ".join(right for right in RIGHTS if right in rights)
     until = datetime.fromtimestamp(expires_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
     keys = f"keys that begin with {prefix!r}" if prefix else "all keys"
-    echo(f"{name}: {allowed}, {keys}, until {until}; signed by line {line}", err=True)
+    signer = f"line {line}"
+    if (in_editor := secret_lines(content)[line - 1].number) != line:
+        signer += f" (line {in_editor} in an editor, which counts blank lines)"
+    echo(f"{name}: {allowed}, {keys}, until {until}; signed by {signer}", err=True)
     echo(text)
