@@ -247,3 +247,18 @@ class PendingTests(SynchronousTestCase):
             world.publish()
             world.check()
         assert len(world.pending) == 0
+
+
+class LargeValueTests(SynchronousTestCase):
+    """Keys whose values are too large for ``versions_of``."""
+
+    @given(kvs.histories(keys=KEYS))
+    def test_versions_without_values(self, history: list[Version]) -> None:
+        """The causal payload for a ``DEL`` of many keys needs none of their values."""
+        disk = Disk()
+        disk.state = {k: maximal(v for v in history if v.key == k) for k in KEYS}
+        self.patch(disk, "versions_of", lambda keys: {})
+        self.patch(disk, "versions", self.fail)
+        found = PendingSiblings(disk).durable_versions(["absent", *KEYS, "none"])
+        stored = [version for key in KEYS for version in disk.state[key]]
+        self.assertEqual([v.upto for v in found], [v.upto for v in stored])

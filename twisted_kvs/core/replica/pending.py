@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
@@ -125,6 +125,22 @@ class PendingSiblings:
     def durable(self, key: str) -> Antichain:
         steps = self._steps.get(key)
         return self._stored(key) if steps is None else steps[0][1]
+
+    def durable_versions(self, keys: Sequence[str]) -> Iterator[Version]:
+        """
+        Yield the durable versions of keys, for their dots and causal pasts.
+
+        Large values are not loaded, because hundreds of them would block the node.
+        """
+        if len(keys) > 1:
+            self.prepare(keys)
+        for key in keys:
+            is_loaded = key in self._steps or self._recent.get(key) is not None
+            if is_loaded or len(keys) == 1:
+                yield from self.durable(key)
+                continue
+            found, siblings = next(self._reader.listed(key, values=False), (key, ()))
+            yield from siblings if found == key else ()
 
     def pending_keys(self) -> list[str]:
         """Return the keys with changes that are not durable yet."""

@@ -159,9 +159,7 @@ class Replica(AppliedState):
         """
         if not self.durable.vv:
             return EMPTY
-        if len(keys) > 1:
-            self.antichains.prepare(keys)
-        upto = [v.upto for key in keys for v in self.antichains.durable(key)]
+        upto = [version.upto for version in self.antichains.durable_versions(keys)]
         return join(self.durable.floor, *upto)
 
     def put(
