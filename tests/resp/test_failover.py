@@ -115,6 +115,13 @@ class HandoverTests(FailoverCase):
         [primary] = self.primaries()
         self.assertNotEqual(primary, self.first)
 
+    def test_all_replicas_drain(self) -> None:
+        """If all are told to stop at once, one of them is the primary meanwhile."""
+        self.count_during(
+            lambda: [self.stop(at, drains=True) for at in range(3)], without=-1
+        )
+        self.assertEqual(len(self.primaries()), 1)
+
     def test_the_only_replica_drains(self) -> None:
         """It stays the primary until its port closes."""
         self.begin(k=1)

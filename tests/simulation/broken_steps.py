@@ -156,6 +156,12 @@ STEPS = (
     ),
     Mutation(
         "R38",
+        "replicas that drain at the same time leave no primary",
+        (("if self._may_return and not self.queue():", "if False:"),),
+        test=f"{_HANDOVER}.test_all_replicas_drain",
+    ),
+    Mutation(
+        "R38",
         "a replica takes over although a member objects",
         (("if answer.objects:", "if False:"),),
         test=f"{_HANDOVER}.test_one_link_is_cut",

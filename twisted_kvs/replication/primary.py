@@ -29,7 +29,7 @@ class PrimaryOrder:
         self._replica_set = replica_set
         self._standing = standing
         self._place = 0
-        self._resigned = False
+        self._resigned = self._may_return = False
         self._has_taken_over = self._is_primary = False
         self.term = 0
         """A counter that grows whenever this node is found not to be first in the
@@ -126,13 +126,23 @@ class PrimaryOrder:
         """
         self._has_taken_over = self.is_first() and term == self.term
 
-    def resign(self) -> None:
+    def resign(self, *, may_return: bool = False) -> None:
         """
-        Stop being the primary and leave the failover order for good, because this node
-        will stop.
+        Stop being the primary and leave the failover order, because this node will
+        stop.
+
+        :param may_return: whether the node drains, and so still answers for a while.
         """
-        self._resigned = True
+        self._resigned, self._may_return = True, may_return
         self._step_down()
+
+    def return_if_needed(self) -> None:
+        """
+        Let a draining node enter the failover order again if that is empty: replicas
+        that are told to stop at the same time resign in favour of each other.
+        """
+        if self._may_return and not self.queue():
+            self._resigned = self._may_return = False
 
     def _step_down(self) -> None:
         if self._has_taken_over:

@@ -19,6 +19,7 @@ from twisted.internet.defer import (
     Deferred,
     ensureDeferred,
     gatherResults,
+    succeed,
 )
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -78,6 +79,7 @@ class Takeover:
         Begin to take over as the primary if that is due, or stop waiting for the
         consent of members that are gone.
         """
+        self.primary_order.return_if_needed()
         first = next(iter(self.primary_order.queue()), self.members.me)
         if self.primary_order.is_primary or first != self.members.me:
             self._vacant_since = self.objector = None
@@ -192,6 +194,7 @@ class Takeover:
         replica could take over.
         """
         if any(name != self.members.me for name in self.primary_order.queue()):
+            self.primary_order.resign(may_return=True)
             self._within(self.runtime.settings.dead_after_s, self._hand_over)
 
     def hand_over(self) -> Deferred[None]:
@@ -199,6 +202,9 @@ class Takeover:
         Leave the failover order before this node stops; fires when the next primary has
         all writes of this node, or after ``probe_s``.
         """
+        if self.members.alone:
+            return succeed(None)
+        self.primary_order.resign()
         return self._within(self.runtime.settings.probe_s, self._hand_over)
 
     def _within(
@@ -212,9 +218,6 @@ class Takeover:
 
     async def _hand_over(self, until: float) -> None:
         members, replica_set, runtime = self.members, self.replica_set, self.runtime
-        if members.alone:
-            return
-        self.primary_order.resign()
         hello = Hello(self.messenger.header())
         told = [
             ensureDeferred(self.probes.ask(name, hello))
@@ -223,8 +226,8 @@ class Takeover:
         await replica_set.committer.durable(replica_set.replica.last_commit)
         written = replica_set.replica.durable.vv
         while runtime.now() < until:
-            successor = next(iter(self.primary_order.queue()), None)
-            if successor is None or leq(written, replica_set.of(successor).vv):
+            successor = next(iter(self.primary_order.queue()), members.me)
+            if successor == members.me or leq(written, replica_set.of(successor).vv):
                 break
             await self.exchanges.start(successor)
             if not leq(written, replica_set.of(successor).vv):
