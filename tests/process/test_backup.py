@@ -237,7 +237,7 @@ class BackupTests(CommandCase):
             self.environ = {"KVS_NODE": node}
             if saved:
                 self.kvs("import", "backup")
-            self.save("backup")
+            self.save("backup", "--winners")  # A repeated write would be a sibling.
             lines = (self.directory / "backup").read_bytes().splitlines()
             saved.append([WRITE.sub(b"", one) for one in lines if b'"key"' in one])
         self.assertEqual(len(saved[0]), len(VALUES) + 8)
