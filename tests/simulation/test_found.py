@@ -197,3 +197,14 @@ class FoundTests(SynchronousTestCase):
             "2; list 2 2 1; overwrite_crdt 2 0; write_at_same_time 0 0 1"
         )
         self.assert_passes(history, seed=8002409, nodes=3, k=3, settings="small limits")
+
+    def test_request_that_is_passed_on_to_a_silent_primary(self) -> None:
+        """The timeouts of two nodes on the way of a request do not add up (R30)."""
+        history = (
+            "race_compare_and_set 2 0; backup 0; reorder 50; advance 700; rollback 0; "
+            "reconnect_and_read 2 0; pause 0 300; advance 200; lose 20; "
+            "cut_one_way 2 4; script 696 0"
+        )
+        self.assert_passes(
+            history, seed=612700128, nodes=5, k=3, settings="small limits"
+        )

@@ -87,6 +87,17 @@ class KeepAlive:
         finally:
             del self._awaited[awaited]
 
+    def without_silent(self, ids: list[str]) -> list[str]:
+        """
+        Return request ids without those that this node has passed on to a replica which
+        is silent now.
+
+        If this node confirmed those to their sender, the timeouts of both would add up.
+        """
+        ticks_max = self._runtime.settings.write_try_s[0] / TICK_S
+        silent = {a.request_id for a in self._awaited if a.silent_ticks > ticks_max}
+        return [one for one in ids if one not in silent]
+
     def _tick(self) -> None:
         # A cancelled request may go on at once: wait again, or let the node stop.
         self._ticking = None
