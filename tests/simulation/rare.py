@@ -93,7 +93,7 @@ WRITTEN = {
     "leaves out deleted keys": (
         "batch 0 0 0; advance 200; delete 0 0 0; advance 50; list 1 0 0; advance 200"
     ),
-    "a page shows": "slow 0 200; put 0 0 0; list 1 0 0; advance 700",
+    "a page shows": "slow 0 900; put 0 0 0; list 1 0 0; advance 700",
     "a page counts as fresh": (
         "partition 4; put 0 2 0; advance 1100; put 0 0 1; advance 700; list 2 0 0; "
         "advance 700"
