@@ -74,7 +74,8 @@ def read_secret_file(
     if len(secrets) > 1:
         for number, line, is_comment in secret_lines(decode(content)):
             # Such a line may also be a passphrase, so it stays a secret.
-            if not is_comment and (" " in line or line.endswith(":")):
+            words = line.partition(" #")[0].rstrip()  # That end has its own warning.
+            if not is_comment and (" " in words or words.endswith(":")):
                 warn(_HEADING.format(number=number))
     if bound is None or bound in secrets:
         return secrets
