@@ -367,12 +367,11 @@ class Timeline:
     def _look_at_views(self) -> None:
         for process in tuple(self._unsaved):
             self.note(Cause.NOT_ADDED, process.name)
+            if process.name in self._cluster.seeds:
+                self.note(Cause.JOINING, process.name)
             if process.node.replica.membership.durable.entries:
                 self._unsaved.remove(process)
         for process in tuple(self._new):
-            has_seeds = process.name in self._cluster.seeds
-            if has_seeds:
-                self.note(Cause.JOINING, process.name)
             if process.node.members.view:
                 self._new.remove(process)
                 self.view_changes(process.name)
