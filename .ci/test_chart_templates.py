@@ -145,6 +145,14 @@ class ReleasedTests(ChartCase):
             upgraded = self.render(values, release=release)
             self.assertEqual(upgraded, [*filter(_has_spec, new)])
 
+    def test_job_with_the_new_image(self) -> None:
+        """The program of the old chart's job finds all that it imports."""
+        [container] = pod(self.render(QUICK, chart=RELEASED), "Job")["containers"]
+        words = [*container["command"], *container.get("args", ())]
+        imports = re.findall("(?m)^from twisted_kvs.*", "\n".join(words))
+        self.assertEqual(len(imports), 4)
+        subprocess.run([sys.executable, "-c", "\n".join(imports)], check=True)
+
     def test_variable_that_is_installed_twice(self) -> None:
         """It stays so, because Helm 3 would delete both entries with one of them."""
         old = self.render(QUICK, "env.K=2", chart=RELEASED)

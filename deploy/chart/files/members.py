@@ -18,7 +18,7 @@ import time
 from typing import Any
 
 from twisted_kvs.client import Client
-from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
+from twisted_kvs.core.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.service.auth_file import read_auth_file
 
