@@ -15,8 +15,8 @@ class FoundTests(SynchronousTestCase):
     def assert_passes(self, history: str, **plan: Any) -> None:
         """Run operations such as ``"slow 0 900; kill 0"``; a checker may raise."""
         operations = tuple(
-            (name, *map(int, numbers))
-            for name, *numbers in map(str.split, history.split(";"))
+            tuple(word if word.isidentifier() else int(word) for word in step.split())
+            for step in history.split(";")
         )
         plan = {"keys": 1, "settings": "ordinary", "older": False, "faults": (), **plan}
         simulation = run(Plan(history=operations, **plan))
