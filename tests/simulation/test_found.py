@@ -208,3 +208,10 @@ class FoundTests(SynchronousTestCase):
         self.assert_passes(
             history, seed=612700128, nodes=5, k=3, settings="small limits"
         )
+
+    def test_write_that_only_nodes_with_twins_have(self) -> None:
+        """Compaction cannot wait for a write if empty twins report for its nodes."""
+        history = "put 0 0 0; advance 200; twin 0 0; twin 1 0; put 1 0 0; put 2 1 0"
+        self.assert_passes(
+            history + "; advance 700", seed=6, nodes=2, k=2, settings="small limits"
+        )

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name
+from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name, meet
 from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
@@ -96,9 +96,7 @@ class LateWrites:
         held += [(name, self._had([name])) for name in down]
         for name, vv in held:
             if name in cluster.twins:
-                others = [p for p in cluster.processes if p.name != name]
-                had = joined(*(p.node.replica.durable.vv for p in others))
-                self._note(vv, had, Event.STALE_NODE, late=True)
+                self._note(vv, self._reported_beside(name), Event.STALE_NODE, late=True)
             if name not in removed and name not in new:
                 continue
             views = dict.fromkeys(p.node.members.view for p in cluster.processes)
@@ -109,6 +107,19 @@ class LateWrites:
                     self._note(vv, self._had(view.members), Event.LOST_WRITE, late=late)
                 elif view and name not in view.members:
                     self._note(vv, self._had(view.members), Event.STALE_NODE, late=True)
+
+    def _reported_beside(self, name: Name) -> VersionVector:
+        """
+        Return the writes that some running node other than ``name`` is sure to report.
+
+        If a node runs twice, either process may report, so both must have the write.
+        """
+        sure: dict[Name, VersionVector] = {}
+        for process in self._cluster.processes:
+            if (other := process.name) != name:
+                vv = process.node.replica.durable.vv
+                sure[other] = meet(sure[other], vv) if other in sure else vv
+        return joined(*sure.values())
 
     def _had(self, names: Iterable[Name]) -> VersionVector:
         """Return the joined version vector of the disks of the named nodes."""
