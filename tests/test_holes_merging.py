@@ -91,6 +91,28 @@ class RemovedNodeTests(MergingCase):
         self.take_back()
         self.assert_everywhere("SMEMBERS k", [b"new"])
 
+    def test_it_has_confirmed_only_an_earlier_removal(self) -> None:
+        """A delete is kept for the node until it confirms its last removal (R16)."""
+        last, members = self.names[2], self.node(0).members
+        self.ask(0, "SADD k old")
+        self.cluster.advance(1)
+        self.remove()
+        self.cluster.advance(5)
+        self.assertEqual(members.unaware(), [])
+        # The node hears that it is a member again, but cannot confirm that.
+        adding = self.simulation.testbed.timeline.change_view(self.node(0), "add", last)
+        self.assertTrue(self.cluster.advance(1, until=lambda: last in members.peers))
+        for at in (0, 1):
+            self.injector.cut_one_way(2, at)
+        self.cluster.wait(adding)
+        self.cut_off()
+        self.assertEqual(self.ask(2, "SADD k new"), 1)
+        self.remove()
+        self.ask(0, "DEL k")
+        self.cluster.advance(REMOVED_S)
+        self.take_back()
+        self.assert_everywhere("SMEMBERS k", [b"new"])
+
     def test_the_delete_is_not_kept_for_ever(self) -> None:
         """A node that never returns costs space for a day."""
         self.setUp(removed_dial_s=2 * REMOVED_S)
@@ -151,6 +173,27 @@ class RemovedNodeTests(MergingCase):
         self.count_meanwhile()
         self.assert_everywhere("GET k", b"1014")
 
+    def test_its_process_counts_on_after_its_actor_has_retired(self) -> None:
+        """The others do not fold the share of a process that still runs (R34)."""
+        self.setUp(writers_kept=1)
+        self.ask(2, "INCRBY k 100")
+        self.cut_off()
+        self.remove()
+        self.cluster.advance(REMOVED_S)
+        retired = self.node(0).replica.applied.retired
+        self.assertTrue(retired.entries(retired.head))
+        self.take_back()
+        # Only the first node learns that all members have its increment.
+        self.injector.cut_one_way(1, 2)
+        self.ask(0, "INCR k")
+        self.cluster.advance(15)
+        self.cut_off()
+        # This write would fold the older of the two writers.
+        self.ask(0, "INCR k")
+        self.ask(2, "INCRBY k 1000")
+        self.take_back()
+        self.assert_everywhere("GET k", b"1102")
+
     def test_increments_behind_the_horizon(self) -> None:
         """After more than a day they may be ignored, but not silently."""
         self.setUp(removed_dial_s=ORDINARY.leaving_s)
@@ -180,6 +223,44 @@ class OldDiskTests(MergingCase):
         self.injector.heal()
         self.cluster.advance(10)
         self.assert_everywhere("ZSCORE k x", b"384")
+
+
+class SealTests(MergingCase):
+    """What the first node knows of the members is outdated before it writes a seal."""
+
+    def test_an_increment_outlives_the_disk_of_its_node(self) -> None:
+        """A delete is not sealed on a report from before the loss of a disk (R12)."""
+        self.ask(0, "INCRBY k 10")
+        self.cut_off()
+        self.ask(2, "INCR k")
+        self.ask(0, "DEL k")
+        self.cluster.advance(5)
+        # The second node has reported the delete, and only then gets the increment.
+        self.injector.heal()
+        self.injector.partition(0b001)
+        self.cluster.advance(5)
+        # The last node reports the delete from a new disk, without its increment.
+        self.injector.heal()
+        self.injector.partition(0b010)
+        self.injector.replace(2)
+        self.cluster.advance(15)
+        self.take_back()
+        self.assert_everywhere("GET k", b"1")
+
+    def test_a_slow_clock_is_added_between_two_seals(self) -> None:
+        """Compaction spares the values that have not expired at a new member (R27)."""
+        # One key in each slice, and time for a view change between two slices.
+        self.setUp(compact_versions=1, compact_pause_s=2.0)
+        expires_s = self.cluster.wall_us(self.names[0]) // 10**6 + int(REMOVED_S)
+        for key in "ab":
+            self.ask(0, f"SET {key} v EXAT {expires_s}")
+        self.remove()
+        self.cluster.set_skew(self.names[2], -3600 * 10**6)
+        compactor = self.node(0).compactor
+        self.cluster.advance(2 * REMOVED_S, until=lambda: compactor.seals > 0)
+        self.assertEqual(compactor.seals, 1)
+        self.take_back()
+        self.assertEqual(self.ask(2, "EXISTS a b"), 1)
 
 
 class PlainWriteTests(MergingCase):

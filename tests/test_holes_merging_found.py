@@ -8,7 +8,6 @@ from twisted_kvs.core.versions import visible
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import ORDINARY, SETTINGS
 from twisted_kvs.simulation.simulation import Simulation
-from twisted_kvs.simulation.violation import Violation
 
 
 class FoundTests(RedisCase):
@@ -332,11 +331,7 @@ class FoundTests(RedisCase):
         simulation = Simulation(
             SETTINGS["small limits"], seed=52301524, nodes=3, k=2, keys=2
         )
-        try:
-            simulation.run(history, brief=True)
-        except Violation as violation:
-            # The table of mutations counts only failures.
-            self.fail(violation)
+        simulation.run(history, brief=True)
         self.assertEqual(simulation.events["disk lost"], 1)
 
     def test_a_seal_over_an_expired_value_that_others_gave_up(self) -> None:
@@ -387,12 +382,9 @@ class FoundTests(RedisCase):
         simulation = Simulation(
             SETTINGS["small limits"], seed=510107, nodes=3, k=2, keys=2
         )
-        try:
-            simulation.run(
-                [*history, ("k", 4, 2), ("change_crdts_at_all", 903)], brief=True
-            )
-        except Violation as violation:
-            self.fail(violation)
+        simulation.run(
+            [*history, ("k", 4, 2), ("change_crdts_at_all", 903)], brief=True
+        )
         self.assertTrue(simulation.events["sealed"])
 
     def test_a_process_goes_on_after_its_actor_has_retired(self) -> None:

@@ -122,8 +122,8 @@ MERGES = (
         "R34",
         "the removal of a proxy that lacks the folded writers counts as the later one",
         (("(cell if lead > 0 else rest).cleared = 0", "assert cell"),),
-        test="tests.test_holes_merging_found.FoundTests"
-        ".test_a_removal_at_a_proxy_that_never_had_the_value",
+        test="tests.core.crdt.test_join.StrangerTests"
+        ".test_the_folding_site_stores_its_join_with_the_proxy",
     ),
     Mutation(
         "R34",
@@ -136,22 +136,22 @@ MERGES = (
         "R34",
         "a process that still runs is folded",
         (("for a in done if not self._may_run(a)}", "for a in done}"),),
-        test="tests.test_holes_merging_found.FoundTests"
-        ".test_a_process_goes_on_after_its_actor_has_retired",
+        test="tests.test_holes_merging.RemovedNodeTests"
+        ".test_its_process_counts_on_after_its_actor_has_retired",
     ),
     Mutation(
         "R16",
         "an earlier removal counts as the confirmation of a later one",
         (("theirs.entries[name].n >= view.entries[name].n", "True"),),
-        test="tests.test_holes_merging_found.FoundTests"
-        ".test_a_node_that_knows_only_of_its_first_removal",
+        test="tests.test_holes_merging.RemovedNodeTests"
+        ".test_it_has_confirmed_only_an_earlier_removal",
     ),
     Mutation(
         "R27",
         "a pass of compaction goes on after the view has changed",
         (("return self._members.view == view and ", "return "),),
-        test="tests.test_holes_merging_found.FoundTests"
-        ".test_a_slow_clock_is_added_during_a_pass",
+        test="tests.test_holes_merging.SealTests"
+        ".test_a_slow_clock_is_added_between_two_seals",
     ),
     Mutation(
         "R12",
@@ -162,8 +162,8 @@ MERGES = (
                 "self._replica_set.of(peer).restarted()",
             ),
         ),
-        test="tests.test_holes_merging_found.FoundTests"
-        ".test_a_write_outlives_the_disk_of_its_node",
+        test="tests.test_holes_merging.SealTests"
+        ".test_an_increment_outlives_the_disk_of_its_node",
     ),
     _broken(
         "R24",

@@ -265,6 +265,19 @@ class StrangerTests(SynchronousTestCase):
         self.world.run([*self.stranger, ("pull", 2, 1), ("pull", 2, 0)])
         self.assertEqual(shown(self.world.values()[2]), {b"a": 32})
 
+    def test_the_folding_site_stores_its_join_with_the_proxy(self) -> None:
+        """The proxy's later removal does not outrank one that has seen the shares."""
+        world = World(ValueKind.HASH)
+        world.run([("restart", 0, b"a", Decimal(n)) for n in (1, 2)])
+        world.run([("pull", 2, 0), ("settle", 1), ("count", 1, b"a", Decimal(32))])
+        world.run([("remove", 0, b"a"), ("count", 0, b"a", Decimal(64))])
+        world.sites[2] = Site(world._actor())
+        folded = [bool(State.of(one).history.horizon) for one in world.values()]
+        self.assertEqual(folded, [False, True])
+        world.run([*self.stranger, ("pull", 1, 2), ("count", 1, b"b", Decimal(1))])
+        world.pull(world.sites[1], 0)
+        self.assertEqual(shown(world.values()[1]), {b"a": 96, b"b": 1})
+
     def test_the_folding_site_removes(self) -> None:
         """Nor do the shares of a site that has stored its join with the proxy."""
         self.world.run([("remove", 1, b"a"), ("count", 1, b"a", Decimal(32))])
