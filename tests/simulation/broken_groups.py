@@ -100,7 +100,7 @@ GROUPS = (
         "R15",
         "equal hashes confirm a view that has changed since",
         (("hello.header, vv, view)", "hello.header, vv, self.members.view)"),),
-        test=f"{_MOVES}.test_a_move_while_equal_hashes_are_on_their_way",
+        test=f"{_MOVES}.test_equal_hashes_from_before_a_move_confirm_nothing",
     ),
     Mutation(
         "R15",

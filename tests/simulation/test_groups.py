@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from click.testing import CliRunner
+from twisted.internet.defer import Deferred
 
 from tests.simulation.excuses.test_excuses import ExcuseCase
 from tests.simulation.seeds import some_seed_shows
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.errors import NotServing
-from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.messages.peer import Hello, PeerAnswer, Standing
 from twisted_kvs.core.names import parse_name
+from twisted_kvs.node import Node
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.faults.group_splits import MOMENTS
 from twisted_kvs.simulation.group_histories import LEADS_TO, draw_groups
@@ -110,8 +112,64 @@ class SplitTests(ExcuseCase):
 class MoveTests(ExcuseCase):
     """Moves that follow each other within milliseconds (R16)."""
 
+    def succeed_unheard(self, cluster: SimulatedCluster, successor: Node) -> None:
+        """Move the only replica, and isolate it once it has answered the probe."""
+        members = successor.members
+        [former] = members.replicas()
+        moving = successor.update_view("last", former)
+        self.assertTrue(cluster.advance(1, until=lambda: members.is_replica))
+        cluster.network.partition([former], sorted(members.view.members - {former}))
+        cluster.wait(moving)
+
     def test_no_node_catches_up_with_a_former_replica(self) -> None:
-        """Found by seed 44: that one still said that it serves."""
+        """A late delta of the replica before the last one lacks the latest writes."""
+        cluster = SimulatedCluster(0, k=1)
+        one, two, three = names = [parse_name(f"10.0.0.{n}:80") for n in (1, 2, 3)]
+        cluster.start(names)
+        cluster.client().put(one, "early", "v")
+        successor = cluster.nodes[three]
+        cluster.wait(successor.update_view("last", one))
+        cluster.advance(1)
+        cluster.network.cut(one, two)
+        cluster.client().put(two, "late", "v")
+        self.succeed_unheard(cluster, successor)
+        self.assertTrue(cluster.wait(successor.exchanges.start(one)))
+        self.assertEqual(cluster.versions(three), {"early": "v"})
+        # As at the end of a delta that the first node made while it served.
+        successor.standing.completed(one, Standing.SERVING)
+        self.assertFalse(successor.standing.serves)
+        cluster.network.heal()
+        self.assertTrue(cluster.advance(5, until=lambda: successor.standing.serves))
+        self.assertEqual(cluster.versions(three), {"early": "v", "late": "v"})
+
+    def test_equal_hashes_from_before_a_move_confirm_nothing(self) -> None:
+        """The successor still waits for the last writes of the former replica (R15)."""
+        cluster = SimulatedCluster(0, k=1)
+        one, two = names = [parse_name(f"10.0.0.{n}:80") for n in (1, 2)]
+        cluster.start(names)
+        cluster.advance(2)
+        successor = cluster.nodes[two]
+        exchanges = successor.exchanges
+        cluster.wait(exchanges.start(one))
+        # Hold back the answer to one Hello until after a write and the move.
+        late: Deferred[PeerAnswer] = Deferred()
+        holding = self.patch(exchanges.messenger, "ask", lambda *_, **__: late)
+        exchange = exchanges.start(one)
+        holding.restore()
+        hello = Hello(exchanges.messenger.header())
+        equal = cluster.nodes[one].exchanges.answer_hello(two, hello)
+        self.assertIsNone(equal.vectors)
+        cluster.client().put(one, "late", "v")
+        self.succeed_unheard(cluster, successor)
+        late.callback(equal)
+        self.assertTrue(cluster.wait(exchange))
+        self.assertFalse(cluster.advance(5, until=lambda: successor.standing.serves))
+        cluster.network.heal()
+        self.assertTrue(cluster.advance(5, until=lambda: successor.standing.serves))
+        self.assertEqual(cluster.versions(two), {"late": "v"})
+
+    def test_six_moves_in_a_row(self) -> None:
+        """Found by seed 44: a former replica still said that it serves."""
         for seed in range(3):
             simulation = Simulation(ORDINARY, seed=seed, nodes=3, k=1, keys=1)
             try:
