@@ -215,3 +215,15 @@ class FoundTests(SynchronousTestCase):
         self.assert_passes(
             history + "; advance 700", seed=6, nodes=2, k=2, settings="small limits"
         )
+
+    def test_own_write_at_a_removed_primary(self) -> None:
+        """A client reads its own write that only a removed node has yet (R14)."""
+        history = (
+            "publish 392; overwrite_crdt 3 2; duplicate 50; advance 50; lose 20; "
+            "view 2 3; renew_deleted_value 3 1; rewind 1 7200; pause 1 300; "
+            "rollback 4; twin 2 0; change_on_both_sides 2 968; remove_each_other 3 3; "
+            "partition 24; backup 4; remove_primary 1 482"
+        )
+        self.assert_passes(
+            history, seed=712000823, nodes=4, k=3, settings="small limits", brief=True
+        )

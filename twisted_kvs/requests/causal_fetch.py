@@ -201,8 +201,9 @@ class _Fetch:
             return
         alive = self._members.alive()
         origins = {actor_name(actor) for actor in missing_actors(missing, {})}
-        for name in sorted(origins & alive):
-            self._ask(name)
+        for name in sorted(origins):
+            if name in alive or self._is_leaving(name):
+                self._ask(name)
         if not self._waiting:
             self._ask_all()
         await self._done
@@ -214,8 +215,16 @@ class _Fetch:
         if not self._done.called:
             self._done.callback(None)
 
+    def _is_leaving(self, name: Name) -> bool:
+        """
+        Whether a node was just removed and still answers: it may have the only copy of
+        the last writes that it has acknowledged.
+        """
+        return name in self._members.leaving() and self._members.heard_lately(name)
+
     def _ask(self, name: Name) -> None:
-        if name in self._asked or name not in self._members.peers:
+        may_ask = name in self._members.peers or self._is_leaving(name)
+        if name in self._asked or not may_ask:
             return
         self._asked.add(name)
         if self._members.skipped(name):
