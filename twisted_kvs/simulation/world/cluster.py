@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import functools
 import random
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import TypeVar, overload
 
 import msgspec
@@ -169,6 +169,8 @@ class SimulatedCluster:
         self.groups: dict[Name, int] = {}
         """The number of groups (``KVS_GROUPS``) of each machine that is started with
         one."""
+        self.sites: dict[Name, str] = {}
+        """The site (``KVS_SITE``) of each node that is started with one."""
         self.placement = Placement(seed)
         self.deaths: list[Exception] = []
         """Fatal errors and failed checks; the first one is raised by the step in which
@@ -184,6 +186,19 @@ class SimulatedCluster:
         arguments of ``on_minted``."""
         self.ends: Callable[[Process, bool], None] = lambda process, keep_disk: None
         """Called with every process just before it ends."""
+
+    def locate(
+        self, sites: Mapping[Name, str], *, round_trip_s: float, named: bool = True
+    ) -> None:
+        """
+        Put machines at sites that are ``round_trip_s`` seconds apart.
+
+        :param named: whether their nodes get ``KVS_SITE`` from their next start on.
+        """
+        self.network.locations.update(sites)
+        self.network.round_trip_s = round_trip_s
+        if named:
+            self.sites.update(sites)
 
     def start(
         self, names: Iterable[Name], *, view: Iterable[Name] | None = None
@@ -230,6 +245,13 @@ class SimulatedCluster:
             on_commit=functools.partial(self._commit_begins, name),
         )
 
+    def _settings_of(self, name: Name) -> Settings:
+        """Return the settings of one node.  Release 0.3.0 ignores ``KVS_SITE``."""
+        older = self.speaks.get(name, PROTOCOL_VERSION) < PROTOCOL_VERSION
+        if older or name not in self.sites:
+            return self.settings
+        return replace(self.settings, site=self.sites[name])
+
     def _run(
         self,
         name: Name,
@@ -257,7 +279,7 @@ class SimulatedCluster:
         runtime = Runtime(
             me=name,
             boot_id=boot_id,
-            settings=self.settings,
+            settings=self._settings_of(name),
             clock=clock,
             wall_us=lambda: self.wall_us(name),
             cpu_s=lambda: clock.worked_s,

@@ -125,6 +125,10 @@ class Network:
         self.rng = rng
         self.codec = Codec()
         self.faults = Faults()
+        self.locations: dict[Name, str] = {}
+        """The site at which each machine stands, whether or not its node knows it."""
+        self.round_trip_s = 0.0
+        """The seconds that distance adds to a round trip between two sites."""
         self.traffic = MessageCounts()
         self.observe: Callable[[str], None] | None = None
         """Called with a line of text for every message that is sent."""
@@ -279,10 +283,16 @@ class Network:
         self.traffic.garbage += spoiled
         return spoiled
 
+    def distance_s(self, one: Name, other: Name) -> float:
+        """Return the seconds that distance adds to a round trip between two nodes."""
+        apart = self.locations.get(one) != self.locations.get(other)
+        return self.round_trip_s if apart else 0.0
+
     def deliver(self, link: Link, arrive: Callable[[], None]) -> None:
         """Let a message arrive after a while.  Unequal delays reorder messages."""
         delay = self.rng.uniform(*self.faults.delay_s)
         self.traffic.delayed += delay >= LATE_S
+        delay += self.distance_s(*link) / 2
         held_up = self.faults.reorder and self.rng.random() < self.faults.reorder
         if held_up:
             delay += self.rng.uniform(0, REORDER_S)
