@@ -11,6 +11,8 @@ from twisted.application.service import Service
 from twisted_kvs.core.errors import BadConfiguration, KVSError, StoreRefused
 from twisted_kvs.service.lifecycle import StartFailed, not_usable, one_line
 from twisted_kvs.service.options import Configuration
+from twisted_kvs.service.variables import OLD_SITE, SITE
+from twisted_kvs.storage.directory import StoreDirectory
 
 from .splitting import check, prepare
 
@@ -35,6 +37,7 @@ class MachineDirectory(Service):
         :raises KVSError: with one line.
         """
         machine = self._machine
+        self._check_site()
         if machine.groups == 1:
             # With one group the service never starts; only remove what a failed split
             # has left.
@@ -59,6 +62,27 @@ class MachineDirectory(Service):
         super().stopService()
         self._lock.close()
 
+    def _check_site(self) -> None:
+        """Refuse an unconfirmed change of site: a new site has its own primary."""
+        machine, site = self._machine, self._machine.settings.site
+        if machine.directory is None:
+            return
+        with self._naming_the_setting():
+            identity = StoreDirectory(
+                Path(machine.directory),
+                name=machine.me,
+                fingerprints=machine.secrets.fingerprints,
+                may_be_divided=True,
+            ).inspect()
+        if identity is None or identity.site in ("", site, machine.old_site):
+            return
+        got = f": got {site!r}" if site else " is not set"
+        raise BadConfiguration(
+            f"{SITE.shown}{got}, but {machine.directory} belongs to a node of the site "
+            f"{identity.site!r}; set {SITE.name}={identity.site}, or, to move the node "
+            f"on purpose, start it once with {OLD_SITE.name}={identity.site}"
+        )
+
     def _prepare(self) -> ExitStack:
         machine = self._machine
         if machine.directory is None:
@@ -66,7 +90,11 @@ class MachineDirectory(Service):
         with self._naming_the_setting():
             root = Path(machine.directory)
             return prepare(
-                root, machine.groups, name=machine.me, secrets=machine.secrets
+                root,
+                machine.groups,
+                name=machine.me,
+                secrets=machine.secrets,
+                site=machine.settings.site,
             )
 
     @contextmanager

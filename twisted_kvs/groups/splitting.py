@@ -81,18 +81,21 @@ def check(root: Path, groups: int, *, name: Name, secrets: Secrets) -> None:
     _Machine(root, groups, name=name, secrets=secrets).check()
 
 
-def prepare(root: Path, groups: int, *, name: Name, secrets: Secrets) -> ExitStack:
+def prepare(
+    root: Path, groups: int, *, name: Name, secrets: Secrets, site: str = ""
+) -> ExitStack:
     """
     Lock a data directory, and split its stores if it has fewer than ``groups``.
 
     The call blocks until the split is done.  The process may be ended at any moment.
 
     :param secrets: without a label.
+    :param site: the machine's site, which the directory records.
     :returns: the lock of the directory; close it when the groups have stopped.
     :raises KVSError: with one line: as ``check``, and if a store is damaged or the disk
         has no room.  The directory has all of its data then.
     """
-    machine = _Machine(root, groups, name=name, secrets=secrets)
+    machine = _Machine(root, groups, name=name, secrets=secrets, site=site)
     try:
         with ExitStack() as held:
             machine.check()
@@ -161,11 +164,15 @@ class _Machine:
     _log = Logger()
 
     def __init__(
-        self, root: Path, groups: int, *, name: Name, secrets: Secrets
+        self, root: Path, groups: int, *, name: Name, secrets: Secrets, site: str = ""
     ) -> None:
         assert groups in COUNTS
         self._own = StoreDirectory(
-            root, name=name, fingerprints=secrets.fingerprints, may_be_divided=True
+            root,
+            name=name,
+            fingerprints=secrets.fingerprints,
+            may_be_divided=True,
+            site=site,
         )
         self._root = self._own.path
         self._groups = groups

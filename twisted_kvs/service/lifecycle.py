@@ -455,6 +455,8 @@ def start_lines(
     view = ",".join(configuration.first_view) or "not set"
     if configuration.join:
         view += f"; KVS_JOIN: {','.join(configuration.join)}"
+    if configuration.settings.site:
+        view += f"; KVS_SITE: {configuration.settings.site}"
     listen = show_endpoint(listen)
     if redis_listen:
         listen += f", and for Redis clients on {show_endpoint(redis_listen)}"

@@ -78,6 +78,17 @@ IPPORT = Variable(
     "IPPORT",
     f"ip:port at which other nodes reach this one (default: {ME_DEFAULT})",
 )
+SITE = Variable(
+    "site",
+    "KVS_SITE",
+    "name of this node's site, such as berlin: each site has a replica, and its own "
+    "primary for Redis clients (default: none)",
+)
+OLD_SITE = Variable(
+    "old-site",
+    "KVS_OLD_SITE",
+    "only to change or remove KVS_SITE: the site that the data directory has",
+)
 LISTEN = Variable(
     "listen",
     "KVS_LISTEN",
@@ -101,8 +112,8 @@ REDIS_ANNOUNCE = Variable(
 REDIS_LOCAL = Variable(
     "redis-local",
     "KVS_REDIS_LOCAL",
-    "for distant sites: Redis commands without a condition run at the node that gets "
-    "them",
+    "conditional Redis commands and scripts run at the primary of the whole cluster, "
+    "all others in this node's site; without KVS_SITE the node is its own site",
 )
 REDIS_SCRIPTS = Variable(
     "redis-scripts",
@@ -194,7 +205,7 @@ LOG_REQUESTS = Variable(
 SECRET = "KVS_SECRET"  # noqa: S105 - the name of the variable
 VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
-    *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS),
+    *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE),
     *(TLS_CERT, TLS_KEY, TLS_CA, TLS),
     *(LOG_FORMAT, LOG_LEVEL),
 )

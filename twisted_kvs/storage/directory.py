@@ -6,7 +6,7 @@ It holds three files, and those that SQLite makes beside its database:
 * ``kvs.lock``: a process locks it with ``flock`` while it uses the directory.  The
   kernel releases the lock when the process ends.  A pid file could not replace it: in a
   container the pid is always 1.
-* ``kvs.identity``: the node and the cluster that the store belongs to.
+* ``kvs.identity``: the node, the cluster and the site that the store belongs to.
 * ``kvs.sqlite``: the database.
 
 ``service/open_cluster.py`` may add a fourth one, which the store ignores.
@@ -59,6 +59,8 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     parts: int = 1
     """Into how many stores this one was split.  Above 1, those have the data, and this
     database must not be used."""
+    site: str = ""
+    """The node's site at its last start; empty: none.  Release 0.3.0 ignores it."""
 
 
 class _Format(msgspec.Struct):
@@ -75,6 +77,7 @@ class StoreDirectory:
         name: Name,
         fingerprints: tuple[str, ...],
         may_be_divided: bool = False,
+        site: str = "",
     ) -> None:
         """
         Remember the path; the directory is not accessed yet.
@@ -82,6 +85,7 @@ class StoreDirectory:
         :param name: the name of the node that wants to use the directory.
         :param fingerprints: identify the node's secrets, the signing one first.
         :param may_be_divided: whether a store that was split into groups is accepted.
+        :param site: the site that ``adopt`` and ``divide`` record.
         """
         assert fingerprints
         # Absolute, because twistd changes its working directory later.
@@ -93,12 +97,13 @@ class StoreDirectory:
         self._name = name
         self._fingerprints = fingerprints
         self._may_be_divided = may_be_divided
+        self._site = site
         self._lock: int | None = None
         self._found: tuple[int, int] | None = None
         """Device and inode of the database; known after the first commit."""
         self._outdated: Identity | None = None
         """The identity that a full disk kept from being rewritten with the current
-        secret's fingerprint; None if no rewrite is due."""
+        secret's fingerprint and site; None if no rewrite is due."""
 
     def inspect(self) -> Identity | None:
         """
@@ -159,15 +164,17 @@ class StoreDirectory:
 
     def adopt(self, identity: Identity) -> None:
         """
-        Record the fingerprint of the node's current secret in the identity file.
+        Record the node's site and the fingerprint of its secret in the identity file.
 
-        On a full disk it is recorded after the next commit.
+        On a full disk they are recorded after the next commit.
 
         :raises StoreRefused: if the identity cannot be written.
         """
         self._outdated = None
-        if identity.secret != self._fingerprints[0]:
-            changed = msgspec.structs.replace(identity, secret=self._fingerprints[0])
+        changed = msgspec.structs.replace(
+            identity, secret=self._fingerprints[0], site=self._site
+        )
+        if changed != identity:
             try:
                 self._write_identity(changed)
             except OSError as error:
@@ -190,6 +197,7 @@ class StoreDirectory:
                 format=FORMAT_OF_PARTS,
                 secret=self._fingerprints[0],
                 parts=parts,
+                site=self._site,
             )
         )
 

@@ -144,6 +144,7 @@ class SqliteStorage(Storage):
         thread: CallRunner,
         clock: IReactorTime | None = None,
         wal_bytes_max: int = WAL_BYTES_MAX,
+        site: str = "",
     ) -> None:
         """
         Prepare a store; the directory is not accessed before ``open``.
@@ -156,9 +157,10 @@ class SqliteStorage(Storage):
         :param clock: times the vacuum of an idle store; None: the caller calls
             ``rest``.
         :param wal_bytes_max: if the log grows larger, all snapshots are closed.
+        :param site: the node's site, which ``open`` records.
         """
         self._directory = StoreDirectory(
-            Path(directory), name=name, fingerprints=fingerprints
+            Path(directory), name=name, fingerprints=fingerprints, site=site
         )
         self._thread = thread
         self._clock = clock
