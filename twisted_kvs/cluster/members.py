@@ -1,8 +1,8 @@
 """
 The members of the cluster: which are believed alive, and which are replicas (R15, R16).
 
-Roles are computed from the view, K and liveness, and change as soon as one of these
-does.
+Roles are computed from the view, K, liveness and sites, and change as soon as one of
+these does.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.replica.replica import Replica
 
 from .runtime import Runtime
+from .sites import Sites
 
 LEAVERS_MAX = 8
 """At most this many removed members are asked for writes of which they may have the
@@ -102,6 +103,7 @@ class Members:
             dead_after_s=settings.dead_after_s,
             probe_after_s=settings.probe_after_s,
         )
+        self.sites = Sites(runtime)
         self._peers: dict[Name, Peer] = {}
         self._others_of: View | None = None
         self._others: frozenset[Name] = frozenset()
@@ -186,7 +188,7 @@ class Members:
     def replicas(self) -> tuple[Name, ...]:
         """
         Return the replicas: the first K live members in view order, or this node if it
-        has no view (R15).
+        has no view (R15); then one for each site that has none of these (R39).
         """
         # Nearly every request asks, so this is computed only when an input changes.
         view, k, alive = self.view, self.k, self.alive()
@@ -194,11 +196,39 @@ class Members:
         if not (last and last[0] is view and last[1] == k and last[2] is alive):
             self._replicas_of = view, k, alive
             self._replicas = view.replicas(k, alive) if view else (self.me,)
+            self._replicas += self._site_replicas([n for n in view.order if n in alive])
         return self._replicas
+
+    def _site_replicas(self, live: list[Name]) -> tuple[Name, ...]:
+        """Return the live members that are replicas only for the sake of their site."""
+        extra = self.sites.extra_replicas(live, self.k)
+        if self.me in extra and not self._replica.holds_all:
+            # A proxy that has just started must not copy all data only because it has
+            # not heard from the replica of its site yet.
+            earlier = live[: live.index(self.me)]
+            if any(self.sites.of(n) is None and self.reaches(n) for n in earlier):
+                extra.remove(self.me)
+        return tuple(extra)
+
+    def heard_site(self, name: Name, site: str) -> None:
+        """Record the site that a peer has announced, which may change the replicas."""
+        if self.sites.of(name) != site:
+            self.sites.learn(name, site)
+            self._replicas_of = ()
+
+    def use_sites(self, enabled: bool) -> None:
+        """Use or ignore the names of sites, which may change the replicas."""
+        if self.sites.enabled != enabled:
+            self.sites.enable(enabled)
+            self._replicas_of = ()
+
+    def longest_delay_s(self) -> float:
+        """Return what a round trip to the farthest live member adds to a time limit."""
+        return self.sites.longest_delay_s(self.alive())
 
     @property
     def replicas_wanted(self) -> int:
-        return max(1, min(self.k, len(self.view.order)))
+        return max(1, min(self.k, len(self.view.order)), len(self.replicas()))
 
     @property
     def is_replica(self) -> bool:
@@ -236,6 +266,7 @@ class Members:
                 peer.removed_at = now
         for name in [n for n in self._peers if not view.knows(n)]:
             del self._peers[name]
+        self.sites.keep_only(view.entries)
 
     def forget_views(self) -> None:
         """
@@ -401,3 +432,4 @@ class Members:
             peer.failed_since = now
         if refused or now - peer.failed_since >= self._runtime.settings.dead_after_s:
             peer.unreachable = True
+            self._replicas_of = ()

@@ -24,6 +24,8 @@ of the client's access token (R22)."""
 REPEATS_PROTOCOL = 6
 """The first protocol version in which forwarded Redis commands can be marked as a retry
 that may have run before (R33)."""
+SITES_PROTOCOL = 6
+"""The first protocol version in which each site has a replica and a primary (R39)."""
 
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]
 """A protocol version in a message or a store.  Versions below ``PROTOCOL_MIN`` are

@@ -190,9 +190,13 @@ class Settings:
     spread: bool = False
     """Whether replicas forward requests to each other, so that all handle equally
     many."""
+    site: str = ""
+    """The name of this node's site, which has a replica and a primary of its own; empty
+    if the node has none (R39)."""
     redis_local: bool = False
-    """Whether Redis commands without a condition run at the node that gets them, not at
-    the primary (R23)."""
+    """Whether only Redis commands without a condition stay in this node's site, and the
+    others go to the primary of the cluster.  A node without a site is then a site of
+    its own (R39)."""
     redis_scripts: bool = True
     """Whether Lua scripts may run at this node, and its clients may send them."""
     script_cpu_s: float = 0.25
@@ -207,7 +211,7 @@ class Settings:
         """
         for field in fields(self):
             value = getattr(self, field.name)
-            if isinstance(value, bool | tuple):
+            if isinstance(value, bool | tuple | str):
                 continue
             if not value > 0 or value == float("inf"):
                 raise BadConfiguration(

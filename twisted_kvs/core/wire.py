@@ -11,6 +11,7 @@ from .causality import COUNTER_MAX, DOT_COUNTER_MAX, Actor
 Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
 Counter: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=DOT_COUNTER_MAX)]
 WireVector: TypeAlias = dict[Actor, Counter]
+SiteName: TypeAlias = Annotated[str, msgspec.Meta(max_length=63)]
 Cuts: TypeAlias = dict[Actor, Natural]
 
 

@@ -47,8 +47,10 @@ from twisted_kvs.core.messages.peer import (
     Vectors,
 )
 from twisted_kvs.core.replica.cuts import cuts_id
+from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Outcome
 
+from .causal_delivery import in_causal_order
 from .deltas import DeltaReceiver, DeltaSender, Pulls
 from .lost_writes import LostWrites
 from .messenger import Messenger
@@ -329,19 +331,46 @@ class Exchanges:
         are durable.  Pull from the peer if earlier writes are missing (R8).
         """
         replica = self.replica_set.replica
-        if request.cuts != cuts_id(replica.cuts.known):
+        if replica.holds_all and self.members.sites.is_remote(peer):
+            is_taken = await self._apply_in_causal_order(peer, request)
+        else:
+            is_taken = self._apply_pushed(peer, request, request.versions)
+        if not is_taken:
             self.pull(peer)
             return PushAnswer({})
-        taken = replica.apply_push(request.versions, request.lamport, request.executed)
-        self.pushed += taken.taken
-        if taken.gap:
-            self.pull(peer)
         try:
-            await self.replica_set.committer.durable(taken.commit)
+            await self.replica_set.committer.durable(replica.last_commit)
         except DiskFull as error:
             return Refused(error.status, str(error))
         actors = {version.actor for version in request.versions}
         return PushAnswer(dict(restrict(replica.durable.vv, sorted(actors))))
+
+    def _apply_pushed(self, peer: Name, request: Push, versions: list[Version]) -> bool:
+        """Apply versions of a push; False if its sender disagrees on lost writes."""
+        replica = self.replica_set.replica
+        if request.cuts != cuts_id(replica.cuts.known):
+            return False
+        taken = replica.apply_push(versions, request.lamport, request.executed)
+        self.pushed += taken.taken
+        if taken.gap:
+            self.pull(peer)
+        return True
+
+    async def _apply_in_causal_order(self, peer: Name, request: Push) -> bool:
+        """
+        Apply a push from another site after the writes that it comes after; return
+        False if those do not arrive in time (R39).
+        """
+        replica, left = self.replica_set.replica, len(request.versions)
+        # The push of a missing write may wait for the answer to the push before it.
+        limit_s = self.runtime.settings.put_wait_s + 2 * self.members.longest_delay_s()
+        async for versions in in_causal_order(
+            self.runtime, replica, request.versions, limit_s=limit_s
+        ):
+            if self._apply_pushed(peer, request, versions):
+                self.replica_set.committer.kick()
+                left -= len(versions)
+        return not left
 
     def pull(self, peer: Name) -> None:
         """

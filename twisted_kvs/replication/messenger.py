@@ -16,6 +16,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import CONNECT_TRIPS
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import PeerError, PeerRefused
 from twisted_kvs.core.gc.retired_actors import NOTHING
@@ -99,12 +100,12 @@ class Messenger:
         :raises PeerError: as ``PeerTransport.ask`` does.
         """
         protocol, for_all = self._protocol, isinstance(request, AGREED_ONLY)
-        asked_at = self._runtime.now()
+        asked_at, sites = self._runtime.now(), self._members.sites
         try:
             reply = await self._transport.ask(
                 peer,
                 self.written_for(peer, request),
-                connect_s=connect_s,
+                connect_s=connect_s + CONNECT_TRIPS * sites.delay_s(peer),
                 total_s=total_s,
                 version=protocol.agreed if for_all else protocol.version,
             )
@@ -112,6 +113,7 @@ class Messenger:
             refused = isinstance(error, PeerRefused)
             self._members.failed(peer, asked_at=asked_at, refused=refused)
             raise
+        sites.measured(peer, asked_at)
         self.heard(peer, reply.boot_id)
         self._members.answered(peer)
         header = getattr(reply.answer, "header", None)
@@ -168,6 +170,7 @@ class Messenger:
             redis=self._redis(),
             release=RELEASE,
             auth=self._runtime.auth_marks()[0],
+            site=self._runtime.settings.site,
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -198,6 +201,7 @@ class Messenger:
     def learn_header(self, peer: Name, boot_id: int, header: Header) -> None:
         """Learn the state of a peer from the header of a message that was ``heard``."""
         self._protocol.heard(peer, header)
+        self._members.heard_site(peer, header.site)
         replica, state = self._replica_set.replica, self._replica_set.of(peer)
         state.standing = header.standing
         state.holds_all = header.holds_all

@@ -5,6 +5,8 @@ the commands of Redis clients into one order (R30).
 The replicas stand in a queue, the failover order.  A replica that has caught up takes
 the last place, so a restarted replica does not displace the primary.  The first one in
 the queue acts as the primary only after a takeover; see ``takeover.py``.
+
+Each site has a queue of its own, with the same places, and so a primary (R39).
 """
 
 from __future__ import annotations
@@ -28,6 +30,9 @@ class PrimaryOrder:
         self._members = members
         self._replica_set = replica_set
         self._standing = standing
+        self.site = ""
+        """The site whose failover order this is; empty: the whole cluster."""
+        self._of_sites: dict[str, PrimaryOrder] = {}
         self._place = 0
         self._resigned = self._may_return = False
         self._has_taken_over = self._is_primary = False
@@ -37,6 +42,14 @@ class PrimaryOrder:
         self.last_decision = 0
         """The number of the commit that contains the last write which this node made as
         the primary."""
+
+    def of(self, site: str) -> PrimaryOrder:
+        """Return the failover order of a site; that of the cluster for no name."""
+        if not site:
+            return self
+        if site not in self._of_sites:
+            self._of_sites[site] = _SiteOrder(self, site)
+        return self._of_sites[site]
 
     @property
     def place(self) -> int:
@@ -51,7 +64,7 @@ class PrimaryOrder:
             or self._replica_set.committer.full
         ):
             self._place = 0
-            self._step_down()
+            self._step_down_everywhere()
         elif not self._place:
             places = [self._replica_set.of(peer).place for peer in self._members.peers]
             self._place = 1 + max(places, default=0)
@@ -118,6 +131,8 @@ class PrimaryOrder:
         peer was heard or time has passed.
         """
         self._is_primary = False
+        for order in self._of_sites.values():
+            order.reconsider()
 
     def take_over(self, term: int) -> None:
         """
@@ -134,7 +149,7 @@ class PrimaryOrder:
         :param may_return: whether the node drains, and so still answers for a while.
         """
         self._resigned, self._may_return = True, may_return
-        self._step_down()
+        self._step_down_everywhere()
 
     def return_if_needed(self) -> None:
         """
@@ -144,8 +159,35 @@ class PrimaryOrder:
         if self._may_return and not self.queue():
             self._resigned = self._may_return = False
 
+    def _step_down_everywhere(self) -> None:
+        for order in (self, *self._of_sites.values()):
+            order._step_down()
+
     def _step_down(self) -> None:
         if self._has_taken_over:
             self.last_decision = self._replica_set.replica.last_commit
         self._has_taken_over = self._is_primary = False
         self.term += 1
+
+
+class _SiteOrder(PrimaryOrder):
+    """
+    The failover order of one site: its own replicas, then those of other sites, which
+    stand in while it has none.
+    """
+
+    def __init__(self, whole: PrimaryOrder, site: str) -> None:
+        super().__init__(whole._members, whole._replica_set, standing=whole._standing)
+        self._whole = whole
+        self.site = site
+
+    @property
+    def place(self) -> int:
+        return self._whole.place
+
+    def queue(self) -> list[Name]:
+        site_of = self._members.sites.of
+        return sorted(super().queue(), key=lambda name: site_of(name) != self.site)
+
+    def return_if_needed(self) -> None:
+        self._whole.return_if_needed()

@@ -108,11 +108,13 @@ class Pushes:
 
         :returns: fires with True at the first acknowledgement; with False when all
             pushes of the write have failed, or after ``push_ack_s``.  May be cancelled.
+            Replicas that are far or at another site are not waited for (R39, R40).
         """
         outstanding = {
             peer
             for peer, queue in self._queues.items()
             if queue.flying and not self._members.skipped(peer)
+            if not self._members.sites.is_distant(peer)
         }
         if not outstanding:
             return succeed(False)

@@ -5,14 +5,14 @@ that stops (R38).
 Invariant: while all nodes reach each other, at most one is the primary, and it has all
 writes of its predecessors.  A replica takes over only when no live member objects, and
 after it has fetched the writes of those members.  A member objects if it is the
-primary, or wants to be.
+primary, or wants to be.  The same holds for the primary of each site (R39).
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 
 from twisted.internet.defer import (
     CancelledError,
@@ -26,6 +26,7 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.messages.peer import Hello
@@ -67,6 +68,27 @@ class Takeover:
         """A member that objected to this node's last attempt to become the primary."""
         self._vacant_since: float | None = None
         self._is_first = False
+        self._of_sites: dict[str, Takeover] = {}
+        self._placed = 0, self.runtime.now()
+        """This node's place in the failover order, and since when it has had it."""
+
+    def of(self, site: str) -> Takeover:
+        """Return the failover of a site's primary; the cluster's for no name."""
+        if not site:
+            return self
+        if site not in self._of_sites:
+            order = self.primary_order.of(site)
+            self._of_sites[site] = replace(self, primary_order=order)
+        return self._of_sites[site]
+
+    def beat(self) -> None:
+        """Take over or step down where that is due, in the cluster and in the sites."""
+        self.advance()
+        if own := self.members.sites.own:
+            self.of(own).advance()
+        # This node stands in for another site only when a request comes from there.
+        for takeover in self._of_sites.values():
+            takeover.primary_order.is_first()
 
     @property
     def vacant_s(self) -> float:
@@ -81,6 +103,8 @@ class Takeover:
         """
         self.primary_order.return_if_needed()
         first = next(iter(self.primary_order.queue()), self.members.me)
+        if self.primary_order.site and self.primary_order.place != self._placed[0]:
+            self._placed = self.primary_order.place, self.runtime.now()
         if self.primary_order.is_primary or first != self.members.me:
             self._vacant_since = self.objector = None
             return
@@ -115,11 +139,29 @@ class Takeover:
         may_run = self.replica_set.of(name).place or members.heard_lately(name)
         return bool(may_run) and name in members.leaving()
 
+    def _is_within_site(self) -> bool:
+        """
+        Whether this node can become its site's primary without asking other sites.
+
+        They have long known its place, so none of them stands in.  But they may still
+        reach a replica of this site with which this node has lost contact.
+        """
+        order, sites = self.primary_order, self.members.sites
+        placed_s = self.runtime.now() - self._placed[1]
+        return (
+            bool(order.site)
+            and order.site == sites.own
+            and placed_s >= self.runtime.settings.dead_after_s
+            and not any(map(sites.is_local, order.unreachable()))
+        )
+
     async def _take_over(self) -> None:
         term, settings = self.primary_order.term, self.runtime.settings
         # A member that answers but never sends its writes must not block all decisions.
         until = self.runtime.now() + 2 * settings.dead_after_s
         names = sorted(filter(self._must_ask, self.members.view.entries))
+        if self._is_within_site():
+            names = list(filter(self.members.sites.is_local, names))
         self._asking = asking = {}
         try:
             for name in names:
@@ -135,7 +177,9 @@ class Takeover:
         if self.primary_order.is_primary:
             self._vacant_since = None
         if self.primary_order.is_primary and names:
-            self._log.info("{me} is now the primary", me=self.members.me)
+            site = self.primary_order.site
+            where = f" of site {site}" if site else ""
+            self._log.info("{me} is now the primary{of}", me=self.members.me, of=where)
 
     async def _consents(self, peer: Name, until: float) -> bool:
         """
@@ -145,7 +189,8 @@ class Takeover:
         runtime, settings = self.runtime, self.runtime.settings
         with suppress(CancelledError):
             while self._must_ask(peer) and runtime.now() < until:
-                hello = Hello(self.messenger.header(), takes_over=True)
+                site = self.primary_order.site
+                hello = Hello(self.messenger.header(), takes_over=True, site=site)
                 answer = await self.probes.ask(peer, hello)
                 if answer is not None:
                     if answer.objects:
@@ -171,7 +216,7 @@ class Takeover:
         before = self._before(asker)
         if before is not None and before != self.members.me:
             # The asker has lost contact with that replica.  This node may have, too.
-            await self.probes.answers(before, self.runtime.settings.probe_s)
+            await self.probes.answers(before, self._probe_s())
             before = self._before(asker)
         if primary_order.is_first() or before is not None:
             return True
@@ -179,6 +224,11 @@ class Takeover:
         return replica.durable_commit < min(
             primary_order.last_decision, replica.last_commit
         )
+
+    def _probe_s(self) -> float:
+        """Return the time in which every live member can answer a message."""
+        delay_s = self.members.longest_delay_s()
+        return self.runtime.settings.probe_s + ANSWER_TRIPS * delay_s
 
     def _before(self, asker: Name) -> Name | None:
         """
@@ -191,9 +241,10 @@ class Takeover:
     def leave(self) -> None:
         """
         Begin to hand over the role of primary before a shutdown, unless no other
-        replica could take over.
+        replica of this site could take over.
         """
-        if any(name != self.members.me for name in self.primary_order.queue()):
+        others = set(self.primary_order.queue()) - {self.members.me}
+        if not all(map(self.members.sites.is_remote, others)):
             self.primary_order.resign(may_return=True)
             self._within(self.runtime.settings.dead_after_s, self._hand_over)
 
@@ -205,7 +256,7 @@ class Takeover:
         if self.members.alone:
             return succeed(None)
         self.primary_order.resign()
-        return self._within(self.runtime.settings.probe_s, self._hand_over)
+        return self._within(self._probe_s(), self._hand_over)
 
     def _within(
         self, limit_s: float, work: Callable[[float], Awaitable[None]]
@@ -217,7 +268,7 @@ class Takeover:
         return ensureDeferred(quietly()).addTimeout(limit_s, self.runtime.clock)
 
     async def _hand_over(self, until: float) -> None:
-        members, replica_set, runtime = self.members, self.replica_set, self.runtime
+        members, replica_set = self.members, self.replica_set
         hello = Hello(self.messenger.header())
         told = [
             ensureDeferred(self.probes.ask(name, hello))
@@ -225,13 +276,21 @@ class Takeover:
         ]
         await replica_set.committer.durable(replica_set.replica.last_commit)
         written = replica_set.replica.durable.vv
+        for site in dict.fromkeys([members.sites.own, "", *self._of_sites]):
+            await self._pass_writes(self.primary_order.of(site), written, until)
+        # A member that missed the resignation would send requests to a closed port.
+        for answered in told:
+            await answered
+
+    async def _pass_writes(
+        self, order: PrimaryOrder, written: VersionVector, until: float
+    ) -> None:
+        """Gossip with the next primary of a failover order until it has the writes."""
+        members, replica_set, runtime = self.members, self.replica_set, self.runtime
         while runtime.now() < until:
-            successor = next(iter(self.primary_order.queue()), members.me)
+            successor = next(iter(order.queue()), members.me)
             if successor == members.me or leq(written, replica_set.of(successor).vv):
                 break
             await self.exchanges.start(successor)
             if not leq(written, replica_set.of(successor).vv):
                 await deferLater(runtime.clock, runtime.settings.busy_wait_s)
-        # A member that missed the resignation would send requests to a closed port.
-        for answered in told:
-            await answered

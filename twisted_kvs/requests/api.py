@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.clock import Stalls
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
@@ -39,6 +40,8 @@ from .write.writes import WriteRequests
 
 class MembersApi(Protocol):
     """What a port may read of the cluster's membership; see ``Members``."""
+
+    sites: Sites
 
     @property
     def view(self) -> View:
@@ -66,7 +69,7 @@ class MembersApi(Protocol):
     def replicas_wanted(self) -> int:
         """
         How many replicas the cluster should have: the replication factor K, or the
-        number of members if that is smaller; at least 1.
+        number of members if that is smaller; more if sites need more; at least 1.
         """
 
     def alive(self) -> frozenset[Name]:
@@ -85,6 +88,9 @@ class PrimaryApi(Protocol):
     @property
     def is_primary(self) -> bool:
         """Whether this node is the primary."""
+
+    def of(self, site: str) -> PrimaryApi:
+        """Return the failover order of a site; that of the cluster for no name."""
 
     def queue(self) -> list[Name]:
         """List the replicas in the order in which they become the primary."""

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import filterfalse
 
 from twisted.internet.defer import Deferred, ensureDeferred
 
@@ -35,6 +36,9 @@ from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 LOST_ACTORS_MAX = 4096
+LOOK_S = 0.005
+"""How often a request that waits for the writes of a distant node checks whether their
+push has arrived, which usually takes less time than a pull."""
 
 
 class CausalFetch:
@@ -70,7 +74,7 @@ class CausalFetch:
         """
         settings = self.runtime.settings
         left = deadline - settings.answer_reserve_s - self.runtime.now()
-        limit = min(settings.causal_read_s, left)
+        limit = min(settings.causal_read_s + self.members.longest_delay_s(), left)
 
         def missing() -> VersionVector:
             return self.replica_set.replica.lacks(key, self._expanded(vector))
@@ -91,7 +95,7 @@ class CausalFetch:
             return replica.lacks(key, full) if replica.applied_lacks(key, full) else {}
 
         if left > 0:
-            limit = min(settings.put_wait_s, left)
+            limit = min(settings.put_wait_s + self.members.longest_delay_s(), left)
             await self._wait(_Fetch(self, missing, limit, timeout_means_lost=False))
 
     async def _wait(self, fetch: _Fetch) -> None:
@@ -172,6 +176,9 @@ class _Fetch:
         self._timeout_means_lost = timeout_means_lost
         self._done: Deferred[None] = Deferred()
         self._asked: set[Name] = set()
+        self._distant: list[Name] = []
+        """The distant nodes that made missing writes.  Near replicas are asked before
+        them: one of those has probably shown the writes to the client (R39)."""
         self._waiting = 0
         """How many pulls and pauses before a retry are under way."""
         self._busy: set[Name] = set()
@@ -201,11 +208,23 @@ class _Fetch:
             return
         alive = self._members.alive()
         origins = {actor_name(actor) for actor in missing_actors(missing, {})}
+        is_distant = self._members.sites.is_distant
+        self._distant = sorted(filter(is_distant, origins & alive))
+        if self._distant:
+            origins = set(
+                filterfalse(is_distant, [*origins, *self._members.replicas()])
+            )
+            self._await_push()
         for name in sorted(origins & alive):
             self._ask(name)
         if not self._waiting:
             self._ask_all()
         await self._done
+
+    def _await_push(self) -> None:
+        self._check()
+        if not self._done.called:
+            self._timers.append(self._runtime.clock.callLater(LOOK_S, self._await_push))
 
     def stop(self) -> None:
         for timer in self._timers:
@@ -227,7 +246,7 @@ class _Fetch:
         if self._done.called or self._asked_all:
             return
         self._asked_all = True
-        for name in self._members.replicas():
+        for name in (*self._distant, *self._members.replicas()):
             self._ask(name)
         if not self._waiting:
             self._give_up()

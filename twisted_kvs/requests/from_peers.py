@@ -106,7 +106,8 @@ class ForwardedRequests:
         )
         if waits and not request.once:
             # A Redis client waits for a busy node, but not long for missing writes.
-            request = replace(request, deadline=now + settings.write_try_s[0])
+            fetch_s = settings.write_try_s[0] + 2 * self.members.longest_delay_s()
+            request = replace(request, deadline=now + fetch_s)
         self._unanswered[options.id] += 1
         try:
             result = await self._refusal(request) or await self._run(request, sender)
@@ -123,7 +124,7 @@ class ForwardedRequests:
     async def _run(self, request: KeyRequest, sender: Name) -> Result | Refused:
         try:
             if request.needs_primary:
-                if not self.primary_order.is_primary:
+                if not self.primary_order.of(request.options.site).is_primary:
                     return await self.router.pass_on(request, sender)
                 if request.options.tried:
                     # The takeover has fetched the last writes of these replicas.

@@ -42,8 +42,12 @@ class Peers:
         self._protocol, self._exchanges = protocol, exchanges
         self.announce = messenger.announce
         """Tell peers where this node takes Redis clients."""
-        self.probe = probes.answers
-        """Return whether a peer answers a probe in time."""
+        self._probes = probes
+
+    async def probe(self, peer: Name, limit_s: float) -> bool:
+        """Return whether a peer answers a probe in time; False at once if too far."""
+        is_near = self._members.sites.delay_s(peer) < limit_s
+        return is_near and await self._probes.answers(peer, limit_s)
 
     @property
     def protocol_version(self) -> int:

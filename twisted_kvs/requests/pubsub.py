@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Awaitable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count, zip_longest
 from typing import Protocol
@@ -19,9 +20,11 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import (
     BadPeerMessage,
+    KVSError,
     Overloaded,
     PeerError,
     TooLarge,
@@ -33,8 +36,11 @@ from twisted_kvs.core.messages.peer import (
     PublishAnswer,
     SubscriberCounts,
 )
+from twisted_kvs.core.messages.requests import Operation, RequestOptions
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.messenger import Messenger
+
+from .reads import ReadRequests
 
 QUEUE_BYTES_MAX = 16 * 2**20
 """The limit for the pub/sub messages that wait to be sent to one member.  A message in
@@ -50,6 +56,9 @@ to drop duplicates."""
 
 class Subscribers(Protocol):
     """The pub/sub subscribers at one node, as its Redis port keeps them."""
+
+    def __len__(self) -> int:
+        """Return the number of channels and patterns that have subscribers."""
 
     async def hear(self, channel: bytes, text: bytes, past: Payload) -> int:
         """
@@ -124,8 +133,14 @@ class PubSub:
     _log = Logger()
 
     def __init__(
-        self, runtime: Runtime, members: Members, *, messenger: Messenger
+        self,
+        runtime: Runtime,
+        members: Members,
+        *,
+        messenger: Messenger,
+        reads: ReadRequests,
     ) -> None:
+        self._reads = reads
         self._runtime, self._members, self._messenger = runtime, members, messenger
         self._local_subscribers: Subscribers | None = None
         self._queues: dict[Name, _Backlog] = {}
@@ -180,11 +195,16 @@ class PubSub:
 
     async def _wait(self, message: _Message, queues: dict[Name, _Backlog]) -> int:
         if not message.done.called:
-            limit_s = self._runtime.settings.read_try_s
+            limit_s = max(map(self._limit_s, message.awaited))
             await message.done.addTimeout(limit_s, self._runtime.clock, lambda *_: None)
             for member in message.awaited:
                 self._give_up(queues[member])
         return message.heard
+
+    def _limit_s(self, member: Name) -> float:
+        """Return how long a pub/sub command waits for the answer of a member."""
+        delay_s = self._members.sites.delay_s(member)
+        return self._runtime.settings.read_try_s + ANSWER_TRIPS * delay_s
 
     def _live_queues(self) -> dict[Name, _Backlog]:
         """
@@ -198,11 +218,9 @@ class PubSub:
 
     def _punctual(self, queues: dict[Name, _Backlog]) -> set[Name]:
         """Return the members whose confirmation ``PUBLISH`` waits for."""
-        runtime = self._runtime
-        if runtime.settings.redis_local:
-            return {runtime.me}
-        now = runtime.now()
-        return {runtime.me, *(n for n, one in queues.items() if one.late_until <= now)}
+        members, now = self._members, self._runtime.now()
+        local = filter(members.sites.is_local, queues)
+        return {members.me, *(name for name in local if queues[name].late_until <= now)}
 
     def _give_up(self, queue: _Backlog) -> None:
         queue.late_until = self._runtime.now() + self._runtime.settings.dead_after_s
@@ -220,7 +238,7 @@ class PubSub:
                 self._log.failure(
                     "internal error while publishing to {peer}", peer=member
                 )
-            if now() - began > self._runtime.settings.read_try_s:
+            if now() - began > self._limit_s(member):
                 self._give_up(queue)
             elif counts:
                 queue.late_until = 0.0
@@ -278,9 +296,22 @@ class PubSub:
         self._last.put(boot_id, publish.number)
         self._hearing.add(boot_id)
         try:
+            if self._local_subscribers and self._members.sites.is_remote(sender):
+                await self._await_writes(Payload(publish.vector, publish.lamport))
             return PublishAnswer(await self._deliver(publish))
         finally:
             self._hearing.discard(boot_id)
+
+    async def _await_writes(self, past: Payload) -> None:
+        """
+        Wait until this site has the writes that precede messages from another site.
+
+        After the delivery, all Redis clients of this node would wait for them (R39).
+        """
+        sites = self._members.sites
+        options = RequestOptions(ordered=not sites.is_solitary, site=sites.own)
+        with suppress(KVSError):
+            await self._reads.look(Operation.QUERY, "", past, options, waits=True)
 
     def _check_member(self, sender: Name) -> None:
         if sender not in self._members.peers:
@@ -288,12 +319,16 @@ class PubSub:
 
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
         """
-        Add up the pub/sub subscribers at all members that answer within ``read_try_s``.
+        Add up the pub/sub subscribers at the members of this site that answer in time.
 
         :raises TooLarge: if a member has too many names for one answer.
         """
         self.check()
-        asked = [self._ask(name, question) for name in self._live_queues()]
+        sites = self._members.sites
+        names = [
+            n for n in self._live_queues() if sites.is_solitary or sites.is_local(n)
+        ]
+        asked = [self._ask(name, question) for name in names]
         total: Counter[bytes] = Counter()
         for answer in await gatherResults(list(map(ensureDeferred, asked))):
             if not answer.complete:
@@ -304,7 +339,7 @@ class PubSub:
     async def _ask(self, member: Name, question: CountSubscribers) -> SubscriberCounts:
         if member == self._members.me:
             return await self._count_here(question)
-        limit_s = self._runtime.settings.read_try_s
+        limit_s = self._limit_s(member)
         try:
             answer = await self._messenger.ask(
                 member, question, connect_s=limit_s, total_s=limit_s

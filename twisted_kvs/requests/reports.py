@@ -20,6 +20,7 @@ from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.deltas import DeltaReceiver, Pulls
 from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.lost_writes import LostWrites
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.seed_join import SeedJoin
 from twisted_kvs.replication.standing import OwnStanding
@@ -64,6 +65,10 @@ class Figures:
     compaction_blocked_s: dict[str, float]
     missing_writers: int
     lost_writes: int
+    site: str
+    peer_sites: dict[str, str]
+    site_primaries: dict[str, str]
+    round_trips_s: dict[str, float]
 
 
 class Reports:
@@ -77,6 +82,7 @@ class Reports:
         *,
         standing: OwnStanding,
         protocol: CommonProtocol,
+        primary_order: PrimaryOrder,
         seed_join: SeedJoin,
         exchanges: Exchanges,
         receiver: DeltaReceiver,
@@ -91,6 +97,7 @@ class Reports:
         self._exchanges, self._receiver, self._pulls = exchanges, receiver, pulls
         self._compactor, self._lost_writes = compactor, lost_writes
         self._fetch, self._watches = fetch, watches
+        self._primary_order = primary_order
 
     def store(self) -> StoreFigures:
         """Return the size and health of the store."""
@@ -119,6 +126,7 @@ class Reports:
         exchanges, watches = self._exchanges, self._watches
         peers, blocked = sorted(self._members.peers), compactor.blocked_by()
         compared = map(self._compare_auth_file, peers)
+        sites = self._members.sites
         return Figures(
             store=self.store(),
             watch_lines=watches.lines,
@@ -142,7 +150,31 @@ class Reports:
             compaction_blocked_s={peer: blocked.get(peer, 0.0) for peer in peers},
             missing_writers=len(compactor.missing()),
             lost_writes=self._lost_writes.given_up,
+            site=self._runtime.settings.site,
+            peer_sites={peer: site for peer in peers if (site := sites.of(peer))},
+            site_primaries={
+                s: name for s in self._sites() if (name := self._primary(s))
+            },
+            round_trips_s={
+                p: trip_s for p in peers if (trip_s := sites.round_trip_s(p))
+            },
         )
+
+    def _sites(self) -> dict[str, list[Name]]:
+        """Return the members of each site that this node has heard of."""
+        members, found = self._members, dict[str, list[Name]]()
+        for name in members.view.order or (members.me,):
+            if site := members.sites.of(name):
+                found.setdefault(site, []).append(name)
+        return found
+
+    def _primary(self, site: str) -> Name | None:
+        """Return the primary of a site, or of the cluster; None if it is unknown."""
+        sites = self._members.sites
+        if site and site not in map(sites.of, self._members.alive()):
+            return None
+        order = self._primary_order.of(site if sites.enabled else "")
+        return next(iter(order.queue()), None)
 
     def status(self) -> dict[str, object]:
         """
@@ -158,11 +190,8 @@ class Reports:
         ``release`` of a peer is null until this node has heard from it.  ``joining``
         says why the node has not joined its cluster yet (R37), or is null.
         """
-        members, replica_set, compactor = (
-            self._members,
-            self._replica_set,
-            self._compactor,
-        )
+        members, replica_set = self._members, self._replica_set
+        compactor = self._compactor
         replica, committer = replica_set.replica, replica_set.committer
         durable, view = replica.durable, members.view
         blocked = compactor.blocked_by().items()
@@ -178,6 +207,12 @@ class Reports:
             "standing": self._standing.level.name.lower(),
             "replica_count": members.k,
             "replicas": list(members.replicas()),
+            "primary": self._primary(""),
+            "site": self._runtime.settings.site or None,
+            "sites": {
+                site: {"members": names, "primary": self._primary(site)}
+                for site, names in self._sites().items()
+            },
             "view": list(view.order) or [members.me],
             "numbers": dict(view.numbers) or {members.me: 0},
             "alive": sorted(members.alive()),
@@ -217,6 +252,8 @@ class Reports:
         behind = self._replica_set.lag_s(peer)
         return {
             "alive": peer in self._members.alive(),
+            "site": self._members.sites.of(peer) or None,
+            "round_trip_s": round(self._members.sites.round_trip_s(peer), 6) or None,
             "release": state.release,
             "auth_file": self._compare_auth_file(peer),
             "heard_s_ago": None if heard is None else round(heard, 3),

@@ -57,17 +57,18 @@ class StalenessBound:
         """
         runtime, settings = self._runtime, self._runtime.settings
         since = runtime.moment(request.options.max_staleness_s or 0)
+        delay_s = self._members.sites.longest_delay_s(self._behind(since, request))
         until = min(
-            runtime.now() + settings.staleness_wait_s,
+            runtime.now() + settings.staleness_wait_s + delay_s,
             request.deadline - settings.answer_reserve_s,
         )
         again = False
-        while (behind := self._behind(since)) and runtime.now() < until:
+        while (behind := self._behind(since, request)) and runtime.now() < until:
             pulls = [self._ask(name, again=again) for name in behind]
             again = True
             pulled = DeferredList(pulls, consumeErrors=True)
             await pulled.addTimeout(max(0, until - runtime.now()), runtime.clock)
-            if self._behind(since):
+            if self._behind(since, request):
                 # This node or the member is busy with a large delta.
                 await deferLater(runtime.clock, settings.busy_wait_s)
         return since
@@ -91,7 +92,7 @@ class StalenessBound:
         names, skipped = request.options.tried, request.options.skipped
         if request.options.steps and (names or skipped):
             # The last write of a replica that fails may be at any other one (R30).
-            failed = {*names, *skipped}
+            failed = {*names, *skipped, *self._left_out(request)}
             names = (
                 *names,
                 *[n for n in self._replica_set.serving_peers() if n not in failed],
@@ -120,19 +121,26 @@ class StalenessBound:
         ]
         if not pulls:
             return
-        limit_s = settings.ask_tried_s
+        limit_s = settings.ask_tried_s + self._members.sites.longest_delay_s(names)
         if not request.conditional:
             left_s = request.deadline - settings.answer_reserve_s - runtime.now()
             limit_s = min(limit_s, max(left_s, 0))
         # Fires without an error, also when time is up.
         await DeferredList(pulls, consumeErrors=True).addTimeout(limit_s, runtime.clock)
 
-    def _behind(self, since: Moment) -> list[Name]:
+    def _left_out(self, request: KeyRequest) -> set[Name]:
+        """Return the members at other sites, if a request must not wait for them."""
+        if not (request.waits or request.options.site):
+            return set()
+        return set(filter(self._members.sites.is_remote, self._members.peers))
+
+    def _behind(self, since: Moment, request: KeyRequest) -> list[Name]:
         if not self._replica_set.replica.holds_all:
             return []
+        peers = self._members.peers - self._left_out(request)
         return [
             name
-            for name in sorted(self._members.alive() & self._members.peers)
+            for name in sorted(self._members.alive() & peers)
             if not self._members.skipped(name)
             and self._replica_set.has_all_until(name).before(since)
         ]

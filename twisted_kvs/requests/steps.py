@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.messages.requests import Needs, Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
@@ -37,6 +38,8 @@ class Routing(Struct, frozen=True, gc=False):
     recent: bool = False
     """Whether the replica first pulls all writes that the other members have
     acknowledged."""
+    site: str = ""
+    """The site whose primary runs the commands; empty: that of the cluster (R39)."""
 
 
 class StepRequests:
@@ -49,6 +52,7 @@ class StepRequests:
         runtime: Runtime,
         primary_order: PrimaryOrder,
         *,
+        sites: Sites,
         forwarder: Forwarder,
         reads: ReadRequests,
         writes: WriteRequests,
@@ -56,6 +60,7 @@ class StepRequests:
         self._runtime = runtime
         self._forwarder = forwarder
         self._primary_order = primary_order
+        self._sites = sites
         self._reads = reads
         self._writes = writes
 
@@ -65,7 +70,8 @@ class StepRequests:
         node.
         """
         if routing.ordered or routing.needs is Needs.DECISION:
-            return not (self._primary_order.is_primary and self._reads.answers_alone)
+            order = self._primary_order.of(routing.site)
+            return not (order.is_primary and self._reads.answers_alone)
         return not self._reads.answers_alone
 
     def may_mix(self) -> bool:
@@ -73,7 +79,7 @@ class StepRequests:
         Return whether conditional Redis commands may share a request with others: a
         primary answers, so the request will probably not be refused.
         """
-        return self._primary_order.answers
+        return self._primary_order.of(self._sites.own).answers
 
     async def run(
         self,
@@ -132,7 +138,10 @@ class StepRequests:
         await self._forwarder.ready()
         checked = {write.key for write in conditions}
         others = [Write(key) for key in dict.fromkeys(plan.keys) if key not in checked]
-        routing = Routing(plan.needs, ordered=plan.needs is not Needs.READS)
+        ordered = plan.needs is not Needs.READS
+        # The conditions of HTTP clients are exclusive in the whole cluster (R39).
+        stays = ordered and not conditions and plan.needs is not Needs.DECISION
+        routing = Routing(plan.needs, ordered, site=self._sites.own if stays else "")
         options = replace(options, steps=(plan.step,))
         keys = (*conditions, *others)
         return await self._send(keys, routing, payload, options, until=until)
@@ -149,12 +158,14 @@ class StepRequests:
         client_left: Callable[[], bool] | None = None,
     ) -> Deferred[Result]:
         reads = routing.needs is Needs.READS
+        order = self._primary_order.of(routing.site)
         options = replace(
             options,
             decided=routing.needs is Needs.DECISION,
             once=routing.needs is Needs.MERGES,
             # A read that the primary has begun is in the order, however late it ends.
-            ordered=routing.ordered and not (reads and self._primary_order.is_primary),
+            ordered=routing.ordered and not (reads and order.is_primary),
+            site=routing.site,
         )
         if reads:
             return self._reads.query(

@@ -88,7 +88,7 @@ class Master:
         """
         node = self._node
         master, silent = node.me, set()
-        for name in node.primary_order.queue():
+        for name in node.primary_order.of(node.members.sites.own).queue():
             if name == node.me:
                 break
             if name in self._usable(reached):
@@ -148,7 +148,7 @@ class Master:
 
     def _primary(self) -> Destination | None:
         """Return the primary and its address; None if this node names itself."""
-        queue = self._node.primary_order.queue()
+        queue = self._node.primary_order.of(self._node.members.sites.own).queue()
         return self._destination(queue[0]) if queue else None
 
     def _destination(self, name: Name) -> Destination | None:
@@ -156,7 +156,7 @@ class Master:
         Return a member's last known Redis address; None if no client is sent there.
         """
         node, own = self._node, self.own
-        if node.settings.redis_local or name == node.me:
+        if name == node.me or not node.members.sites.is_local(name):
             return None
         theirs = node.peers.redis_address(name)
         if theirs is None or theirs.name is None or not is_name(theirs.name):

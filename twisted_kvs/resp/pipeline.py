@@ -83,5 +83,11 @@ class PipelineBatch:
             step.needs is Needs.READS and reads_much
         ):
             return False
+        sites = self._client.shared.node.members.sites
+        if sites.deciding != sites.own and Needs.DECISION in (
+            step.needs,
+            self.batch.needs,
+        ):
+            return False  # They have different primaries (R39).
         self._is_mixed = self._is_mixed or self._client.shared.node.steps.may_mix()
         return self._is_mixed

@@ -22,7 +22,6 @@ from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, VersionVector, including, join, leq
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.messages.requests import (
-    NO_OPTIONS,
     WRITES_MAX,
     Needs,
     Operation,
@@ -45,7 +44,6 @@ LONG_REPLY_BYTES = 128 * 1024
 """Longer replies are encoded in a turn that has time for them."""
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
-_ORDERED = RequestOptions(ordered=True)
 
 
 class StepBatch(Struct):
@@ -257,7 +255,8 @@ class RedisSession:
         :raises KVSError: if nothing was written, or maybe nothing.
         """
         operation = _BATCH if len(writes) > 1 else _PUT
-        options = NO_OPTIONS if self._node.settings.redis_local else _ORDERED
+        sites = self._node.members.sites
+        options = RequestOptions(ordered=not sites.is_solitary, site=sites.own)
         return self._node.writes.change(
             operation, writes, self.past, options, waits=True, client_left=client_left
         ).addCallback(self._written)
@@ -299,6 +298,7 @@ class RedisSession:
             selection=selection,
             ordered=routing.ordered and self._node.steps.travel(routing),
             max_staleness_s=0.0 if routing.recent else None,
+            site=routing.site,
         )
         reads = self._node.reads
         page = await reads.look(Operation.KEYS, "", self.past, options, waits=True)

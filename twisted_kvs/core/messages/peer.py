@@ -33,7 +33,7 @@ from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.protocol import PROTOCOL_MIN, Protocol
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, WireVector
+from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, SiteName, WireVector
 
 from .forwards import Forward, Forwarded, ForwardGets
 from .requests import Executed
@@ -127,6 +127,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """A keyed hash of the secrets in the sender's auth file (``Secrets.marks``), to
     detect differing files; empty if its clients need no token.  From protocol version 6
     on."""
+    site: SiteName = ""
+    """The name of the sender's site; empty if it has none (R39)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -201,6 +203,8 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     awaits: RequestIds = []
     """The ids of requests that the sender has forwarded, and whose answers it waits for
     (R30)."""
+    site: SiteName = ""
+    """The site whose primary the sender wants to become; empty: the cluster (R39)."""
 
 
 class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):

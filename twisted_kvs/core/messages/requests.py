@@ -14,7 +14,7 @@ from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.causality import COUNTER_MAX, Dot, Name
 from twisted_kvs.core.databases import STORED_KEY_MAX
 from twisted_kvs.core.values import Value
-from twisted_kvs.core.wire import Natural
+from twisted_kvs.core.wire import Natural, SiteName
 
 REQUEST_ID_MAX = 100
 """Limit for the characters of a request's idempotency id."""
@@ -320,6 +320,9 @@ class RequestOptions(
     repeats_after_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """For retried Redis commands: how long ago a replica got them and did not answer;
     None on the first try.  A retry runs only commands that cannot count twice (R33).
+    From protocol version 6 on."""
+    site: SiteName = ""
+    """The site whose primary runs the request; empty: the primary of the cluster (R39).
     From protocol version 6 on."""
 
 

@@ -109,6 +109,7 @@ class BatchedGets:
             self.runtime,
             partial(self._ask, ForwardGets([_as_get(one) for one in requests])),
             targets=targets,
+            delay_s=self.forwarder.sites.delay_s,
             within_s=self.forwarder.left(requests[0]),
         ).answer()
         if found is None:

@@ -13,6 +13,7 @@ from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.errors import (
     MAYBE_EXECUTED,
@@ -70,6 +71,7 @@ class Forwarder:
     ) -> None:
         self._keepalive = keepalive
         self.runtime = runtime
+        self.sites = members.sites
         self._members = members
         self._replica_set = replica_set
         self._standing = standing
@@ -126,7 +128,8 @@ class Forwarder:
         """
         List the replicas to forward to: the caught-up ones first, in round-robin order.
 
-        Replicas that failed within the last ``peer_skip_s`` are left out.
+        Near ones precede distant ones.  Replicas that failed within the last
+        ``peer_skip_s`` are left out.
 
         :param and_me: include this node, as a caught-up replica.
         """
@@ -146,7 +149,8 @@ class Forwarder:
             turn = self._turn % len(serving)
             serving = serving[turn:] + serving[:turn]
         self._turn += 1
-        return serving + others
+        distant = self.sites.is_distant
+        return sorted(serving, key=distant) + sorted(others, key=distant)
 
     async def forward(
         self, request: KeyRequest, targets: Sequence[Name]
@@ -161,6 +165,7 @@ class Forwarder:
             self.runtime,
             lambda name, limit_s: self.try_one(name, request, limit_s),
             targets=targets,
+            delay_s=self.sites.delay_s,
             within_s=self.left(request),
         )
         try:
@@ -244,15 +249,17 @@ class Forwarder:
         """
         settings = self.runtime.settings
         silence_s = settings.dead_after_s if request.once else settings.write_try_s[0]
+        travel_s = ANSWER_TRIPS * self.sites.delay_s(name)
         if not request.waits:
-            return await self.try_one(name, request, min(self.left(request), silence_s))
+            limit_s = min(self.left(request), silence_s + travel_s)
+            return await self.try_one(name, request, limit_s)
         if not request.once:
             silence_s = min(silence_s, max(self.left(request), silence_s / 2))
         limit_s = request.limit - self.runtime.now()
         trying = ensureDeferred(self.try_one(name, request, limit_s))
         try:
             return await self._keepalive.wait(
-                trying, name, request.options.id, silence_s=silence_s
+                trying, name, request.options.id, silence_s=silence_s + travel_s
             )
         except PeerTimedOut:
             self._members.skip(name)
@@ -283,7 +290,7 @@ class Forwarder:
             vector=dict(vector),
             lamport=request.payload.lamport,
             upto={} if covered else dict(replica.has(request.keys)),
-            budget_ms=int(limit_s * 1000),
+            budget_ms=int(max(limit_s - self.sites.delay_s(name), 0) * 1000),
         )
         asked_at = self.runtime.moment()
         answer = await self.send(name, message, limit_s)

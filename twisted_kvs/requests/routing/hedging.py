@@ -32,6 +32,7 @@ class HedgedRead(Generic[_T]):
         ask: Callable[[Name, float], Awaitable[_T | Refused]],
         *,
         targets: Sequence[Name],
+        delay_s: Callable[[Name], float],
         within_s: float,
     ) -> None:
         """
@@ -39,10 +40,12 @@ class HedgedRead(Generic[_T]):
 
         :param ask: sends the read to one replica, with a time limit in seconds; raises
             ``PeerError`` if the replica does not answer.
+        :param delay_s: returns what the distance of a replica adds to time limits.
         :param within_s: the time limit for all tries together.
         """
         self._runtime = runtime
         self._ask = ask
+        self._delay_s = delay_s
         self._targets = iter(targets)
         self._until = runtime.now() + within_s
         self._result: Deferred[_T | None] = Deferred()
@@ -77,10 +80,12 @@ class HedgedRead(Generic[_T]):
         self._stop_timer()
         runtime, settings = self._runtime, self._runtime.settings
         left_s = self._until - runtime.now()
-        name = next(self._targets, None) if left_s > 0 else None
+        name = next((n for n in self._targets if self._delay_s(n) < left_s), None)
         if name is not None:
-            self._timer = runtime.clock.callLater(settings.read_hedge_s, self._next)
-            trying = self._try(name, min(settings.read_try_s, left_s))
+            delay_s = self._delay_s(name)
+            hedge_s = settings.read_hedge_s + delay_s
+            self._timer = runtime.clock.callLater(hedge_s, self._next)
+            trying = self._try(name, min(settings.read_try_s + delay_s, left_s))
             ensureDeferred(trying).addErrback(self._crashed)
         elif not self._running:
             self._result.callback(None)

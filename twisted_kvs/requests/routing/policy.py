@@ -27,6 +27,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name, join
 from twisted_kvs.core.errors import (
     MAYBE_EXECUTED,
@@ -55,6 +56,9 @@ from .hedging import ALL_OVERLOADED
 RETRY_S = 0.1
 """The pause between the tries of a request that has waited for long.  Retries of many
 clients must not slow down the failover or the catch-up that they wait for."""
+HANDOVER_TRIPS = 8
+"""Round trips that a change of the primary may take: the refusal by the old one, the
+takeover with its pull, and new connections."""
 NO_PRIMARY = "this node reaches no primary, so nothing was written; try again"
 
 
@@ -134,7 +138,7 @@ class RoutingPolicy:
         if route.stage is Stage.START:
             self._start(route)
         if route.stage is Stage.PRIMARY:
-            route.target = primary = self.find_primary()
+            route.target = primary = self.find_primary(route.request.options.site)
             if primary != self.members.me:
                 if primary is None or not self.may_send(primary, route.request):
                     raise NotServing(NO_PRIMARY)
@@ -142,7 +146,7 @@ class RoutingPolicy:
             route.request = self._with_time(route.request)
         elif route.stage is Stage.REPLICAS:
             names = next(route.replicas, ())
-            if names and self._has_time(route):
+            if names and self._has_time(route, names[0]):
                 route.target = names[0]
                 return names
         is_refused = route.stage is Stage.REPLICAS and route.overloaded
@@ -171,10 +175,15 @@ class RoutingPolicy:
             return self._failed_here(route, error)
         raise route.request.worded(error) from None
 
-    def find_primary(self) -> Name | None:
-        """Return the primary, or a member that reaches it; None if there is neither."""
-        order, me = self.primary_order, self.members.me
-        self.takeover.advance()
+    def find_primary(self, site: str) -> Name | None:
+        """
+        Return the primary, or a member that reaches it; None if there is neither.
+
+        :param site: whose primary is wanted; empty: that of the cluster.
+        """
+        takeover = self.takeover.of(site)
+        order, me = takeover.primary_order, self.members.me
+        takeover.advance()
         if order.is_primary:
             return me
         queue = order.queue()
@@ -185,7 +194,7 @@ class RoutingPolicy:
             for name in self.members.replicas():
                 if name != me:
                     self.probes.start(name)
-        return self.takeover.objector if queue and order.unreachable() else None
+        return takeover.objector if queue and order.unreachable() else None
 
     def may_send(self, name: Name, request: KeyRequest) -> bool:
         """
@@ -241,7 +250,7 @@ class RoutingPolicy:
         elif not is_busy and route.target is not None:
             # The nodes disagree about who is the primary, until they exchange headers.
             self.probes.start(route.target)
-            is_busy = now - route.tried_at > settings.write_try_s[0]
+            is_busy = now - route.tried_at > self._answer_s(route.target)
         if is_busy and request.waits:
             # The time at a busy primary does not count as a wait for a failover.
             route.waits_since, route.ends_at = now, now + settings.failover_s
@@ -251,6 +260,11 @@ class RoutingPolicy:
             is_long = now - route.waits_since > settings.request_s
             return RETRY_S if is_long else settings.busy_wait_s
         return self._give_up_on_primary(route, error)
+
+    def _answer_s(self, name: Name) -> float:
+        """Return the time in which a replica answers unless it is busy or silent."""
+        delay_s = self.members.sites.delay_s(name)
+        return self.runtime.settings.write_try_s[0] + ANSWER_TRIPS * delay_s
 
     def _waits_for_primary(self, route: Route) -> bool:
         """
@@ -265,7 +279,7 @@ class RoutingPolicy:
         if route.target is not None:
             peer = self.members.peer(route.target)
             silent_s = now - max(route.waits_since, peer.answered_at)
-            if silent_s >= settings.write_try_s[0]:
+            if silent_s >= self._answer_s(route.target):
                 peer.silent = True
             if peer.silent and not request.conditional:
                 return False
@@ -273,15 +287,21 @@ class RoutingPolicy:
             return False
         if now >= route.ends_at or self.in_flight.stopping:
             return False
+        vacant_s = self.takeover.of(request.options.site).vacant_s
         if request.conditional:
             left_s = request.limit - settings.answer_reserve_s - now
-            is_early = self.takeover.vacant_s < settings.failover_s
+            is_early = vacant_s < settings.failover_s
+            if route.target is not None:
+                left_s -= self.members.sites.delay_s(route.target)
             return is_early and left_s > settings.busy_wait_s
         # Leave time to try another replica: more if one has already failed to answer.
         spare_s = (
             settings.read_try_s if request.options.tried else settings.read_hedge_s
         )
-        waited_s = max(now - route.waits_since, self.takeover.vacant_s)
+        waited_s = max(now - route.waits_since, vacant_s)
+        if request.waits:
+            travel_s = HANDOVER_TRIPS * self.members.longest_delay_s()
+            waited_s, spare_s = waited_s - travel_s, spare_s - travel_s
         return waited_s < settings.handover_s and self.forwarder.left(request) > spare_s
 
     def _give_up_on_primary(self, route: Route, error: KVSError) -> float:
@@ -304,7 +324,7 @@ class RoutingPolicy:
 
         :param failed: the primary, if it is silent or cannot run the request.
         """
-        members, order = self.members, self.primary_order
+        members, order = self.members, self.primary_order.of(route.request.options.site)
         queue = order.queue()
         skipped = [n for n in queue if n == failed or members.peer(n).silent]
         route.request = request = self._with_time(route.request).with_options(
@@ -335,11 +355,11 @@ class RoutingPolicy:
             else:
                 self.probes.start(name)
 
-    def _has_time(self, route: Route) -> bool:
+    def _has_time(self, route: Route, name: Name) -> bool:
         """Return whether a request may have another try at a replica."""
         return (
             route.unanswered < len(self.runtime.settings.write_try_s)
-            and self.forwarder.left(route.request) > 0
+            and self.forwarder.left(route.request) > self.members.sites.delay_s(name)
             and route.tried_at < route.ends_at
         )
 

@@ -70,7 +70,7 @@ class Router:
         it is refused.
         """
         policy, me = self.policy, self.runtime.me
-        primary = policy.find_primary()
+        primary = policy.find_primary(request.options.site)
         if primary is not None and primary != me:
             is_lost = primary in request.options.tried and primary != sender
             try:
@@ -100,6 +100,7 @@ class Router:
             raise NotServing("no replica has answered")
         elif not request.once:
             try_s = self.runtime.settings.write_try_s[route.unanswered]
+            try_s += forwarder.sites.delay_s(replicas[0])
             limit_s = min(try_s, forwarder.left(request))
         result = await forwarder.ask(replicas[0], request, limit_s)
         if route.ordered or route.stage is Stage.PRIMARY:

@@ -219,8 +219,9 @@ class WriteExecutor:
 
         :raises NotPrimary: if another replica has taken over.
         """
+        order = self._primary_order.of(request.options.site)
         # With a full disk nothing is written, and the client gets the disk's error.
-        if not (self._primary_order.is_primary or self._replica_set.committer.full):
+        if not (order.is_primary or self._replica_set.committer.full):
             raise NotPrimary(f"{self._members.me} is not the primary any more")
         if request.conditional:
             return self._check_repeat(request) or self._check_conditions(request)

@@ -141,9 +141,8 @@ class WriteRequests:
         Whether a request for the primary needs other nodes: this node is not the
         primary, or does not know an ETag that the request expects (R23).
         """
-        return not self._primary_order.is_primary or self._executor.names_unknown(
-            request
-        )
+        order = self._primary_order.of(request.options.site)
+        return not order.is_primary or self._executor.names_unknown(request)
 
     def _reroute(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
         """

@@ -1,0 +1,126 @@
+"""
+Where the other nodes are: their sites (R39), and the round trips to them (R40).
+
+A *site* is a set of nodes with the same ``KVS_SITE``.  The empty name stands for the
+whole cluster.  A peer is *remote* if it is at another site, and *far* if its answers
+take longer than a write waits for a second copy.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Iterable, Sequence
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.round_trip import RoundTrip
+
+from .runtime import Runtime
+
+ROUND_TRIP_MAX_S = 0.3
+"""Time limits grow with the round trip to a peer up to this one."""
+CONNECT_TRIPS = 2
+"""Round trips until a new connection can be used: one for TCP, one for TLS."""
+ANSWER_TRIPS = CONNECT_TRIPS + 1
+"""Round trips until a message has its answer, if it needs a new connection."""
+
+
+class Sites:
+    """The site of each node and its distance, as this node knows them."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._announced: dict[Name, str] = {runtime.me: runtime.settings.site}
+        self._round_trips: defaultdict[Name, RoundTrip] = defaultdict(RoundTrip)
+        self.enable(False)
+
+    def enable(self, enabled: bool) -> None:
+        """Use or ignore the names of sites; release 0.3.0 knows none (R29)."""
+        settings = self._runtime.settings
+        self.enabled = enabled
+        self.own = settings.site if enabled else ""
+        """The site whose primary orders the commands of this node's Redis clients."""
+        self.deciding = "" if settings.redis_local else self.own
+        """The site whose primary runs their conditional commands and scripts."""
+        self.is_solitary = settings.redis_local and not self.own
+        """Whether this node is a site of its own, whose commands are in one order
+        without a primary: it has ``KVS_REDIS_LOCAL`` and no site."""
+
+    def of(self, name: Name) -> str | None:
+        """Return a node's ``KVS_SITE``, which may be empty; None if it is unknown."""
+        return self._announced.get(name)
+
+    def learn(self, peer: Name, site: str) -> None:
+        """Record the site that a peer has announced."""
+        self._announced[peer] = site
+
+    def keep_only(self, names: Container[Name]) -> None:
+        """Forget the sites and round trips of all peers but these."""
+        for known in (self._announced, self._round_trips):
+            for name in [n for n in known if n not in names and n != self._runtime.me]:
+                del known[name]
+
+    def extra_replicas(self, live: Sequence[Name], k: int) -> list[Name]:
+        """
+        List the first live member of each site that has none of the first ``k``.
+
+        :param live: the live members, in view order.
+        """
+        sites = [self.of(name) for name in live] if self.enabled else []
+        return [
+            live[at]
+            for at, site in enumerate(sites)
+            if site and at >= k and sites.index(site) == at
+        ]
+
+    def is_local(self, name: Name) -> bool:
+        """Whether a node is at this node's site; without sites, every node is."""
+        if self.is_solitary:
+            return name == self._runtime.me
+        return not self.own or self.of(name) == self.own
+
+    def is_remote(self, name: Name) -> bool:
+        """
+        Whether a node is at another site, so that clients must not wait for it.
+
+        A node that is a site of its own has no names to go by, and goes by distance.
+        """
+        return self.is_far(name) if self.is_solitary else not self.is_local(name)
+
+    def measured(self, peer: Name, asked_at: float) -> None:
+        """Record that a peer has just answered a message sent at ``asked_at``."""
+        now = self._runtime.now()
+        self._round_trips[peer].add(now - asked_at, now)
+
+    def round_trip_s(self, peer: Name) -> float:
+        """Return the round-trip time to a peer; 0 until it is measured."""
+        return self._round_trips[peer].seconds or 0.0
+
+    def is_far(self, peer: Name) -> bool:
+        """Whether the round trip to a peer is too long to confirm a write (R3)."""
+        return self.round_trip_s(peer) > self._runtime.settings.push_ack_s
+
+    def is_distant(self, peer: Name) -> bool:
+        """Whether a peer is far or at another site, so that others are asked first."""
+        return self.is_far(peer) or self.is_remote(peer)
+
+    def delay_s(self, peer: Name) -> float:
+        """
+        Return what each round trip to a peer adds to a time limit: nothing unless the
+        peer is far, because the limits in ``Settings`` have room for that.
+        """
+        if not self.is_far(peer):
+            return 0.0
+        return min(self.round_trip_s(peer), ROUND_TRIP_MAX_S)
+
+    def longest_delay_s(self, peers: Iterable[Name]) -> float:
+        """
+        Return the longest ``delay_s`` of some peers; another site counts as far until
+        its round trip is measured.
+        """
+        delays = [
+            ROUND_TRIP_MAX_S
+            if self._round_trips[peer].seconds is None and self.is_remote(peer)
+            else self.delay_s(peer)
+            for peer in peers
+        ]
+        return max(delays, default=0.0)

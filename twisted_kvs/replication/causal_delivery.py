@@ -1,0 +1,47 @@
+"""
+Causal delivery of the writes that another site pushes (R39).
+
+Pushes of different nodes overtake each other.  A client that saw a write before the
+writes that it comes after would wait for another site with its next read, and so would
+all Redis clients of its node.  So the push waits, and not the clients.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import VersionVector, join, leq
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.versions import Version
+
+LOOK_S = 0.01
+"""How often a push that is held back checks whether the writes before it have come."""
+
+
+async def in_causal_order(
+    runtime: Runtime, replica: Replica, versions: list[Version], *, limit_s: float
+) -> AsyncIterator[list[Version]]:
+    """
+    Yield pushed versions in runs, each once the replica has all that it comes after.
+
+    The first ones do not wait for the last: a missing write may in turn come after
+    them.  Versions that still wait after ``limit_s`` are left out.
+    """
+    until = runtime.now() + limit_s
+    while versions and runtime.now() < until:
+        if ready := _count_ready(versions, replica.applied.vv):
+            yield versions[:ready]
+            versions = versions[ready:]
+        else:
+            await deferLater(runtime.clock, LOOK_S)
+
+
+def _count_ready(versions: Sequence[Version], vv: VersionVector) -> int:
+    """Count the leading versions of a push whose past is in ``vv`` or in the push."""
+    known = join(vv, dict(version.dot for version in versions))
+    # The writes of a batch have one past, so they are never divided (R21).
+    waiting = (at for at, one in enumerate(versions) if not leq(one.past, known))
+    return next(waiting, len(versions))
