@@ -113,8 +113,8 @@ STEPS = (
         "PUBLISH does not wait for the members",
         (
             (
-                "if runtime.settings.redis_local:\n            return {runtime.me}",
-                "if runtime.me:\n            return {runtime.me}",
+                "filter(members.sites.is_local, queues)",
+                "[members.me]",
             ),
         ),
     ),
@@ -177,7 +177,7 @@ STEPS = (
         "a primary that has stepped down executes the requests that have waited",
         (
             (
-                "self._primary_order.is_primary or self._replica_set.committer.full",
+                "order.is_primary or self._replica_set.committer.full",
                 "True",
             ),
         ),

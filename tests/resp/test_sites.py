@@ -1,0 +1,154 @@
+"""Redis clients at distant sites (R39, R40)."""
+
+from itertools import cycle
+
+from tests.resp.redis_case import RedisCase
+from tests.resp.test_master import QUESTION, announced
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.limits.admission import PortState
+from twisted_kvs.resp.port import RedisPort
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
+from twisted_kvs.simulation.world.sites import Sites
+
+LOCAL_S = 0.035
+"""More than a command takes within a simulated site, and less than any link."""
+PLAIN = "SET k v", "GET k", "INCR n", "SCAN 0", "DBSIZE", "PUBLISH news x", "DEL k"
+
+
+class SitesCase(RedisCase):
+    """A cluster across sites, with a client at each node."""
+
+    def spread(self, letters, round_trip_ms=250, *, k=3, named=True, **tuned):
+        """Start a node for each letter, at the site of that name."""
+        sites = Sites(letters, round_trip_ms, named)
+        self.simulation = Simulation(
+            Settings(**tuned), nodes=len(letters), k=k, sites=sites
+        )
+        self.cluster, self.names = self.simulation.cluster, self.simulation.names
+        self.ports = {}
+        for at, node in enumerate(self.nodes()):
+            state = PortState(node.settings, node.runtime.clock)
+            self.ports[node] = RedisPort(node, state=state, address=announced(at))
+        self.cluster.advance(5)
+        self.lines = [self.connect(at) for at in range(len(letters))]
+
+    def run_all(self, commands, seconds, lines=None):
+        """Let clients repeat commands; return the longest wait and all replies."""
+        now = self.cluster.clock.seconds
+        turns = {line: cycle(commands) for line in lines or self.lines}
+        sent, waits_s, replies, until = {}, [], [], now() + seconds
+
+        def go_on():
+            for line, turn in turns.items():
+                for reply in line.received():
+                    self.assertNotIsInstance(reply, RefusedCommand)
+                    replies.append(reply)
+                    waits_s.append(now() - sent.pop(line))
+                if line not in sent and now() < until:
+                    sent[line] = now()
+                    line.send(*next(turn).split())
+            return not sent
+
+        go_on()
+        self.cluster.advance(seconds + 10, until=go_on)
+        self.assertEqual(sent, {})
+        return max(waits_s), replies
+
+    def holders(self):
+        """Let all clients try to take one lock at once; return how many get it."""
+        for line in self.lines:
+            line.send("SET", "lock", "mine", "NX")
+        self.cluster.advance(3)
+        replies = [reply for line in self.lines for reply in line.received()]
+        self.assertEqual(replies.count("OK") + replies.count(None), len(self.lines))
+        return replies.count("OK")
+
+    def stop_soon(self, at):
+        """Stop a node in order, while the next commands run."""
+        process = self.cluster.process(self.node(at))
+        self.simulation.testbed.timeline.stops(process)
+        self.cluster.clock.callLater(0.1, self.cluster.stop, process)
+
+
+class LatencyTests(SitesCase):
+    """No command waits for another site."""
+
+    def test_under_load(self):
+        """Not while all nodes write one key and publish, nor as a first command."""
+        for letters, k in ("aabb", 3), ("abc", 3), ("aabb", 4), ("aaabb", 3):
+            self.spread(letters, k=k)
+            for at in range(len(letters)):
+                self.connect(at).ask("SUBSCRIBE", "news")
+            longest_s, _ = self.run_all([*PLAIN, "SET k v NX", "PUBSUB NUMPAT"], 0.8)
+            self.assertLess(longest_s, LOCAL_S, letters)
+
+    def test_a_cut(self):
+        """A site without one of the first K members has the data, and goes on."""
+        self.spread("aaabb")
+        self.lines[0].ask("SET", "k", "v")
+        self.cluster.advance(1)
+        self.cluster.network.partition(self.names[:3], self.names[3:])
+        for number in range(1, 20):
+            line = self.connect(3 + number % 2)
+            self.assertEqual(line.ask("GET", "k", limit_s=LOCAL_S), b"v")
+            self.assertEqual(line.ask("SETNX", number, "v", limit_s=0.1), 1)
+            self.cluster.advance(0.3)
+
+    def test_redis_local(self):
+        """With or without names of sites, only conditional commands travel."""
+        for letters, named in ("aabb", True), ("abc", False):
+            self.spread(letters, named=named, redis_local=True)
+            self.assertLess(self.run_all(PLAIN, 0.5)[0], LOCAL_S)
+            self.assertEqual(self.holders(), 1)
+
+
+class OrderTests(SitesCase):
+    """Each site has one primary."""
+
+    def test_locks(self):
+        """A lock has one holder at each site; without names, one at any distance."""
+        self.spread("aabb")
+        self.assertEqual(self.holders(), 2)
+        self.spread("aabb", 300, named=False)
+        self.assertEqual(self.holders(), 1)
+
+    def test_the_master(self):
+        """Sentinel and CLUSTER name the primary of the site."""
+        self.spread("aabb", 80)
+        ports = [line.ask(*QUESTION)[1] for line in self.lines]
+        self.assertEqual(ports, [ports[0], ports[0], b"7002", b"7002"])
+        self.assertIn(ports[0], [b"7000", b"7001"])
+        [[_, _, *nodes]] = self.lines[3].ask("CLUSTER", "SLOTS")
+        self.assertEqual([node[1] for node in nodes], [7002, 7003])
+
+    def test_a_handover_within_the_site(self):
+        """A second replica takes over without a round trip."""
+        self.spread("abbb", k=3)
+        first = self.names.index(self.node(3).primary_order.of("b").queue()[0])
+        self.stop_soon(first)
+        others = [self.lines[3 - first], self.lines[3]]
+        longest_s, numbers = self.run_all(["INCR n"], 0.6, others)
+        self.assertCountEqual(numbers, range(1, len(numbers) + 1))
+        self.assertLess(longest_s, 0.1)
+
+    def test_another_site_stands_in(self):
+        """The order holds from the stop of a site's only replica to the next one."""
+        self.spread("aabbb")
+        self.stop_soon(2)
+        numbers = []
+        for _ in range(40):
+            numbers += self.run_all(["INCR n"], 0.02, self.lines[3:])[1]
+            self.cluster.advance(0.2)
+        self.assertCountEqual(numbers, range(1, len(numbers) + 1))
+        self.assertLess(self.run_all(["INCR n"], 0.1, self.lines[3:])[0], LOCAL_S)
+
+    def test_a_message_follows_its_writes(self):
+        """A subscriber at another site reads at once what the publisher had written."""
+        self.spread("aabb")
+        subscriber = self.connect(3)
+        subscriber.ask("SUBSCRIBE", "news")
+        for command in "SET k old", "SET k new", "PUBLISH news k":
+            self.lines[0].ask(*command.split())
+        self.assertEqual(subscriber.answer(), [b"message", b"news", b"k"])
+        self.assertEqual(self.lines[3].ask("GET", "k", limit_s=LOCAL_S), b"new")
