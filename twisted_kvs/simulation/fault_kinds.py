@@ -387,3 +387,21 @@ GROUP_FAULTS = (
 )
 """The faults of sharded clusters: splits and moves.  Only ``group_histories.py`` draws
 them, and they are never forced at the end of a run."""
+SITE_FAULTS = (
+    Fault(
+        "site-cut",
+        "a site reaches no other site",
+        "lost by: site cut",
+        {"cut_site": (NODE, (0, 200, 4000))},
+        (),
+    ),
+    Fault(
+        "site-restart",
+        "nodes of a site are restarted in order, while its clients race",
+        "site restarted",
+        {"restart_site": (NODE, DRAW)},
+        (),
+    ),
+)
+"""The faults of whole sites.  Only ``site_histories.py`` draws them."""
+EXTRA_FAULTS = (*GROUP_FAULTS, *SITE_FAULTS)

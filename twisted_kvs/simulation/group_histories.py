@@ -72,7 +72,7 @@ def draw_groups(
     """
     rng = Random(f"groups {seed}")
     merges = merging or rng.random() < 0.6
-    plan = draw_merging(seed, allowed) if merges else _draw_plain(seed, allowed)
+    plan = draw_merging(seed, allowed) if merges else draw_plain(seed, allowed)
     able = {**CLIENTS, **_STRAY, **_SPLITS, **_MOVES}
     able |= operations_of(sorted(allowed), allowed)
 
@@ -104,7 +104,8 @@ def draw_groups(
     return replace(plan, history=tuple(op for ops in runs for op in ops))
 
 
-def _draw_plain(seed: int, allowed: Collection[str]) -> Plan:
+def draw_plain(seed: int, allowed: Collection[str]) -> Plan:
+    """Return the plan of a short run with plain values and up to three faults."""
     rng = Random(seed)
     nodes = rng.choice((2, 3, 3, 3, 4, 4))
     k = rng.choice((1, 2, 2, 3))

@@ -22,10 +22,11 @@ from zope.interface import implementer
 from twisted_kvs.core.settings import Settings
 
 from .draw_order import in_draw_order
-from .fault_kinds import DRAW, FAULTS, GROUP_FAULTS, KEY, NODE, YES_NO, Op, Ops
+from .fault_kinds import DRAW, EXTRA_FAULTS, FAULTS, KEY, NODE, YES_NO, Op, Ops
 from .simulation import Simulation
 from .testbed import OPERATIONS, spell
 from .violation import Violation
+from .world.sites import Sites
 
 CLIENT = range(3)
 MERGING: Ops = {
@@ -149,6 +150,7 @@ class Plan:
     brief: bool = False
     """Whether the run leaves out the extra reads and writes of plain values after the
     faults."""
+    sites: Sites | None = None
 
     @property
     def afterwards(self) -> list[Op]:
@@ -171,13 +173,15 @@ class Plan:
             f"{self.nodes} nodes, K={self.k}, {self.keys} keys, {self.settings}, "
             f"{'of the last release, ' if self.older else ''}seed {self.seed}"
         )
+        head += f", {self.sites}" if self.sites else ""
         return [head, *(f"  {spell(op)}" for op in self.history)]
 
     def code(self) -> str:
         """Return the plan as code that runs it again."""
         return (
             f"Simulation(SETTINGS[{self.settings!r}], seed={self.seed}, "
-            f"nodes={self.nodes}, k={self.k}, keys={self.keys}, older={self.older})"
+            f"nodes={self.nodes}, k={self.k}, keys={self.keys}, older={self.older}"
+            f"{f', sites={self.sites!r}' if self.sites else ''})"
             f".run({list(self.history)!r}{', brief=True' * self.brief}, "
             f"afterwards={self.afterwards!r})"
         )
@@ -341,6 +345,7 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
             k=plan.k,
             keys=plan.keys,
             older=plan.older,
+            sites=plan.sites,
         )
         if observe is not None:
             _watch(simulation, observe)
@@ -458,7 +463,7 @@ def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     for nodes in range(2, plan.nodes):
         yield partial(_smaller, nodes=nodes)
     every: dict[str, tuple[Sequence[object], ...]] = dict(CLIENTS)
-    for fault in (*FAULTS.values(), *GROUP_FAULTS):
+    for fault in (*FAULTS.values(), *EXTRA_FAULTS):
         for ops in (fault.ops, *fault.along.values()):
             every |= ops
     for place, (name, *arguments) in enumerate(plan.history):

@@ -8,7 +8,7 @@ from operator import itemgetter
 
 from .checks.monitor import CHECKERS
 from .excuses.events import Event
-from .fault_kinds import FAULTS, GROUP_FAULTS
+from .fault_kinds import EXTRA_FAULTS, FAULTS
 from .runner import Broken, Order, Result, Totals
 
 TRACE_SHOWN = 40
@@ -46,7 +46,7 @@ def summary(result: Result) -> list[str]:
         "",
         f"{'fault':<16}{'in histories':>14}{'times':>14}",
     ]
-    for fault in (*FAULTS.values(), *[f for f in GROUP_FAULTS if events[f.event]]):
+    for fault in (*FAULTS.values(), *[f for f in EXTRA_FAULTS if events[f.event]]):
         happened = events[fault.event]
         lines.append(
             f"{fault.name:<16}{totals.planned[fault.name]:>14,}{happened:>14,}"
@@ -110,6 +110,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
         "to run this history again:",
         "from twisted_kvs.simulation.histories import SETTINGS",
         "from twisted_kvs.simulation.simulation import Simulation",
+        *["from twisted_kvs.simulation.world.sites import Sites"] * order.sites,
         broken.plan.code(),
         f"to run the original history again: {command(order, broken.plan.seed)}",
     ]
@@ -119,6 +120,7 @@ def command(order: Order, seed: int) -> str:
     """Return the command that runs one seed again."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
     words += ["--merging"] * order.merging + ["--groups"] * order.groups
+    words += ["--sites"] * order.sites
     missing = [name for name in FAULTS if name not in order.faults]
     if not order.faults:
         words.append("--no-faults")

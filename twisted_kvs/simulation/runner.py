@@ -27,10 +27,11 @@ from typing import TypeAlias
 from twisted.logger import globalLogBeginner
 
 from .excuses.events import Event
-from .fault_kinds import FAULTS, GROUP_FAULTS, Op
-from .group_histories import draw_groups
+from .fault_kinds import EXTRA_FAULTS, FAULTS, Op
+from .group_histories import draw_groups, draw_plain
 from .histories import Plan, checker_of, draw, draw_merging, run, shrink
 from .simulation import Simulation
+from .site_histories import at_sites
 from .violation import Violation
 
 BATCH = 5
@@ -81,7 +82,7 @@ class Totals:
             name for name, fault in FAULTS.items() if simulation.events[fault.event]
         ]
         self.planned.update(plan.faults or happened)
-        self.planned.update(f.name for f in GROUP_FAULTS if simulation.events[f.event])
+        self.planned.update(f.name for f in EXTRA_FAULTS if simulation.events[f.event])
         self.events.update(simulation.events)
         self.verdicts.update(simulation.monitor.verdicts.counts)
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
@@ -128,12 +129,18 @@ class Order:
     """Whether the histories are short ones that change CRDTs."""
     groups: bool = False
     """Whether the histories have splits into groups (shards) and moves of replicas."""
+    sites: bool = False
+    """Whether the histories are short ones of clusters at distant sites."""
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of the run with this seed, under these options."""
         if self.groups:
-            return draw_groups(seed, self.faults, merging=self.merging)
-        return (draw_merging if self.merging else draw)(seed, self.faults)
+            plan = draw_groups(seed, self.faults, merging=self.merging)
+        elif self.merging:
+            plan = draw_merging(seed, self.faults)
+        else:
+            plan = (draw_plain if self.sites else draw)(seed, self.faults)
+        return at_sites(plan, self.faults) if self.sites else plan
 
 
 @dataclass(slots=True)
@@ -310,6 +317,7 @@ def first_caught(
     history: Sequence[Op] = (),
     merging: bool = False,
     groups: bool = False,
+    sites: bool = False,
 ) -> tuple[int, str] | tuple[int]:
     """
     Return the number of runs up to the first violation, and the checker that found it.
@@ -319,9 +327,11 @@ def first_caught(
     :param history: what every run does, instead of a drawn history.
     :param merging: draw short histories of CRDTs.
     :param groups: draw histories with splits and moves.
+    :param sites: draw histories at distant sites.
     """
     _settle()
-    number, order = 0, Order(seed=0, runs=None, merging=merging, groups=groups)
+    number = 0
+    order = Order(seed=0, runs=None, merging=merging, groups=groups, sites=sites)
     for number, seed in enumerate(seeds, 1):
         plan = order.plan(seed)
         if history:

@@ -37,6 +37,7 @@ from .faults.joins import Joins
 from .faults.moves import Moves
 from .faults.primary_changes import PrimaryChanges
 from .faults.quiet_periods import QuietPeriods
+from .faults.site_faults import SiteFaults
 from .model.oracle import Write
 from .scenarios.crdt_compaction import CrdtScenarios
 from .scenarios.releases import ReleaseScenarios
@@ -53,11 +54,15 @@ from .workloads.reconnecting import ReconnectingClients
 from .workloads.redis_races import RedisRaces
 from .world.cluster import Died
 from .world.inspection import is_idle, still_kept
+from .world.sites import Sites
 
 PROVOKE_MS = 100
 """Milliseconds between two checks whether a forced fault has happened."""
 START_S = 0.4
 """Seconds after its start by which a healthy cluster serves."""
+SITES_START_S = 4.0
+"""Seconds after its start by which a cluster knows its sites and their distances, and
+each site has a replica that serves."""
 PAST_US = 1_000_000
 """The greatest age of an answer in microseconds, as tolerance for checks of expiry."""
 TIDY_LOOKS = 8
@@ -88,13 +93,15 @@ class Simulation:
         keys: int = 2,
         clients: int = 5,
         older: bool = False,
+        sites: Sites | None = None,
     ) -> None:
         """
         Start a healthy cluster of ``nodes`` nodes, the first ``k`` as replicas.
 
         :param older: whether they run the program of the last release.
         """
-        self.testbed = testbed = Testbed(settings, seed=seed, nodes=nodes, k=k)
+        testbed = Testbed(settings, seed=seed, nodes=nodes, k=k, sites=sites)
+        self.testbed = testbed
         self.cluster, self.names = testbed.cluster, testbed.names
         self.events, self.monitor = testbed.events, testbed.monitor
         self.oracle = self.monitor.oracle
@@ -124,6 +131,13 @@ class Simulation:
             moves=self.moves,
             quiet_periods=self.quiet_periods,
         )
+        self.site_faults = SiteFaults(
+            testbed,
+            self.clients,
+            self.injector,
+            redis_races=self.redis_races,
+            quiet_periods=self.quiet_periods,
+        )
         self.operations = 0
         self.converged_s = 0.0
         """Time until the cluster had converged after the end of all faults."""
@@ -131,7 +145,7 @@ class Simulation:
             self.cluster.speaks = dict.fromkeys(self.names, PROTOCOL_MIN)
         self.cluster.after_step = self._look
         self.cluster.start(self.names)
-        self.cluster.advance(START_S)
+        self.cluster.advance(SITES_START_S if sites else START_S)
 
     def run(
         self,
@@ -193,6 +207,7 @@ class Simulation:
             self.moves,
             self.quiet_periods,
             self.primary_changes,
+            self.site_faults,
             *scenarios,
         )
         part = next(one for one in parts if method in vars(type(one)).values())
@@ -237,6 +252,7 @@ class Simulation:
     def _look(self) -> None:
         """Check what must hold after every step, and how long clients have waited."""
         self.monitor.look()
+        self.monitor.sites.look()
         self.redis_races.look()
         self.crdt_clients.look()
         now = self.cluster.clock.seconds()
@@ -344,9 +360,9 @@ class Simulation:
         replicas = [nodes[n] for n in order if nodes[n].members.is_replica]
         counts = {node.replica.membership.replica_count for node in nodes.values()}
         assert len(counts) == 1, f"K: {counts}"
-        wanted = min(counts.pop().k, len(self.names))
+        wanted = self.monitor.sites.replicas(order, counts.pop().k)
         roles = tuple(n.me for n in replicas)
-        assert roles == order[:wanted], f"replicas {roles} of {order}"
+        assert roles == wanted, f"replicas {roles} of {order}"
         known = self.testbed.known()
         late, verdicts = self.monitor.late, self.monitor.verdicts
         verdicts.judges("convergence")

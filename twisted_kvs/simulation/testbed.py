@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from itertools import cycle
 from typing import Any, TypeVar
 
 from twisted.python.failure import Failure
@@ -24,6 +25,7 @@ from .model.oracle import joined
 from .violation import Violation
 from .world.cluster import Died, Process, SimulatedCluster
 from .world.disk import SimulatedDisk
+from .world.sites import Sites
 
 DISK_S = (0.0002, 0.003)
 """Shortest and longest time of a commit in a healthy cluster."""
@@ -58,7 +60,13 @@ class Testbed:
     """
 
     def __init__(
-        self, settings: Settings | None, *, seed: int, nodes: int, k: int
+        self,
+        settings: Settings | None,
+        *,
+        seed: int,
+        nodes: int,
+        k: int,
+        sites: Sites | None = None,
     ) -> None:
         """Prepare a healthy cluster of ``nodes`` nodes, the first ``k`` as replicas."""
         self.seed = seed
@@ -73,6 +81,17 @@ class Testbed:
         self.pauses: dict[int, int] = {}
         """How often each process was suspended, by boot id, so that a client can tell
         whether a pause fell into its request."""
+        self._sites = sites
+        self.locate()
+
+    def locate(self) -> None:
+        """Put all machines at their sites, if the run has sites."""
+        if sites := self._sites:
+            self.cluster.locate(
+                dict(zip(self.names, cycle(sites.letters))),
+                round_trip_s=sites.round_trip_ms / 1000,
+                named=sites.named,
+            )
 
     def at(self, index: int) -> Name:
         return self.names[index % len(self.names)]

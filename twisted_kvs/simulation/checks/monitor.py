@@ -33,6 +33,7 @@ there.  Each has a name, which a violation carries:
 * ``membership``: a node with seeds writes only after it has joined; no move or restart
   undoes a removal; load lets no node be believed dead.
 * ``groups``: groups stay apart; see ``groups.py``.
+* ``sites``: no Redis command waits for another site; see ``sites.py``.
 * ``convergence``: ten seconds after the end of all faults all replicas know the same
   and show the right winner; nothing is left over.
 * ``errors``: no node has logged a critical error.
@@ -85,6 +86,7 @@ from .refusals import RefusalChecks
 from .renewals import RenewalChecks
 from .seed_joins import SeedJoinChecks
 from .sessions import Asking, ReadChecks
+from .sites import SiteChecks
 from .stability import StabilityChecks
 from .unseen import UnseenChecks
 
@@ -109,6 +111,7 @@ CHECKERS = (
     "versions",
     "membership",
     "groups",
+    "sites",
     "convergence",
     "errors",
 )
@@ -179,7 +182,7 @@ class Monitor:
         """Writes whose last disk is gone, while a write that replaces them is still on
         a disk."""
         self.seed_joins = SeedJoinChecks(cluster)
-        self.separation = GroupChecks()
+        self.separation, self.sites = GroupChecks(), SiteChecks(facts)
         self._looked_at = 0.0
         self._steps = 0
         cluster.committing, cluster.started = self._committing, self._started
@@ -483,7 +486,7 @@ class Monitor:
         has waited the full time for the second copy (R3).
         """
         members, settings = asking.node.members, self.cluster.settings
-        others = [r for r in members.replicas() if r != actor_name(dot[0])]
+        others = self.sites.near(actor_name(dot[0]), members.replicas())
         waited = self.cluster.clock.seconds() - asking.since
         may_drop = settings.push_queue_versions_max < PUSHES
         if not others or may_drop:

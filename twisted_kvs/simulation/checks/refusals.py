@@ -20,6 +20,7 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.simulation.excuses.events import STALL_S, Cause, Timeline, Verdicts
 from twisted_kvs.simulation.excuses.promises import (
     DISK_RETRY_S,
+    HANDOVER,
     NO_ANSWER,
     NO_REPLICA,
     SETTLED_S,
@@ -46,6 +47,8 @@ class Requires(Flag):
     MORE_GROUPS = auto()
     """The request has a causal payload from after a split that its node has not made
     yet."""
+    HASTE = auto()
+    """The request has only one second, however far away the primary is."""
     CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
@@ -138,6 +141,9 @@ class RefusalChecks:
             again = again or find(NO_REPLICA, since=sent - SETTLED_S)
         if Requires.DISK in needs and self._timeline.now - sent >= WAITS_S:
             unknown = unknown or find(NO_REPLICA, since=sent - SETTLED_S)
+        if Requires.HASTE in needs and self._timeline.far_s:
+            handover = find(HANDOVER, since=sent - SETTLED_S)
+            again, unknown = again or handover, unknown or handover
         return {
             ErrorKind.REMOVED: find((Cause.REMOVED,), since=sent, node=node),
             ErrorKind.FULL: full,

@@ -30,6 +30,7 @@ from twisted_kvs.node import Node
 from twisted_kvs.requests.view import ViewResult
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
 from twisted_kvs.simulation.world.disk import SimulatedDisk
+from twisted_kvs.simulation.world.sites import FAR_S
 
 STALL_S = 1.0
 """A process pause or a message delay above this many seconds counts as a partition."""
@@ -162,6 +163,12 @@ class Timeline:
     def now(self) -> float:
         """The simulated time, in seconds."""
         return self._cluster.clock.seconds()
+
+    @property
+    def far_s(self) -> float:
+        """The round trip between sites, if time limits grow by it; else 0 (R40)."""
+        round_trip_s = self._cluster.network.round_trip_s
+        return round_trip_s if round_trip_s > FAR_S else 0.0
 
     def find(
         self, causes: Iterable[Cause], *, since: float, node: Name | None = None

@@ -74,6 +74,10 @@ NO_REPLICA = NO_ORDER
 """The faults after which a node may reach no primary in time, so that a request which
 needs the primary gets 503 or ``TRYAGAIN``."""
 
+HANDOVER = (Cause.STOP, Cause.START, Cause.VIEW_CHANGE)
+"""The orderly acts that may change the primary.  Between far nodes that takes longer
+than the second of an HTTP request, so a conditional write may get 503 or 504."""
+
 STALE = (
     # NEW_REPLICAS may last beyond convergence, so its own causes are listed instead.
     *(cause for cause in NO_REPLICA if cause is not Cause.NEW_REPLICAS),

@@ -14,6 +14,8 @@ primary changes or cannot be reached."""
 BUSY_S = 60.0
 """Seconds within which any Redis command gets its reply while a node is busy with
 it."""
+TRIPS = 8
+"""The round trips between far nodes by which the first two limits grow (R40)."""
 _RECENT_S = 5.0
 _BUSY = (Cause.SLOW_DISK, Cause.BUSY)
 _FAILOVER = tuple(
@@ -32,5 +34,5 @@ def reply_limit_s(timeline: Timeline, sent: float, *, plain: bool) -> float:
     if timeline.find(_BUSY, since=sent - REPLY_S):
         return BUSY_S
     if not plain and timeline.find(_FAILOVER, since=sent - _RECENT_S):
-        return FAILOVER_S
-    return REPLY_S
+        return FAILOVER_S + TRIPS * timeline.far_s
+    return REPLY_S + TRIPS * timeline.far_s

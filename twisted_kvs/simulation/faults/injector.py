@@ -483,6 +483,7 @@ class FaultInjector:
         name = parse_name(f"10.0.0.{100 - len(self.testbed.new_nodes)}:8080")
         self.testbed.new_nodes.append(name)
         self.names.append(name)
+        self.testbed.locate()
         if self.cluster.groups:
             self.cluster.groups[name] = max(self.cluster.groups.values())
         self.events["recruited"] += 1

@@ -512,7 +512,7 @@ class Clients:
 def _needs(asking: Asking) -> Requires:
     needs = Requires.NOTHING if asking.operation.reads else Requires.DISK
     if any(write.expects is not None for write in asking.writes):
-        needs = Requires.DECISION
+        needs = Requires.DECISION | Requires.HASTE
     if asking.session.groups > asking.process.slot_range.groups:
         needs |= Requires.MORE_GROUPS
     return needs

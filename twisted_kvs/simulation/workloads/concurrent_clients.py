@@ -75,13 +75,15 @@ class ConcurrentClients:
         self._clients.append(_Client(process, self._redis_races.line(process), racer))
         return racer
 
-    def run(self, look: Callable[[], None]) -> None:
+    def run(self, look: Callable[[], None], *, least_s: float = 0.0) -> None:
         """
         Let time pass until all calls have ended; then disconnect.
 
         :param look: called after every step, before the clients send.
+        :param least_s: the clients stay at least this long.
         """
         cluster = self._testbed.cluster
+        until = cluster.clock.seconds() + least_s
 
         def step() -> bool:
             self._clients = [one for one in self._clients if self._receive(one)]
@@ -89,7 +91,8 @@ class ConcurrentClients:
             for one in self._clients:
                 if one.racer.pipelines and not one.racer.awaited:
                     self._send(one)
-            return not any(one.racer.awaited for one in self._clients)
+            is_waiting = any(one.racer.awaited for one in self._clients)
+            return not is_waiting and cluster.clock.seconds() >= until
 
         if not (step() or cluster.advance(LIMIT_S, until=step)):
             waiting = [one.process.name for one in self._clients if one.racer.awaited]
@@ -120,6 +123,12 @@ class ConcurrentClients:
                     sent=self._sent[one.racer],
                     needs=Requires.NOTHING if names <= _HARMLESS else Requires.DECISION,
                     what=call,
+                )
+                self._testbed.monitor.sites.check_local(
+                    one.process.name,
+                    call,
+                    sent=self._sent[one.racer],
+                    plain=names <= _HARMLESS,
                 )
         runs = one.process in self._testbed.cluster.processes
         if runs and one.line.closed:

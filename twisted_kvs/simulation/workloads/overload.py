@@ -66,18 +66,28 @@ class Overload:
         rounds = rng.choice((1, 1, 2))
         self._suspected.clear()
         races: dict[str, list[RacingClient]] = {}
+        homes: dict[str, Process] = {}
         for first in range(0, clients, RIVALS):
             key = f"busy{self._serial()}"
+            homes[key] = nodes[(draw + len(races)) % len(nodes)]
+            rivals = self._with_primary_of(homes[key], nodes)
             races[key] = [
-                crowd.add(rng.choice(nodes), self._script(key, ms, rounds))
+                crowd.add(rng.choice(rivals), self._script(key, ms, rounds))
                 for _ in range(min(RIVALS, clients - first))
             ]
         crowd.run(self._look)
         for key, racers in races.items():
-            for process in self._members(crowd)[:1]:
+            for process in self._with_primary_of(homes[key], self._members(crowd))[:1]:
                 racers.append(crowd.add(process, self._script(key, 0, 1)))
         crowd.run(self._look)
         self._check([*races.values()], since)
+
+    def _with_primary_of(self, home: Process, some: list[Process]) -> list[Process]:
+        """Return the processes whose scripts share one order with those of ``home``."""
+        sites = self._testbed.monitor.sites
+        if self._testbed.cluster.settings.redis_local or not sites.have_primaries:
+            return some
+        return [one for one in some if sites.are_together(one.name, home.name)]
 
     def _members(self, crowd: ConcurrentClients) -> list[Process]:
         """Return the processes that take clients, but no store that was never added."""

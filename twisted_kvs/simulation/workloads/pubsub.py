@@ -13,6 +13,7 @@ from random import Random
 from twisted_kvs.simulation.checks.deliveries import Message, demand_once_in_order
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.excuses.promises import NO_DELIVERY, SETTLED_S, STALE
+from twisted_kvs.simulation.excuses.reply_limits import TRIPS
 from twisted_kvs.simulation.model.linearizability import RaceCall, Words
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
@@ -81,7 +82,8 @@ class PubSubClients:
         for process in rng.choices(awake, k=PUBLISHERS):
             client, forms = self._serial(), rng.choices(_FORMS, k=PIPELINES)
             crowd.add(process, [self._draft(form, process, client) for form in forms])
-        crowd.run(self._listen)
+        # Publishers do not wait for other sites, whose subscribers read, too.
+        crowd.run(self._listen, least_s=3 * self._testbed.cluster.network.round_trip_s)
         self._check_round([*self._messages.values()][earlier:], began)
         self._readers.clear()
         self._reads.clear()
@@ -172,7 +174,8 @@ class PubSubClients:
 
         self._readers.clear()
         if not (testbed.timeline.find(NO_DELIVERY, since=since) or have_arrived()):
-            testbed.cluster.advance(ARRIVAL_S, until=have_arrived)
+            travel_s = TRIPS * testbed.cluster.network.round_trip_s
+            testbed.cluster.advance(ARRIVAL_S + travel_s, until=have_arrived)
         excuse = testbed.timeline.find(NO_DELIVERY, since=since)
         if testbed.verdicts.judges("messages: delivery", excuse):
             for message in sent:
@@ -195,7 +198,14 @@ class PubSubClients:
         assert not missed, f"subscribers at {missed} have missed {message.call}"
         if message.call.commands[0][0] == "EVAL":
             return  # PUBLISH returns 0 in a script.
-        if self._testbed.cluster.settings.redis_local:
+        cluster = self._testbed.cluster
+        if cluster.sites:
+            if cluster.speaks:
+                return  # Whether sites count depends on the protocol version.
+            together = self._testbed.monitor.sites.are_together
+            [at] = (p.name for p in cluster.processes if p.boot_id == message.origin)
+            counted = [one for one in listening if together(one.process.name, at)]
+        elif cluster.settings.redis_local:
             counted = [
                 one for one in listening if one.process.boot_id == message.origin
             ]

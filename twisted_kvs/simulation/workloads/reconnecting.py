@@ -56,7 +56,10 @@ class ReconnectingClients:
         self._monitor.note()
         if isinstance(wrote, RefusedCommand):
             return
-        lines = list(filter(None, map(self._connect, self._testbed.names)))
+        # Without its session, a client finds its write at once only at the same site.
+        together = self._monitor.sites.are_together
+        names = [name for name in self._testbed.names if together(name, first[0].name)]
+        lines = list(filter(None, map(self._connect, names)))
         for found in self._ask(lines, "GET", key):
             excuse = clients.may_be_stale(began)
             if self._testbed.verdicts.judges("sessions: Redis clients", excuse):
@@ -80,6 +83,7 @@ class ReconnectingClients:
                 reply = line.answer(limit_s=sent + SLACK_S + limit_s - now())
             refusals = self._monitor.refusals
             refusals.check(process.name, reply, sent=sent, needs=needs, what=words)
+            self._monitor.sites.check_local(process.name, words, sent=sent, plain=True)
             line.hang_up()
             yield reply
 

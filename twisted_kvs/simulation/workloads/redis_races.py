@@ -139,16 +139,35 @@ class RedisRaces:
         scripts = CallGenerator(rng, keys, self._serial, scripts=True, sets=sets)
         self._begin(rng, scripts, apart=apart, quiet=True)
 
+    def race_beside(self, node: Name, draw: int) -> None:
+        """Begin a race at the site of a node; the history goes on meanwhile."""
+        self.finish()
+        rng = Random(f"{draw} {self._clients.serial}")
+        keys = SCRIPTED_KEYS if draw % 2 else OWN_KEYS
+        scripts = CallGenerator(rng, keys, self._serial, scripts=bool(draw % 2))
+        self._begin(rng, scripts, apart=True, quiet=True, beside=node)
+
     def _begin(
-        self, rng: Random, scripts: CallGenerator, *, apart: bool, quiet: bool
+        self,
+        rng: Random,
+        scripts: CallGenerator,
+        *,
+        apart: bool,
+        quiet: bool,
+        beside: Name | None = None,
     ) -> None:
         """
         Start a race of Redis clients at all nodes, with commands from ``scripts``.
 
         :param quiet: whether no HTTP client writes the keys meanwhile.
+        :param beside: a node of the site that races, if each site has its own order.
         """
         self._began, names = self._cluster.clock.seconds(), self._testbed.names
-        members = self._members()
+        members, sites = self._members(), self._monitor.sites
+        if sites.have_primaries:
+            # Some races are at all sites, and have no order.
+            beside = beside or rng.choice([*members, None])
+            members = [n for n in members if beside and sites.are_together(n, beside)]
         checked = not self._cluster.settings.redis_local and bool(members)
         if checked and (excuse := self._excuse() if quiet else Cause.PAUSE):
             checked = self._testbed.verdicts.judges("order", excuse)
@@ -157,6 +176,7 @@ class RedisRaces:
         pipelines = scripts.draw(PIPELINES, watches=False)
         stages[0].append(self._racer(rng.choice(names), pipelines, readonly=True))
         if checked:
+            sites.let_writes_arrive(scripts.keys)
             stages[0].append(self._racer(rng.choice(names), scripts.polling(POLLS)))
             stages.insert(0, [self._racer(rng.choice(names), scripts.opening())])
             stages.append([self._racer(name, scripts.closing()) for name in names])
@@ -298,6 +318,8 @@ class RedisRaces:
         self._monitor.refusals.check(
             name, call.reply, sent=one.sent, needs=needs, what=call
         )
+        plain = all(map(is_plain, one.racer.sent))
+        self._monitor.sites.check_local(name, call, sent=one.sent, plain=plain)
 
     def _members(self) -> list[Name]:
         """Return the nodes that run, and that are members."""

@@ -80,7 +80,7 @@ class CallGenerator:
         :param scripts: whether they also use Lua, locks, and commands across keys.
         :param sets: whether the keys hold sets, and nothing else.
         """
-        self._rng, self._keys, self._serial = rng, keys, serial
+        self._rng, self.keys, self._serial = rng, keys, serial
         self._scripts, self._sets = scripts and not sets, sets
         forms = SETS if sets else _COMMANDS + (SCRIPTS * 2 + ACROSS) * scripts
         self._forms = [one for one in forms if len(keys) > 1 or "both" not in one]
@@ -105,7 +105,7 @@ class CallGenerator:
         """
         Return the last calls of a race, which read the value and the TTL of every key.
         """
-        lives = [RaceCall((("TTL", key),)) for key in self._keys]
+        lives = [RaceCall((("TTL", key),)) for key in self.keys]
         return [[*self._read_all(), *lives]]
 
     def polling(self, count: int) -> list[list[RaceCall]]:
@@ -130,7 +130,7 @@ class CallGenerator:
                 pipelines.append([RaceCall(self._commands(rng.randint(1, 3)), True)])
             elif chance > 0.85 and self._scripts:
                 pipelines += self._lock()
-            elif chance > 0.75 and self._scripts and len(self._keys) > 1:
+            elif chance > 0.75 and self._scripts and len(self.keys) > 1:
                 pipelines.append(self._flag())
             else:
                 size = rng.choice((1, 1, 1, 2, 4))
@@ -139,7 +139,7 @@ class CallGenerator:
 
     def _read_all(self) -> list[RaceCall]:
         if self._sets:
-            return [RaceCall((("SMEMBERS", key),)) for key in self._keys]
+            return [RaceCall((("SMEMBERS", key),)) for key in self.keys]
         return [self.call("MGET keys")]
 
     def _lock(self) -> list[list[RaceCall]]:
@@ -165,11 +165,11 @@ class CallGenerator:
         for word in form.split():
             match word:
                 case "key":
-                    words.append(self._rng.choice(self._keys))
+                    words.append(self._rng.choice(self.keys))
                 case "keys":
-                    words += self._keys
+                    words += self.keys
                 case "both":
-                    words += self._rng.sample(self._keys, 2)
+                    words += self._rng.sample(self.keys, 2)
                 case "member":
                     words.append(self._rng.choice("abcd"))
                 case "value":
@@ -177,7 +177,7 @@ class CallGenerator:
                 case "life":
                     words.append(str(self._serial() * LIFE_S))
                 case "pairs":
-                    for key in self._keys:
+                    for key in self.keys:
                         words += key, self._value()
                 case _:
                     words.append(word)

@@ -1,0 +1,118 @@
+"""
+What a cluster with several sites promises (R39).
+
+Each site has a replica, and one order of Redis commands.  In a healthy cluster, no
+Redis command waits for another site.  The simulator goes by where it has put the
+machines, never by what the nodes believe about sites and round trips.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.excuses.promises import CONVERGE_S, SETTLED_S, STALE
+from twisted_kvs.simulation.model.oracle import covered
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.network import LATE_S
+from twisted_kvs.simulation.world.sites import FAR_S
+
+from .facts import Facts
+
+_LEFT_BEHIND = Cause.ROLLBACK, Cause.TWIN, Cause.REMOVED
+"""The faults after which a node of release 0.3.0 may no longer hold the protocol
+version back."""
+
+
+class SiteChecks:
+    """Says which nodes share an order or hold the data, and checks local replies."""
+
+    def __init__(self, facts: Facts) -> None:
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
+        self._slow_at = -math.inf
+        """When a disk or the network was last slow enough to look like distance."""
+
+    def look(self) -> None:
+        """Record slow disks and messages after a simulation step."""
+        cluster = self._cluster
+        if cluster.network.locations:
+            delays = [process.disk.delay_s[1] for process in cluster.processes]
+            if max([cluster.network.faults.delay_s[1], *delays]) >= LATE_S:
+                self._slow_at = self._timeline.now
+
+    @property
+    def have_primaries(self) -> bool:
+        """Whether each site may have its own primary: no member runs release 0.3.0."""
+        return bool(self._cluster.sites) and all(
+            self._timeline.find(_LEFT_BEHIND, since=0.0, node=name)
+            for name in self._cluster.speaks
+        )
+
+    def are_together(self, one: Name, other: Name) -> bool:
+        """Return whether two nodes have the same ``KVS_SITE``, or none."""
+        return self._cluster.sites.get(one) == self._cluster.sites.get(other)
+
+    def near(self, node: Name, names: Iterable[Name]) -> list[Name]:
+        """Return the other nodes that are at the site of a node, and not far."""
+        distance_s = self._cluster.network.distance_s
+        return [
+            name
+            for name in names
+            if name != node and self.are_together(node, name)
+            if distance_s(node, name) <= FAR_S
+        ]
+
+    def replicas(self, order: Sequence[Name], k: int) -> tuple[Name, ...]:
+        """Return the replicas of a healthy cluster: the first K, and one per site."""
+        sites = [self._cluster.sites.get(name) for name in order]
+        return tuple(
+            name
+            for place, name in enumerate(order)
+            if place < k or sites[place] not in sites[:place]
+        )
+
+    def let_writes_arrive(self, keys: Iterable[str]) -> None:
+        """
+        Wait until all replicas have the writes of ``keys`` that a running node has.
+
+        A write from another site is outside the order of a site.
+        """
+        cluster = self._cluster
+        writes = [write for key in keys for write in self._oracle.by_key.get(key, ())]
+
+        def have_arrived() -> bool:
+            nodes = cluster.nodes.values()
+            return all(
+                covered(write, node.replica.durable.vv)
+                for write in writes
+                if any(covered(write, node.replica.applied.vv) for node in nodes)
+                for node in nodes
+                if node.members.is_replica
+            )
+
+        if cluster.network.locations and not have_arrived():
+            cluster.advance(CONVERGE_S, until=have_arrived)
+
+    def check_local(
+        self, node: Name, what: object, *, sent: float, plain: bool
+    ) -> None:
+        """
+        Check that a Redis reply has come sooner than an answer of another site could.
+
+        :param plain: whether no command of the request needs a decision.
+        """
+        cluster, since = self._cluster, sent - SETTLED_S
+        round_trip_s = cluster.network.round_trip_s
+        if not cluster.sites or cluster.speaks or round_trip_s <= FAR_S:
+            return
+        if cluster.settings.redis_local and not plain:
+            return
+        slow = Event.OVERLOAD if self._slow_at >= since else None
+        excuse = self._timeline.find(STALE, since=since) or slow
+        excuse = excuse or self._timeline.find([Cause.BUSY], since=sent)
+        waited = self._timeline.now - sent
+        if self._verdicts.judges("sites", excuse) and waited >= round_trip_s:
+            raise Violation("sites", f"{node} took {waited:.3f} s: {what}")

@@ -1,0 +1,66 @@
+"""Faults of a whole site: it is cut off, or its nodes restart in turn (R39)."""
+
+from __future__ import annotations
+
+from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.workloads.clients import Clients
+from twisted_kvs.simulation.workloads.redis_races import RedisRaces
+
+from .injector import FaultInjector
+from .quiet_periods import QuietPeriods
+
+
+class SiteFaults:
+    """The operations that only histories with sites have."""
+
+    def __init__(
+        self,
+        testbed: Testbed,
+        clients: Clients,
+        injector: FaultInjector,
+        *,
+        redis_races: RedisRaces,
+        quiet_periods: QuietPeriods,
+    ) -> None:
+        self._testbed, self._clients, self._injector = testbed, clients, injector
+        self._redis_races, self._quiet_periods = redis_races, quiet_periods
+
+    @operation
+    def cut_site(self, node: int, milliseconds: int) -> None:
+        """The site of a node loses its links to all other sites, and time passes."""
+        testbed, inside = self._testbed, self._site_of(node)
+        for one in map(testbed.at, inside):
+            for index, other in enumerate(testbed.names):
+                if index not in inside:
+                    self._injector.block(one, other, "site cut")
+                    self._injector.block(other, one, "site cut")
+        self._clients.advance(milliseconds)
+
+    @operation
+    def restart_site(self, node: int, draw: int) -> None:
+        """
+        The first two nodes of a site are stopped in order and started again, one after
+        the other.  The site's Redis clients race during each stop and each start.
+        """
+        self._redis_races.finish()
+        self._quiet_periods.suspend_faults()
+        for index in self._site_of(node)[:2]:
+            for step in (self._injector.stop, self._injector.start):
+                self._redis_races.race_beside(self._testbed.at(node), draw)
+                self._clients.race_compare_and_set(0, draw)
+                step(index)
+                self._redis_races.finish()
+            # The node takes over again a few round trips after its start.
+            for _ in range(3):
+                self._redis_races.race_beside(self._testbed.at(node), draw)
+                self._testbed.cluster.advance(
+                    self._testbed.cluster.network.round_trip_s
+                )
+            self._clients.advance(1000)
+        self._testbed.events["site restarted"] += 1
+
+    def _site_of(self, node: int) -> list[int]:
+        """Return the numbers of all nodes at the site of a node."""
+        locations = self._testbed.cluster.network.locations
+        sites = [locations.get(name) for name in self._testbed.names]
+        return [i for i, site in enumerate(sites) if site == sites[node % len(sites)]]
