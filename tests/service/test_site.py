@@ -11,6 +11,7 @@ from tests.service.test_options import parsed
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.groups.directory import MachineDirectory
 from twisted_kvs.groups.layout import lay_out
+from twisted_kvs.service.site_names import similar_sites
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 
@@ -33,6 +34,19 @@ class Names(SynchronousTestCase):
         }.items():
             error = self.assertRaises(SystemExit, parsed, KVS_SITE=name)
             self.assertIn(f"KVS_SITE (--site){reason}", str(error))
+
+    def test_similar(self) -> None:
+        """A site with one node is reported if its name looks mistyped."""
+        for name in ("EU_west1", "eu-wset-1", "eu-wet-1", "eu-westt-1", "eu-vest-1"):
+            self.assertEqual(
+                similar_sites({name: 1, "eu-west-1": 2}), {name: "eu-west-1"}
+            )
+            self.assertEqual(similar_sites({name: 2, "eu-west-1": 2}), {})
+
+    def test_not_similar(self) -> None:
+        """Usual names of zones and regions get no warning."""
+        names = "a b dc1 dc2 us uk us-east-1a us-east-1b us-west-1a zoneA zoneB zone-c"
+        self.assertEqual(similar_sites(dict.fromkeys(names.split(), 1)), {})
 
     def test_groups(self) -> None:
         """The process of each group has the site of its machine."""

@@ -18,7 +18,7 @@ from twisted_kvs.web.api import Answer
 from twisted_kvs.web.health_api import HealthApi
 from twisted_kvs.web.metrics_api import MetricsApi
 from twisted_kvs.web.port.request import HttpRequest
-from twisted_kvs.web.status_api import describe_groups
+from twisted_kvs.web.status_api import describe_groups, describe_sites
 
 
 class OperatorRouteTests(SynchronousTestCase):
@@ -94,7 +94,7 @@ class StatusFieldTests(ClusterCase):
         status = json.loads(msgspec.json.encode(self.node(0).reports.status()))
         clock = self.cluster.clock
         counts = GroupCounts(SlotRange(1, 2), clock, PublicPorts(clock, None).ask)
-        status |= describe_groups(counts)
+        status |= describe_groups(counts) | describe_sites(status)
         self.assertIn(self.names[3], status_table.status_table(status))
         for told, shown in (
             (status, status_table.NodeStatus),

@@ -88,6 +88,18 @@ def _greatest(maps: list[Fields]) -> Fields:
     return {key: max(one[key] for one in maps if key in one) for key in _union(maps)}
 
 
+def _agreed(values: list[Any]) -> Any:
+    return values[0] if len({*values}) == 1 else None
+
+
+def _sites(maps: list[Fields]) -> Fields:
+    return {
+        site: _combine([one[site] for one in maps if site in one], _SITE)
+        for site in sorted(_union(maps))
+    }
+
+
+_SITE: _Rules = {"members": _union, "primary": _agreed}
 _COMPACTION: _Rules = {
     **dict.fromkeys(("passes", "compacted", "seals"), sum),
     **dict.fromkeys(("stable", "blocked_s", "held_up_s", "missing"), _greatest),
@@ -97,6 +109,7 @@ _PEER: _Rules = {
     "alive": all,
     "heard_s_ago": max,
     "lag_s": max,
+    "round_trip_s": max,
     "writes_behind": sum,
     # "same" sorts last.
     "auth_file": min,
@@ -110,6 +123,8 @@ _STATUS: _Rules = {
     "hash_mismatches": sum,
     "other_group_counts": _greatest,
     "alive": _common,
+    "primary": _agreed,
+    "sites": _sites,
     "compaction": lambda groups: _combine(groups, _COMPACTION),
     "protocol": lambda groups: _combine(groups, _PROTOCOL),
 }

@@ -4,7 +4,7 @@
 Each scrape creates the metric families from the plain numbers that the node keeps.
 Each node has a registry of its own: two nodes in one process share nothing.
 
-Invariant: the values of labels are from a fixed set, or members of the view.
+Invariant: the values of labels are from a fixed set, or members and their sites.
 """
 
 from __future__ import annotations
@@ -74,6 +74,7 @@ class NodeCollector(Collector):
         yield from self._gossip(figures)
         yield from self._data(figures)
         yield from self._cluster(figures)
+        yield from self._sites(figures)
         yield from self._compaction(figures)
         yield from self._commits(figures)
         yield GaugeMetricFamily(
@@ -283,6 +284,37 @@ class NodeCollector(Collector):
             "peer",
             figures.clocks_ahead_s,
         )
+
+    def _sites(self, figures: Figures) -> Iterator[Metric]:
+        yield _labelled(
+            GaugeMetricFamily,
+            "kvs_round_trip_seconds",
+            "The shortest recent round trip to a member.",
+            "peer",
+            figures.round_trips_s,
+        )
+        yield _labelled(
+            GaugeMetricFamily,
+            "kvs_site",
+            "1 for the site of this node.",
+            "site",
+            {figures.site: 1} if figures.site else {},
+        )
+        peers = GaugeMetricFamily(
+            "kvs_peer_site", "1 for the site of a member.", labels=["peer", "site"]
+        )
+        primaries = GaugeMetricFamily(
+            "kvs_site_primary",
+            "1 for the primary of a site, as this node sees it.",
+            labels=["site", "primary"],
+        )
+        for family, pairs in (
+            (peers, figures.peer_sites),
+            (primaries, figures.site_primaries),
+        ):
+            for pair in pairs.items():
+                family.add_metric(pair, 1)
+            yield family
 
     def _compaction(self, figures: Figures) -> Iterator[Metric]:
         yield CounterMetricFamily(

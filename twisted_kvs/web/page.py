@@ -29,6 +29,7 @@ SCRIPTS = (
     "values",
     "nodes",
     "groups",
+    "sites",
     "demo",
     "activity",
     "keys",

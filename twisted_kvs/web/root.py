@@ -27,7 +27,7 @@ from .port.client_gate import ClientGate
 from .port.request import HttpRequest
 from .port.site import Site
 from .routes import Operators, Routes
-from .status_api import describe_groups
+from .status_api import describe_groups, describe_sites
 
 
 def make_port(
@@ -70,7 +70,8 @@ def make_port(
     def status(request: HttpRequest) -> Answer:
         """Return the state of this node, for operators."""
         parse_group(request.query, counts.own)
-        return Answer(200, to_json(node.reports.status() | describe_groups(counts)))
+        fields = node.reports.status() | describe_groups(counts)
+        return Answer(200, to_json(fields | describe_sites(fields)))
 
     collector = NodeCollector(
         node,

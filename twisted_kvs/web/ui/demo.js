@@ -16,6 +16,10 @@ const viewed = () => {
 };
 // The node that the buttons cut off and kill.
 const target = () => Number(place.node ?? Math.min(2, NODES.length - 1));
+// With sites, the button cuts off the whole site of that node.
+const targetSite = () => siteOf(NODES[target()]);
+const targetName = () => targetSite() ?? `node ${target()}`;
+const targets = () => mine?.sites?.[targetSite()]?.members.map((name) => NODES.indexOf(name)) ?? [target()];
 
 // Knows of a partition at once: the nodes themselves need seconds to believe a member dead.
 async function followDemo() {
@@ -51,7 +55,7 @@ function noteAgreement(doAgree) {
 
 // The nodes that take the writes of the two sides, also before the partition begins.
 function writers() {
-  const cut = demo.cut.length ? demo.cut : [target()];
+  const cut = demo.cut.length ? demo.cut : targets();
   const sides = [false, true].map((isCut) => demo.running.filter((node) => cut.includes(node) === isCut));
   return sides.map((side) => (side.includes(Number(place.node ?? 0)) ? Number(place.node ?? 0) : side[0]));
 }
@@ -63,7 +67,7 @@ const unreachable = () => NODES.map((_, node) => node)
 function drawDemo(nodes) {
   const [isCut, isDown, differ] = [demo.cut.length > 0, !demo.running.includes(target()), doDiffer(nodes)];
   $("demo").hidden = NODES.length < 2;
-  say("cut", isCut ? "Heal the network" : `Cut node ${target()} off`);
+  say("cut", isCut ? "Heal the network" : `Cut ${targetName()} off`);
   say("kill", `${isDown ? "Start" : "Kill"} node ${target()}`);
   $("kill").classList.toggle("danger", !isDown);
   $("kill").classList.toggle("main", isDown);
@@ -85,13 +89,13 @@ function hintOf(nodes) {
   const counts = opened?.current?.kind === "counter";
   if (isCut && doDiffer(nodes) && counts) return "Each side goes on counting. Heal the network, and all nodes will have the sum.";
   if (isCut && doDiffer(nodes)) return "Each side goes on with its own value. Heal the network, and they will agree without your help.";
-  if (isCut) return `${capitalize(listNodes(demo.cut))} cannot reach the others, and needs no permission from them. Write or count on both sides.`;
+  if (isCut) return `${capitalize(listNodes(demo.cut))} cannot reach the others, and need${demo.cut.length > 1 ? "" : "s"} no permission from them. Write or count on both sides.`;
   if (demo.running.length < nodes.length) return "Write at the others, then start it again: it gets what it has missed.";
   const [first, second] = opened?.versions ?? [];
   if (opened?.merged) return `The versions merged into ${opened.current.shownAs.name}: no change is lost, and none counts twice.`;
   if (second) return `${first.shownAs.name} won over ${second.shownAs.name}. Nothing is lost: both are kept until you choose one.`;
   return "A key-value store without a leader: every node takes writes, even when it is cut off. " +
-    `Try it: cut node ${target()} off, then write on both sides.`;
+    `Try it: cut ${targetName()} off, then write on both sides.`;
 }
 
 async function order(text) {
@@ -119,7 +123,7 @@ async function countSide(index) {
 }
 
 const BUTTONS = {
-  cut: () => order(demo.cut.length ? "heal" : `cut ${target()}`),
+  cut: () => order(demo.cut.length ? "heal" : `cut ${targetSite() ?? target()}`),
   one: () => writeSide(0),
   other: () => writeSide(1),
   kill: () => order(`${demo.running.includes(target()) ? "kill" : "start"} ${target()}`),

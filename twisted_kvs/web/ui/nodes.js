@@ -143,6 +143,7 @@ function drawNodes() {
   ])));
   show($("answered"), ...(!NODES.length || shownKey() === null ? ["The nodes"]
     : ["What each node answers for ", html("bdi", {}, shownKey())]));
+  drawSites();
   drawGroups();
   if (NODES.length) drawDemo(nodes);
   say("hint", isLost ? "It has ended, or does not answer. The page keeps trying."
@@ -176,6 +177,7 @@ function drawNode({ name, number, answer, isUp, isReplica, state, inDemo, releas
   disc,
   ...(inDemo ? [html("bdi", { class: "answer" }, isUp ? value : "no answer")] : []),
   html("span", { class: inDemo ? "quiet" : "address" }, name),
-  html("span", { class: "quiet state" }, state || (isReplica ? `replica${describeShare(name)}` : "proxy")),
+  html("span", { class: "quiet state" },
+    [siteOf(name), state || (isReplica ? `replica${describeShare(name)}` : "proxy")].filter(Boolean).join(": ")),
   ...(inDemo ? [] : [html("span", { class: "quiet" }, `release ${release ?? "unknown"}`)]));
 }
