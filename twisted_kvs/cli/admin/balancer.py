@@ -18,7 +18,7 @@ from typing import NamedTuple
 from twisted_kvs.client import Client, Value
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 
-from .placement import ReplicaMove, loads, plan
+from .placement import ReplicaMove, lasting_sites, loads, plan, plan_with_sites
 from .status_table import NodeStatus, SilentGroup, parse_groups, parse_node
 
 POLL_S = 0.25
@@ -53,6 +53,9 @@ class Balanced(NamedTuple):
     def __str__(self) -> str:
         counts = " or ".join(map(str, sorted({*self.held.values()})))
         moved = "1 replica" if self.moved == 1 else f"{self.moved} replicas"
+        if self.groups == 1:
+            replicas = ", ".join(name for name, held in self.held.items() if held)
+            return f"moved {moved}; the replicas are {replicas}"
         return f"moved {moved}; each machine holds {counts} of {self.groups} groups"
 
 
@@ -97,17 +100,24 @@ class Balancer:
         """
         groups = self._settled(leaving)
         moves = _plan(groups, leaving)
-        replicas = [{*one.replicas} for one in groups]
+        k, sites = (
+            groups[0].replica_count,
+            lasting_sites(groups[0].sites_in_use, leaving),
+        )
+        firsts = [{*one.replicas[:k]} for one in groups]
         for number, move in enumerate(moves, 1):
             what = f"move {number} of {len(moves)}: group {move.group}"
             what = what if len(groups) > 1 else "moving the replica"
             self.say(f"{what} from {move.old} to {move.new}")
-            self._move(move, groups[move.group])
-            replicas[move.group] ^= {move.old, move.new}
+            group = groups[move.group]
+            for name in move.steps(group.view, k, sites):
+                update_view(self.client, "last", name, group.group)
+            firsts[move.group] = {*move.after(group.view, k, sites)[:k]}
             groups = self._settled(leaving)
-            if [{*one.replicas} for one in groups] != replicas:
+            if [{*one.replicas[:k]} for one in groups] != firsts:
                 raise NotMoved("another command has changed the replicas meanwhile")
         staying = {*groups[0].view} - {leaving or ""}
+        replicas = [one.replicas for one in groups]
         return Balanced(len(moves), len(groups), loads(replicas, staying))
 
     def can_hand_over(self, name: str) -> bool:
@@ -135,9 +145,15 @@ class Balancer:
                 return False
             self.sleep(POLL_S)
 
-    def _move(self, move: ReplicaMove, group: NodeStatus) -> None:
-        for name in move.steps(group.view, group.replica_count):
-            update_view(self.client, "last", name, group.group)
+    def hear(self, name: str) -> NodeStatus:
+        """Wait briefly until a new member has named its site; return the status."""
+        began = self.now()
+        while True:
+            status = parse_node(self.client.ask("GET", "/kvs/status"))
+            is_known = name in status.site_of or not status.sites
+            if is_known or self.now() - began >= PATIENCE_S:
+                return status
+            self.sleep(POLL_S)
 
     def _look(self) -> list[NodeStatus | SilentGroup]:
         status = self.client.ask("GET", "/kvs/status")
@@ -195,6 +211,9 @@ def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
             return f"{min(odd)} is a member of only some groups; add it, or remove it"
         if k != shapes[0][1]:
             return "the groups have different values of K; restart a machine with K"
+    sites = [one.site_of for one in groups if isinstance(one, NodeStatus)]
+    if any(one != sites[0] for one in sites):
+        return "the groups do not agree on the sites yet; wait a moment"
     return None
 
 
@@ -205,7 +224,10 @@ def _check_member(groups: Sequence[NodeStatus]) -> None:
 
 
 def _plan(groups: Sequence[NodeStatus], leaving: str | None) -> list[ReplicaMove]:
-    return plan([one.view for one in groups], groups[0].replica_count, leaving)
+    views, k = [one.view for one in groups], groups[0].replica_count
+    if sites := lasting_sites(groups[0].sites_in_use, leaving):
+        return list(plan_with_sites(views, k, sites, leaving))
+    return plan(views, k, leaving)
 
 
 def _is_idle(groups: Sequence[NodeStatus], name: str) -> bool:

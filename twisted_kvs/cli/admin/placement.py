@@ -2,7 +2,8 @@
 Plans replica moves, so that all machines hold about equally many groups (G9).
 
 A group is a shard.  Its replicas are the first K members of its membership view, and a
-view is changed only by putting one member last.
+view is changed only by putting one member last.  A site that has none of those K has an
+extra replica: its first member.  A move to that one only drops the old replica.
 
 Invariants: no I/O.  A move replaces one replica of one group by one proxy.  A plan for
 several groups depends on which machines are replicas, not on the order of the proxies,
@@ -11,7 +12,10 @@ so a command that is repeated continues with the same moves.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import product
+from operator import sub
 from typing import NamedTuple
 
 
@@ -22,13 +26,19 @@ class ReplicaMove(NamedTuple):
     old: str
     new: str
 
-    def steps(self, view: Sequence[str], k: int) -> list[str]:
+    def steps(self, view: Sequence[str], k: int, sites: Mapping[str, str]) -> list[str]:
         """
         Return the members to put at the end of the view, in order, for this move.
 
         Only the last of these changes alters which members are replicas.
         """
-        return [*view[k : view.index(self.new)], self.old]
+        held, before = holders(view, k, sites), view[: view.index(self.new)]
+        return [*(name for name in before if name not in held), self.old]
+
+    def after(self, view: Sequence[str], k: int, sites: Mapping[str, str]) -> list[str]:
+        """Return the order of the members after this move."""
+        last = self.steps(view, k, sites)
+        return [*(name for name in view if name not in last), *last]
 
 
 def loads(replicas: Sequence[Collection[str]], names: Iterable[str]) -> dict[str, int]:
@@ -70,3 +80,64 @@ def plan(
         replicas[group] ^= {old, new}
         moves.append(ReplicaMove(group, old, new))
     return moves
+
+
+def holders(view: Sequence[str], k: int, sites: Mapping[str, str]) -> set[str]:
+    """
+    Return the replicas of a group (shard) while all its members are alive (R39).
+
+    :param sites: the site of each member that has one.
+    """
+    firsts = {sites[name]: name for name in reversed(view) if name in sites}
+    return {*view[:k], *firsts.values()}
+
+
+def lasting_sites(sites: Mapping[str, str], leaving: str | None) -> dict[str, str]:
+    """
+    Return the site of each member, without a site whose last machine leaves.
+
+    That machine stays an extra replica until it is removed, so plans ignore its site.
+    """
+    lasting = {site for name, site in sites.items() if name != leaving}
+    return {name: site for name, site in sites.items() if site in lasting}
+
+
+def plan_with_sites(
+    views: Sequence[Sequence[str]],
+    k: int,
+    sites: Mapping[str, str],
+    leaving: str | None = None,
+) -> Iterator[ReplicaMove]:
+    """
+    Yield replica moves that spread each group evenly over the sites, and, as far as
+    that allows, the groups over the machines.
+
+    :param sites: the site of each member that has one; see ``lasting_sites``.
+    :param leaving: a machine that is to hand over its replicas, if K others are left.
+    """
+    views = list(views)
+
+    def cost(held: set[str], others: Mapping[str, int]) -> tuple[int, ...]:
+        crowding = sum(n * n for n in Counter(map(sites.get, held)).values())
+        return leaving in held, crowding, sum(others[name] for name in held)
+
+    while True:
+        replicas, choices = [holders(view, k, sites) for view in views], []
+        for group, (view, held) in enumerate(zip(views, replicas, strict=True)):
+            others = loads(replicas[:group] + replicas[group + 1 :], view)
+            now = cost(held, others)
+            for old, new in product(held, view[k:]):
+                move, wanted = ReplicaMove(group, old, new), held - {old} | {new}
+                then = cost(wanted, others)
+                if (
+                    then < now
+                    and holders(move.after(view, k, sites), k, sites) == wanted
+                ):
+                    # Of equal moves, take one that keeps the oldest replicas.
+                    change = tuple(map(sub, then, now))
+                    choices.append((change, -view.index(old), move))
+        if not choices:
+            return
+        *_, move = min(choices)
+        views[move.group] = move.after(views[move.group], k, sites)
+        yield move

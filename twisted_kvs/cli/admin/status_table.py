@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -10,8 +10,9 @@ import msgspec
 from twisted_kvs.client import Value
 from twisted_kvs.core.causality import Actor, both_actors
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.protocol import SITES_PROTOCOL
 
-from .placement import loads
+from .placement import loads, plan_with_sites
 
 _T = TypeVar("_T")
 _COLUMNS = (
@@ -19,6 +20,7 @@ _COLUMNS = (
     *("HEARD", "CLOCK", "LAG", "BEHIND"),
 )
 _GROUP_COLUMNS = ("GROUP", "ROLE", "VERSIONS", "SIZE", "LAG", "REPLICAS AT NODES")
+_SITE_COLUMNS = ("SITE", "NODES", "ROUND TRIP", "LAG", "PRIMARY")
 _AUTH_FILES: dict[str | None, str] = {
     "different": (
         "HAS OTHER SECRETS IN ITS AUTH FILE than this node: one of the two may accept "
@@ -43,6 +45,12 @@ class _PeerStatus(msgspec.Struct, frozen=True):
     clock_ahead_s: float | None = None
     lag_s: float | None = None
     writes_behind: int | None = None
+    round_trip_s: float | None = None
+
+
+class _Site(msgspec.Struct, frozen=True):
+    members: list[str]
+    primary: str | None = None
 
 
 class _Compaction(msgspec.Struct, frozen=True):
@@ -51,6 +59,7 @@ class _Compaction(msgspec.Struct, frozen=True):
 
 
 class _Protocol(msgspec.Struct, frozen=True):
+    version: int = 0
     speaks: int = 0
     held_back_by: list[str] = []
 
@@ -87,6 +96,20 @@ class NodeStatus(msgspec.Struct, frozen=True):
     group: int | None = None
     group_count: int = 1
     other_group_counts: dict[str, int] = {}
+    site: str | None = None
+    primary: str | None = None
+    sites: dict[str, _Site] = {}
+    similar_sites: dict[str, str] = {}
+
+    @property
+    def site_of(self) -> dict[str, str]:
+        """The site of each member that is known to have one."""
+        return {name: site for site, one in self.sites.items() for name in one.members}
+
+    @property
+    def sites_in_use(self) -> dict[str, str]:
+        """The site of each member; empty while an older release holds sites back."""
+        return self.site_of if self.protocol.version >= SITES_PROTOCOL else {}
 
     def standing_of(self, name: str) -> str:
         """Return a member's catch-up state: serving, provisional or lagging."""
@@ -151,6 +174,8 @@ def status_table(status: dict[str, Value]) -> str:
         "\n".join(_about(node, groups)),
         members if node.removed else _aligned(_members(node, known)),
     ]
+    if node.sites and not node.removed:
+        parts.append(_aligned(_sites(node, groups)))
     if groups:
         parts.append(_aligned(_groups(groups, node)))
     elif node.version_vector:
@@ -166,12 +191,11 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
     # A proxy stores no data, so it has nothing to catch up with.
     standing = f", {node.standing}" if node.role == "replica" else ""
     head = f"{node.name}  {role}{standing}"
-    replicas = ", ".join(node.replicas) or "none"
+    if node.site:
+        head += f", in the site {node.site}"
     lines = [
         head + (", removed from the view" if node.removed else ""),
-        f"{len(groups)} groups, K={node.replica_count}"
-        if groups
-        else f"{len(node.replicas)} of {node.replica_count} replicas: {replicas}",
+        f"{len(groups)} groups, K={node.replica_count}" if groups else _replicas(node),
         f"versions: {node.versions}, size: {_bytes(node.size_bytes)}, commits since "
         f"the start: {node.commits}",
     ]
@@ -190,10 +214,10 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
         for name, peer in sorted(node.peers.items())
         if peer.auth_file in _AUTH_FILES
     ]
-    held = loads([one.view[: one.replica_count] for one in known], node.view).values()
-    is_whole = known and len(known) == len(groups) and {*node.view} <= {*node.alive}
-    if is_whole and max(held) - min(held) > 1:
-        lines.append("the machines hold unequal shares; to even them, run: kvs balance")
+    lines += site_warnings(node)
+    if len(known) == len(groups) and _is_uneven(node, known or [node]):
+        which = "sites or machines" if node.sites else "machines"
+        lines.append(f"the {which} hold unequal shares; to even them, run: kvs balance")
     if node.joining:
         lines.append(f"not a member yet: {node.joining}")
     if node.unfolded:
@@ -222,6 +246,41 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
     return lines
 
 
+def describe_similar(site: str, other: str) -> str:
+    """Return the warning about a site whose name looks mistyped."""
+    return (
+        f"THE SITE {site} HAS ONE NODE, and its name resembles {other}: each site has "
+        "its own primary; check KVS_SITE"
+    )
+
+
+def site_warnings(node: NodeStatus) -> list[str]:
+    """Return a line for each ``KVS_SITE`` that looks mistyped or forgotten."""
+    return [describe_similar(*pair) for pair in node.similar_sites.items()] + [
+        f"{name} has named no site, but other members have; check its KVS_SITE"
+        for name in node.alive
+        if node.sites and name not in node.site_of and not node.removed
+    ]
+
+
+def _replicas(node: NodeStatus) -> str:
+    k = node.replica_count
+    first, extra = node.replicas[:k], ", ".join(node.replicas[k:])
+    line = f"{len(first)} of {k} replicas: {', '.join(first) or 'none'}"
+    return f"{line}; for other sites: {extra}" if extra else line
+
+
+def _is_uneven(node: NodeStatus, groups: Sequence[NodeStatus]) -> bool:
+    """Whether all members are alive, and ``kvs balance`` would move a replica."""
+    if not {*node.view} <= {*node.alive}:
+        return False
+    views, k = [one.view for one in groups], node.replica_count
+    if sites := node.sites_in_use:
+        return any(plan_with_sites(views, k, sites))
+    held = loads([view[:k] for view in views], node.view).values()
+    return max(held) - min(held) > 1
+
+
 def _role(name: str, node: NodeStatus, groups: Sequence[NodeStatus]) -> str:
     if name not in node.replicas:
         return "proxy"
@@ -248,7 +307,43 @@ def _members(node: NodeStatus, groups: Sequence[NodeStatus]) -> list[Sequence[st
         lag = "-" if peer.lag_s is None else f"{peer.lag_s:.1f} s"
         behind = "-" if peer.writes_behind is None else f"{peer.writes_behind} writes"
         rows.append((*who, role, standing, heard, clock, lag, behind))
-    return rows
+    if not node.sites:
+        return rows
+    sites = ["SITE", *(node.site_of.get(name, "-") for name in node.view)]
+    return [(*row, site) for row, site in zip(rows, sites, strict=True)]
+
+
+def _sites(
+    node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]
+) -> list[Sequence[str]]:
+    def numbers(names: Iterable[str | None]) -> str:
+        return ", ".join(str(node.numbers.get(name or "", "-")) for name in names)
+
+    def primaries(site: str | None) -> str:
+        names = [_primary(one, site) for one in groups or [node]]
+        return f"by group: {numbers(names)}" if groups else names[0] or "-"
+
+    rows: list[Sequence[str]] = [_SITE_COLUMNS]
+    for site, one in sorted(node.sites.items()):
+        peers = [node.peers[name] for name in one.members if name in node.peers]
+        trips = [
+            x.round_trip_s for x in peers if x.alive and x.round_trip_s is not None
+        ]
+        trip = f"{max(trips) * 1000:.0f} ms" if trips else "-"
+        members = numbers(name for name in node.view if name in one.members)
+        rows.append((site, members, trip, _lag(peers), primaries(site)))
+    return [*rows, ("(cluster)", "all", "-", "-", primaries(None))]
+
+
+def _primary(group: NodeStatus | SilentGroup, site: str | None) -> str | None:
+    if isinstance(group, SilentGroup):
+        return None
+    return (group.sites.get(site, _Site([])) if site else group).primary
+
+
+def _lag(peers: Iterable[_PeerStatus]) -> str:
+    lags = [peer.lag_s for peer in peers if peer.lag_s is not None]
+    return f"{max(lags):.1f} s" if lags else "-"
 
 
 def _groups(
@@ -268,8 +363,7 @@ def _groups(
             )
             for name in one.replicas
         ]
-        lags = [peer.lag_s for peer in one.peers.values() if peer.lag_s is not None]
-        lag = f"{max(lags):.1f} s" if lags else "-"
+        lag = _lag(one.peers.values())
         size = str(one.versions), _bytes(one.size_bytes)
         rows.append((str(number), one.role, *size, lag, ", ".join(replicas)))
     return rows

@@ -11,7 +11,7 @@ import click
 
 from twisted_kvs import clock
 from twisted_kvs.cli.admin.balancer import Balanced, Balancer, update_view
-from twisted_kvs.cli.admin.status_table import status_table
+from twisted_kvs.cli.admin.status_table import site_warnings, status_table
 from twisted_kvs.cli.client_options import asks
 from twisted_kvs.cli.terminal import echo
 from twisted_kvs.client import Client, KVSError, Value
@@ -45,11 +45,16 @@ def add(client: Client, node: str, as_json: bool) -> None:
     """
     machine = _machine(client)
     answer, balanced = update_view(client, "add", node), None
-    if machine:
-        with _unbalanced(f"{node} was added"):
+    name = parse_name(node)
+    with _unbalanced(f"{node} was added"):
+        found = _balancer(client).hear(name)
+        for warning in site_warnings(found):
+            _say(warning)
+        if machine:
             balanced = _balancer(client).balance()
     number, alive = answer["node_id"], answer["number_of_nodes"]
-    shown = f"added {node} as node {number}; {alive} nodes are alive"
+    site = f" in the site {found.site_of[name]}" if name in found.site_of else ""
+    shown = f"added {node} as node {number}{site}; {alive} nodes are alive"
     _print(answer, [shown], balanced, as_json=as_json)
 
 
@@ -88,10 +93,11 @@ def balance(client: Client, as_json: bool) -> None:
     """
     Move replicas until all machines hold about as many groups.
 
-    This is needed after a split, and after a machine has joined with KVS_JOIN.  After
-    an interruption, run this again.
+    This is needed after a split, and after a machine has joined with KVS_JOIN.  With
+    sites, it also spreads the replicas over them, with or without groups.  After an
+    interruption, run this again.
     """
-    if _machine(client):
+    if _machine(client) or client.ask("GET", "/kvs/status").get("sites"):
         _print({}, [], _balancer(client).balance(), as_json=as_json)
     else:
         nothing = {"moved": 0, "groups": 1}
