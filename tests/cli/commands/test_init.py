@@ -78,6 +78,25 @@ class InitTests(SynchronousTestCase):
         self.assertIn(words, line)
         self.assertEqual(self.files(), before)
 
+    def test_sites(self) -> None:
+        """Each node gets its site, and the sites take turns in VIEW."""
+        self.assertNotIn("resembles", self.init("berlin=a,b,c", "paris=d", "paris=e"))
+        node = self.node("e_8080")
+        self.assertEqual(node.settings.site, "paris")
+        self.assertEqual("".join(name[0] for name in node.first_view), "adbec")
+        self.assertIn("nothing written", self.init("a", "paris=d"))
+        self.assertIn("resembles paris", self.init("pariss=f"))
+
+    def test_bad_sites(self) -> None:
+        """A site that is missing, malformed or changed is refused."""
+        self.init("berlin=a")
+        self.assert_refused("expected SITE=b:8080", "b")
+        self.assert_refused("expected the name of a site", "=b")
+        self.assert_refused("expected the name of a site", "x=b,y=c")
+        self.assert_refused("expected", "paris=")
+        self.assert_refused("two sites for b:8080", "x=b", "y=b")
+        self.assert_refused("does not have KVS_SITE=paris", "paris=a")
+
     def test_groups(self) -> None:
         """Nodes of one host get ports that do not overlap, also in a later call."""
         said = self.init("db:6380", "db:8080", "--groups=4")

@@ -19,7 +19,7 @@ import os
 import secrets
 import shlex
 import socket
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from itertools import count
@@ -133,15 +133,19 @@ class ClusterFiles:
             names = tuple(map(parse_host, plan.names))
         return msgspec.structs.replace(plan, view=view, names=names)
 
-    def add(self, plan: ClusterPlan, nodes: Sequence[Name]) -> None:
+    def add(
+        self, plan: ClusterPlan, nodes: Sequence[Name], sites: Mapping[Name, str]
+    ) -> None:
         """
         Prepare in memory the files that the cluster and the given nodes lack.
 
+        :param sites: the site of each of these nodes that has one.
         :raises BadConfiguration: if a file that is needed is missing or invalid.
         """
         top, redis_ports = self._directory, self._read_nodes()
         members = list(dict.fromkeys([*plan.view, *redis_ports]))
         _check_reachable([*members, *nodes])
+        self._check_sites(nodes, sites)
         if plan.groups > 1:
             check_names([*members, *nodes], plan.groups)
         # The directory also counts as new if the operator has created it for a restore,
@@ -166,7 +170,9 @@ class ClusterFiles:
             self._add_files_of(node, plan)
             if node not in redis_ports:
                 redis_ports[node] = port = reserved[node]
-                self._new[self.path_of(node)] = _settings(plan, node, port, members)
+                self._new[self.path_of(node)] = _settings(
+                    plan, node, port, members, site=sites.get(node, "")
+                )
         self._make(top / CLIENT_ENV, lambda: self._client_settings(list(redis_ports)))
 
     def outdated_copies(self) -> list[Path]:
@@ -239,6 +245,28 @@ class ClusterFiles:
             else:
                 _create(path, content, mode)
         return list(self._new)
+
+    def read_sites(self) -> dict[Name, str]:
+        """Return the site of each node that has settings here; empty if it has none."""
+        return {
+            node: unquoted(read_env_file(str(self.path_of(node))).get("KVS_SITE", ""))
+            for node in self._read_nodes()
+        }
+
+    def _check_sites(self, nodes: Sequence[Name], sites: Mapping[Name, str]) -> None:
+        written = self.read_sites()
+        known = sorted({*written.values(), *sites.values()} - {""})
+        for node in nodes:
+            if node in sites and written.get(node, sites[node]) != sites[node]:
+                raise BadConfiguration(
+                    f"{self.path_of(node)} does not have KVS_SITE={sites[node]}; leave "
+                    "the site out, or change it there"
+                )
+            if known and node not in sites and node not in written:
+                raise BadConfiguration(
+                    f"{node} has no site, but other nodes have ({', '.join(known)}); "
+                    f"expected SITE={node}"
+                )
 
     def _read_nodes(self) -> dict[Name, int]:
         """Return the nodes that have settings here, with their Redis ports or 0."""
@@ -447,7 +475,12 @@ def _is_in_use(host: str, port: int) -> bool:
 
 
 def _settings(
-    plan: ClusterPlan, node: Name, redis_port: int, members: Sequence[Name]
+    plan: ClusterPlan,
+    node: Name,
+    redis_port: int,
+    members: Sequence[Name],
+    *,
+    site: str,
 ) -> bytes:
     """
     Return the content of a node's ``node.env``.
@@ -462,6 +495,7 @@ def _settings(
         "# With the latter two, the working directory must be that of this file.",
         f"IPPORT={node}",
         *membership,
+        *([f"KVS_SITE={site}"] if site else []),
         *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
         *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
         f"KVS_SECRET_FILE={SECRET}",

@@ -5,18 +5,21 @@ from __future__ import annotations
 import ipaddress
 import os
 import shlex
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import click
 
+from twisted_kvs.cli.admin.status_table import describe_similar
 from twisted_kvs.cli.client_options import GivenPath, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, is_ip, parse_names, split_name
+from twisted_kvs.service.site_names import similar_sites
 from twisted_kvs.slots import COUNTS
 
 PORT_DEFAULT = 8080
@@ -76,7 +79,8 @@ def init(
     Write secrets, certificates and settings for a cluster.
 
     NODE is the address at which other nodes and clients reach a node: HOST, or
-    HOST:PORT if the port is not 8080.  No node is contacted.
+    HOST:PORT if the port is not 8080.  No node is contacted.  For several sites, write
+    SITE=NODE,NODE for each, as in: berlin=db1,db2 paris=db3,db4
 
     The nodes of the first call found the cluster.  A node of a later call joins it when
     it starts.  No file is overwritten: to renew one, delete it and name its node again.
@@ -97,7 +101,7 @@ def init(
         # An empty --dir most often comes from a shell variable that is not set.
         if not directory:
             raise BadConfiguration("--dir is empty; leave it out or name a directory")
-        named = _parse_nodes(nodes) if nodes else ()
+        named, sites = _parse_sites(nodes) if nodes else ((), {})
         options: dict[str, Any] = {
             **numbers,
             "groups": groups and int(groups),
@@ -117,14 +121,13 @@ def init(
                     f"{Path(directory, PLAN)} has another value for {name!r}; leave "
                     "the option out, or change it there"
                 )
-        files.add(plan, named)
+        files.add(plan, named, sites)
         if update_copies:
             files.update_copies()
         written = files.write()
         outdated, is_revoked = files.outdated_copies(), files.has_revoked_token()
-    for folder in dict.fromkeys(path.parent for path in written):
-        inside = sorted(path.name for path in written if path.parent == folder)
-        echo(f"wrote {folder}/: {' '.join(inside)}")
+        _warn_of_sites(files.read_sites().values())
+    _list_files(written)
     if not written:
         complete = "" if outdated else f": {directory} has all files for these nodes"
         echo(f"nothing written{complete}")
@@ -150,6 +153,17 @@ def init(
         )
 
 
+def _list_files(written: Sequence[Path]) -> None:
+    for folder in dict.fromkeys(path.parent for path in written):
+        inside = sorted(path.name for path in written if path.parent == folder)
+        echo(f"wrote {folder}/: {' '.join(inside)}")
+
+
+def _warn_of_sites(sites: Iterable[str]) -> None:
+    for pair in similar_sites(Counter(filter(None, sites))).items():
+        echo(f"kvs: {describe_similar(*pair)}", err=True)
+
+
 def _about_outdated(directory: str, copies: Sequence[Path]) -> Iterator[str]:
     for copy in copies:
         yield f"kvs: {copy} differs from {Path(directory, copy.name)}"
@@ -158,6 +172,26 @@ def _about_outdated(directory: str, copies: Sequence[Path]) -> Iterator[str]:
         f"originals are right, run: {own_command()} init --dir "
         f"{shlex.quote(directory)} --update-copies"
     )
+
+
+def _parse_sites(given: Sequence[str]) -> tuple[tuple[Name, ...], dict[Name, str]]:
+    """
+    Return the nodes in arguments of the form ``[SITE=]NODE,...``, and their sites.
+
+    The sites take turns in the order of the nodes, so the first K are spread over them.
+    """
+    from twisted_kvs.service.options import parse_site
+
+    parts = [text.rpartition("=") for text in given]
+    sites: dict[Name, str] = {}
+    for site, sign, text in parts:
+        for node in _parse_nodes([text]) if sign else ():
+            if sites.setdefault(node, parse_site(site)) != site:
+                raise BadConfiguration(f"got two sites for {node}, expected one")
+    nodes = _parse_nodes([text for _, _, text in parts])
+    in_order = [sites.get(node) for node in nodes]
+    turns = {node: in_order[:n].count(in_order[n]) for n, node in enumerate(nodes)}
+    return tuple(sorted(nodes, key=turns.__getitem__)), sites
 
 
 def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:
