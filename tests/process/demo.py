@@ -32,12 +32,15 @@ def free_port(count: int) -> int:
 class DemoProcess:
     """A demo with four nodes, which takes orders from its standard input."""
 
-    def __init__(self, directory: Path, port: int, **settings: str) -> None:
+    def __init__(
+        self, directory: Path, port: int, *options: str, **settings: str
+    ) -> None:
         """
         Start it and return at once.
 
         :param directory: where it runs, and keeps data and logs.
         :param port: of the first node.
+        :param options: more options of the command.
         :param settings: variables of its environment.
         """
         self.names = [f"{HOST}:{port + number}" for number in range(NODES)]
@@ -49,7 +52,7 @@ class DemoProcess:
                 [
                     # As in a terminal, also if nohup runs the tests.
                     *("env", "--default-signal=HUP"),
-                    *(sys.executable, "-m", "twisted_kvs", "demo"),
+                    *(sys.executable, "-m", "twisted_kvs", "demo", *options),
                     *("--port", str(port), "--data-dir", str(self.data)),
                 ],
                 cwd=directory,

@@ -99,6 +99,15 @@ class DemoTests(SynchronousTestCase):
         )
         return demo, ensureDeferred(demo.run())
 
+    def test_sites(self) -> None:
+        """Each site has a replica, and its name cuts it off."""
+        plan = find_ports(replace(self.plan, has_sites=True), is_free=lambda _: True)
+        self.plans = node_plans(plan, self.directory)
+        demo, _ = self.begin()
+        self.assertIn("8083  replica  Redis port 8087  boston\n", self.said[0])
+        self.successResultOf(demo.order("cut london"))
+        self.assertEqual(demo.state["cut"], [0, 1])
+
     def test_welcome(self) -> None:
         """When all nodes answer, the demo prints their addresses and what to try."""
         _, ended = self.begin()

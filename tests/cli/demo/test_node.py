@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.demo.node import CuttableTransport
+from twisted_kvs.cli.demo.node import CuttableTransport, DistantTransport
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
 from twisted_kvs.core.messages.peer import NextPart, PeerRequest, Refused
@@ -70,6 +70,21 @@ class CutTests(SynchronousTestCase):
         reply = Reply(1, Refused(503, "busy"))
         self.plain.asked[1].callback(reply)
         self.assertEqual(self.successResultOf(other), reply)
+
+    def test_distant(self) -> None:
+        """Only a distant peer is 40 ms away in each direction, and can be cut off."""
+        distant = DistantTransport(self.plain, clock=self.clock, distant=["b:1"])
+        self.cuttable = CuttableTransport(distant, clock=self.clock, lost=[])
+        _, answered, lost = map(self.ask, ["a:1", "b:1", "b:1"])
+        self.assertEqual(len(self.plain.asked), 1)
+        self.clock.advance(0.04)
+        self.plain.asked[1].callback(Reply(1, Refused(503, "busy")))
+        self.assertNoResult(answered)
+        self.clock.advance(0.04)
+        self.successResultOf(answered)
+        self.cuttable.lose(["b:1"])
+        self.clock.advance(3)
+        self.failureResultOf(lost, PeerTimedOut)
 
     def test_heal(self) -> None:
         """After a cut, requests are sent again."""

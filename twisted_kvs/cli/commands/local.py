@@ -52,7 +52,14 @@ NODES_MAX = 16
     type=click.Path(file_okay=False, path_type=Path),
     help="Where data and logs stay.  [default: a directory that is removed at the end]",
 )
-def demo(count: int, replicas: int, port: int | None, data_dir: Path | None) -> None:
+@click.option(
+    "--sites",
+    is_flag=True,
+    help="Divide the nodes between two sites that are a round trip of 80 ms apart.",
+)
+def demo(
+    count: int, replicas: int, port: int | None, data_dir: Path | None, sites: bool
+) -> None:
     """
     Run a cluster on this machine until Ctrl-C.
 
@@ -63,6 +70,8 @@ def demo(count: int, replicas: int, port: int | None, data_dir: Path | None) -> 
         raise click.UsageError(
             f"--port {port} leaves no room for {count} nodes and the page"
         )
+    if sites and count < 2:
+        raise click.UsageError("--sites needs at least 2 nodes")
     # Before the import, which takes most of the time until the first node starts.
     click.echo(f"starting {count} nodes ..." if count > 1 else "starting a node ...")
     from twisted_kvs.cli.demo.cluster import run_demo
@@ -75,6 +84,7 @@ def demo(count: int, replicas: int, port: int | None, data_dir: Path | None) -> 
         # A data directory belongs to nodes with certain ports, so these must stay.
         may_move=port is None and data_dir is None,
         directory=data_dir,
+        has_sites=sites,
     )
     with one_line_errors():
         sys.exit(run_demo(plan, echo=click.echo))
@@ -131,6 +141,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Run short histories in which machines split into groups, and replicas move.",
 )
 @click.option(
+    "--sites",
+    is_flag=True,
+    help="Run short histories of clusters at distant sites.",
+)
+@click.option(
     "--min-judged",
     type=click.IntRange(0, 100),
     default=0,
@@ -181,6 +196,7 @@ def simulate(
         faults=_allowed(chosen),
         merging=bool(chosen["merging"]),
         groups=bool(chosen["groups"]),
+        sites=bool(chosen["sites"]),
     )
     if trace_file is not None:
         # Find out now whether the file is writable, not after hours of simulation.

@@ -17,9 +17,14 @@ from twisted.internet.interfaces import IProcessTransport
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
+DISTANT = "DEMO_DISTANT_PEERS"
+"""The variable that tells a demo node the peers of the other site."""
+ROUND_TRIP_S = 0.08
+"""The round trip between the sites of the demo."""
 _OURS = (
     *("K", "VIEW", "IPPORT", "KVS_LISTEN", "KVS_REDIS_LISTEN"),
     *("KVS_DATA_DIR", "KVS_DRAIN_S", "KVS_REDIS_ANNOUNCE", "KVS_GROUPS"),
+    *("KVS_SITE", DISTANT),
 )
 
 
@@ -35,6 +40,11 @@ class NodePlan:
     settings: Mapping[str, str]
     """The environment variables that the demo sets for this node."""
     log: Path
+
+    @property
+    def site(self) -> str:
+        """The site of the demo node; empty if it has none."""
+        return self.settings.get("KVS_SITE", "")
 
 
 class Spawn(Protocol):

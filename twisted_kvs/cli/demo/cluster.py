@@ -132,6 +132,9 @@ class Demo:
             raise BadRequest("the nodes are starting or stopping")
         known = {str(node.number): node.number for node in self.nodes}
         word, *names = text.split() or [""]
+        if word == "cut":
+            of_site = [str(node.number) for node in self.nodes if [node.site] == names]
+            names = of_site or names
         chosen = {known.get(name, -1) for name in names}
         everyone, running = set(known.values()), set(self.state["running"])
         match word, sorted(chosen):

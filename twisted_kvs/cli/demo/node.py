@@ -17,6 +17,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 from twisted.logger import globalLogBeginner
 from twisted.python.failure import Failure
 
@@ -26,7 +27,46 @@ from twisted_kvs.core.messages.peer import PeerRequest
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.peers.api import PeerTransport, Reply
 
+from .children import DISTANT, ROUND_TRIP_S
 from .input_lines import follow_lines, read_lines
+
+
+class DistantTransport:
+    """A peer transport that delays messages to and from the peers of another site."""
+
+    def __init__(
+        self, transport: PeerTransport, *, clock: IReactorTime, distant: Collection[str]
+    ) -> None:
+        self._transport, self._clock, self._distant = transport, clock, distant
+
+    def ask(
+        self,
+        peer: Name,
+        request: PeerRequest,
+        *,
+        connect_s: float,
+        total_s: float,
+        version: int = PROTOCOL_VERSION,
+    ) -> Deferred[Reply]:
+        """Send a request to a peer; each way to a distant one takes half a trip."""
+
+        def send() -> Deferred[Reply]:
+            return self._transport.ask(
+                peer, request, connect_s=connect_s, total_s=total_s, version=version
+            )
+
+        def give_up(result: Any, _: float) -> Any:
+            return Failure(PeerTimedOut(f"no answer within {total_s:.2f} s"))
+
+        if peer not in self._distant:
+            return send()
+        clock, way_s = self._clock, ROUND_TRIP_S / 2
+        asked = deferLater(clock, way_s, lambda: None).addCallback(lambda _: send())
+        asked.addCallback(lambda reply: deferLater(clock, way_s, lambda: reply))
+        return asked.addTimeout(max(0.0, total_s), clock, give_up)
+
+    def close(self) -> Deferred[None]:
+        return self._transport.close()
 
 
 class CuttableTransport:
@@ -105,6 +145,8 @@ def main() -> None:
 
     def wrap(transport: PeerTransport) -> PeerTransport:
         lost = next(read_lines(), "").split()
+        distant = os.environ.get(DISTANT, "").split()
+        transport = DistantTransport(transport, clock=running, distant=distant)
         cuttable = CuttableTransport(transport, clock=running, lost=lost)
         follow_lines(
             running,

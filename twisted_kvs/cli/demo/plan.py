@@ -11,9 +11,10 @@ from pathlib import Path
 from twisted_kvs.client.nodes import NODES_DEFAULT
 from twisted_kvs.core.errors import BadConfiguration
 
-from .children import NodePlan
+from .children import DISTANT, NodePlan
 
 HOST = "127.0.0.1"
+SITES = "london", "boston"
 MOVE_MAX = 1000
 """How many ports away from the usual ones the demo looks for free ports."""
 PORT_MAX = 65535
@@ -33,6 +34,8 @@ class DemoPlan:
     """The directory for data and logs; None: a temporary one."""
     redis_ports: tuple[int, ...] = ()
     """The Redis port of each node; ``find_ports`` chooses them."""
+    has_sites: bool = False
+    """Whether each half of the nodes is a site."""
 
     @property
     def page_port(self) -> int:
@@ -57,6 +60,7 @@ def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
                 "KVS_REDIS_LISTEN": f"tcp:{redis_port}:interface={HOST}",
                 "KVS_DATA_DIR": str(directory / str(port)),
                 "KVS_DRAIN_S": "0",
+                **(_site_settings(port, ports) if plan.has_sites else {}),
             },
             log=directory / f"{port}.log",
         )
@@ -64,6 +68,12 @@ def node_plans(plan: DemoPlan, directory: Path) -> list[NodePlan]:
             zip(ports, plan.redis_ports, strict=True)
         )
     ]
+
+
+def _site_settings(port: int, ports: range) -> dict[str, str]:
+    sites = {one: SITES[2 * n // len(ports)] for n, one in enumerate(ports)}
+    distant = [f"{HOST}:{one}" for one in ports if sites[one] != sites[port]]
+    return {"KVS_SITE": sites[port], DISTANT: " ".join(distant)}
 
 
 def taken_port(plan: DemoPlan, *, is_free: Callable[[int], bool]) -> int | None:

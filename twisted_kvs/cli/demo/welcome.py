@@ -5,7 +5,9 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from .children import NodePlan
+from twisted_kvs.cli.admin.placement import holders
+
+from .children import ROUND_TRIP_S, NodePlan
 from .plan import HOST
 
 
@@ -49,14 +51,19 @@ def welcome(
     """
     names = ",".join(node.name for node in nodes)
     tell = ("Tell kvs to ask these nodes, in each terminal that you use it in:", "")
-    roles = ["replica" if node.number < k else "proxy" for node in nodes]
+    sites = {node.name: node.site for node in nodes if node.site}
+    replicas = holders([node.name for node in nodes], k, sites)
+    apart = f", in two sites {ROUND_TRIP_S * 1000:.0f} ms apart" if sites else ""
+    cut = nodes[-1].site or min(2, len(nodes) - 1)
+    roles = ["replica" if node.name in replicas else "proxy" for node in nodes]
     listed = [
         f"  node {node.number}  {node.name}  {role:7}  Redis port {node.redis_port}"
+        + (node.site and f"  {node.site}")
         for node, role in zip(nodes, roles, strict=True)
     ]
     return "\n".join(
         [
-            f"{len(nodes)} nodes are up, {min(k, len(nodes))} of them as replicas:",
+            f"{len(nodes)} nodes are up, {len(replicas)} of them as replicas{apart}:",
             "",
             *listed,
             "",
@@ -64,7 +71,7 @@ def welcome(
             "",
             "Type here to cut the network or kill nodes:",
             "",
-            f"  cut {min(2, len(nodes) - 1)}    heal    kill 1    start 1",
+            f"  cut {cut}    heal    kill 1    start 1",
             "",
             *(() if is_found else (*tell, f"  export KVS_NODE={names}", "")),
             "Try, in another terminal:",
