@@ -173,6 +173,49 @@ def _has_spec(one: Object) -> bool:
     return "spec" in one
 
 
+class SiteTests(ChartCase):
+    """One release for each site."""
+
+    PARIS = QUICK, "site.name=paris", "site.domain=paris.example"
+    JOIN = "site.join={a:8080,b:8080}"
+    PEERS = "site.peers[0].ipBlock.cidr=10.1.0.0/16"
+
+    def test_first_site(self) -> None:
+        """Its nodes found the cluster, under names that other sites can resolve."""
+        objects = self.render(*self.PARIS)
+        found = dict(variables(pod(objects)))
+        self.assertEqual(found["KVS_SITE"], "paris")
+        self.assertEqual(found["IPPORT"], "$(POD_NAME).kvs.paris.example:8080")
+        self.assertIn("kvs-2.kvs.paris.example:8080", str(found["VIEW"]))
+        [job] = pod(objects, "Job")["containers"]
+        self.assertEqual(job["command"][-1], ".kvs.paris.example:8080")
+
+    def test_further_site(self) -> None:
+        """Its nodes join; they need the cluster's secret and an open network."""
+        values = *self.PARIS, self.JOIN, "secret.generate=false"
+        self.assert_refused("site.peers: is empty", *values)
+        self.assert_refused("Copy it from", *self.PARIS, self.JOIN, self.PEERS)
+        objects = self.render(*values, self.PEERS)
+        found = dict(variables(pod(objects)))
+        self.assertEqual(
+            (found["KVS_JOIN"], found.get("VIEW")), ("a:8080,b:8080", None)
+        )
+        policy = only(objects, "NetworkPolicy")["spec"]
+        for peers in policy["ingress"][0]["from"], policy["egress"][0]["to"]:
+            self.assertIn({"ipBlock": {"cidr": "10.1.0.0/16"}}, peers)
+
+    def test_changes(self) -> None:
+        """A release can take a site, but Helm refuses what no pod would start with."""
+        self.install(self.render(QUICK))
+        self.render(QUICK, "site.name=paris")
+        self.assert_refused("site.domain: ", *self.PARIS)
+        self.install([])
+        self.install(self.render(QUICK, "site.name=paris"))
+        self.render(QUICK, "site.name=paris")
+        self.assert_refused("env.KVS_OLD_SITE=paris", QUICK)
+        self.render(QUICK, "site.name=rome", "env.KVS_OLD_SITE=paris")
+
+
 class NameTests(ChartCase):
     """Kubernetes takes the names for every release that Helm takes."""
 

@@ -21,6 +21,18 @@ splitSeconds: 3600
 # Whether a job removes nodes from the cluster when "nodes" falls, and adds them again when it rises.
 membersJob: true
 
+# For a cluster at several sites, install one release at each.
+site:
+  # KVS_SITE of all pods.
+  name: ""
+  # With this domain, a node is named POD.RELEASE.DOMAIN, which all sites must resolve.  Releases in
+  # one namespace need none.  Set it only at the installation.
+  domain: ""
+  # host:port of members at other sites.  Empty for the one release that founds the cluster.
+  join: []
+  # The nodes of other sites, as peers of a network policy: ipBlock, namespaceSelector, podSelector.
+  peers: []
+
 # The secret with the entries "secrets" (signs the messages of nodes) and "auth" (signs access tokens).
 secret:
   # Default: the name of the release.

@@ -1,8 +1,8 @@
 """
 Makes the members of a cluster follow the number of its pods; the chart's job.
 
-Arguments: the name of the StatefulSet, the number of its pods, ``KVS_DRAIN_S`` and
-``KVS_GROUPS``.
+Arguments: the name of the StatefulSet, the number of its pods, ``KVS_DRAIN_S``,
+``KVS_GROUPS``, and what follows the name of a pod in that of its node.
 
 New pods join by themselves.  This program does what only an operator may do: it removes
 surplus nodes, and adds those again that it has removed before.  Members that are no
@@ -36,7 +36,7 @@ def connect(name: str) -> Client:
     return Client(f"{name}-client:8080", token=encode_token(token, secret))
 
 
-def follow(client: Client, name: str, count: int, group: str) -> list[str]:
+def follow(client: Client, name: str, count: int, group: str, suffix: str) -> list[str]:
     """
     Make the changes that are possible now; return what is still to happen.
 
@@ -44,8 +44,8 @@ def follow(client: Client, name: str, count: int, group: str) -> list[str]:
     """
     status: dict[str, Any] = client.ask("GET", f"/kvs/status?{group}")
     members, alive = set(status["view"]), set(status["alive"])
-    wanted = {f"{name}-{number}.{name}:8080" for number in range(count)}
-    pods = {one for one in members if re.fullmatch(rf"{name}-\d+\.{name}:8080", one)}
+    wanted = {f"{name}-{number}{suffix}" for number in range(count)}
+    pods = set(filter(re.compile(rf"{name}-\d+{re.escape(suffix)}").fullmatch, members))
     # Only after a node has stopped: once it is removed, it refuses its last clients.
     changes = [("remove", node) for node in sorted(pods - wanted - alive)]
     changes += [
@@ -71,7 +71,7 @@ def follow(client: Client, name: str, count: int, group: str) -> list[str]:
     return pending
 
 
-def main(name: str, count: int, drain_s: float, groups: int) -> None:
+def main(name: str, count: int, drain_s: float, groups: int, suffix: str) -> None:
     """Return when members and replicas are right, and no stopping pod can join."""
     unsettled_at = time.monotonic()
     told: list[str] = []
@@ -81,7 +81,7 @@ def main(name: str, count: int, drain_s: float, groups: int) -> None:
         time.sleep(POLL_S)
         try:
             with connect(name) as client:
-                found = [follow(client, name, count, group) for group in queries]
+                found = [follow(client, name, count, one, suffix) for one in queries]
             pending = list(dict.fromkeys(line for lines in found for line in lines))
         except KVSError as error:
             pending = [str(error)]
@@ -94,4 +94,6 @@ def main(name: str, count: int, drain_s: float, groups: int) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], int(sys.argv[2]), float(sys.argv[3]), int(sys.argv[4]))
+    main(
+        sys.argv[1], int(sys.argv[2]), float(sys.argv[3]), int(sys.argv[4]), sys.argv[5]
+    )

@@ -51,6 +51,35 @@ cover; and to stop so many pods that they could be all replicas of a group.
 {{- end }}
 {{- end }}
 
+{{/* Refuses values of "site" with which the pods could not join, or could not open their volumes. */}}
+{{- define "kvs.checkSite" -}}
+{{- $site := .Values.site | default dict }}
+{{- $env := .Values.env | default dict }}
+{{- if and $site.join .Values.networkPolicy (not $site.peers) }}
+{{- fail "site.peers: is empty, so the network policy would block site.join. Name the nodes of the other sites, in each release" }}
+{{- end }}
+{{- $installed := include "kvs.installed" (list . "apps/v1" "StatefulSet" (include "kvs.base" .)) | fromJson }}
+{{- $old := dict }}
+{{- range dig "spec" "template" "spec" "containers" list $installed }}
+{{- range .env }}{{ $_ := set $old .name .value }}{{ end }}
+{{- end }}
+{{- $ipport := $env.IPPORT | default (print "$(POD_NAME)" (include "kvs.suffix" .)) }}
+{{- if and (or $site.domain $old.KVS_SITE) $old.IPPORT (ne (toString $old.IPPORT) $ipport) }}
+{{- fail (printf "site.domain: the nodes would be named %s, but their volumes open only for %s" $ipport $old.IPPORT) }}
+{{- end }}
+{{- $name := $env.KVS_SITE | default $site.name | default "" | toString }}
+{{- if and $old.KVS_SITE (not (has $old.KVS_SITE (list $name (toString $env.KVS_OLD_SITE)))) }}
+{{- fail (printf "site.name: got %q, but the pods have %q. To move them on purpose, set env.KVS_OLD_SITE=%s" $name $old.KVS_SITE $old.KVS_SITE) }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the context and the name of a secret.  Refuses to generate it for a site that joins. */}}
+{{- define "kvs.checkFounder" -}}
+{{- if ((first .).Values.site).join }}
+{{- fail (printf "site.join: the secret %s does not exist, and the other sites would refuse a new one. Copy it from the first site" (last .)) }}
+{{- end }}
+{{- end }}
+
 {{/*
 The variables that the installed pods list twice, as the chart of 0.3.0 did with those that "env"
 replaces.  They stay so: if one entry went, the patch that Helm 3 sends would delete both.

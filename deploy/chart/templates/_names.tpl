@@ -38,8 +38,13 @@ app.kubernetes.io/name: twisted-kvs{{ if ne $name "kvs" }}-{{ $name }}{{ end }}
 {{ include "kvs.shorten" (list (include "kvs.base" .) 45) }}-backup
 {{- end }}
 
+{{/* What follows the name of a pod in the name of its node. */}}
+{{- define "kvs.suffix" -}}
+.{{ include "kvs.base" . }}{{ with (.Values.site).domain }}.{{ . }}{{ end }}:8080
+{{- end }}
+
 {{/* The nodes that found the cluster.  They never change, so scaling restarts no pod. */}}
 {{- define "kvs.first" -}}
 {{- $name := include "kvs.base" . -}}
-{{ range $n := until 3 }}{{ if $n }},{{ end }}{{ $name }}-{{ $n }}.{{ $name }}:8080{{ end }}
+{{ range $n := until 3 }}{{ if $n }},{{ end }}{{ $name }}-{{ $n }}{{ include "kvs.suffix" $ }}{{ end }}
 {{- end }}

@@ -23,6 +23,7 @@ spec:
         - {{ .Values.nodes | quote }}
         - {{ include "kvs.text" ((.Values.env).KVS_DRAIN_S | default 1) | quote }}
         - {{ .Values.groups | quote }}
+        - {{ include "kvs.suffix" . | quote }}
       env:
         {{- include "kvs.accessVariables" . | nindent 8 }}
       resources:

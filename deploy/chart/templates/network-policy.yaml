@@ -17,6 +17,9 @@ spec:
         - podSelector:
             matchLabels:
               {{ include "kvs.label" . }}
+        {{- with (.Values.site).peers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         - namespaceSelector: {}
           podSelector:
             matchLabels:
@@ -42,6 +45,9 @@ spec:
         - podSelector:
             matchLabels:
               {{ include "kvs.label" . }}
+        {{- with (.Values.site).peers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       ports:
         # By number: not every network knows the names of other pods' ports.
         - protocol: TCP

@@ -6,6 +6,7 @@ uninstall" the volumes that remain open only with their secret.
 {{- $base := include "kvs.base" . }}
 {{- $name := include "kvs.secret" . }}
 {{- if and .Values.secret.generate (not (include "kvs.installed" (list . "v1" "Secret" $name) | fromJson)) }}
+{{- include "kvs.checkFounder" (list . $name) }}
 {{- include "kvs.checkNewSecret" . }}
 ---
 apiVersion: v1
@@ -24,6 +25,7 @@ stringData:
 {{- $name = include "kvs.tlsSecret" . }}
 {{- $tls := .Values.tls }}
 {{- if and (ne $tls.mode "none") $tls.generate (not (include "kvs.installed" (list . "v1" "Secret" $name) | fromJson)) }}
+{{- include "kvs.checkFounder" (list . $name) }}
 {{- include "kvs.checkNewCertificate" . }}
 {{- if eq $name (include "kvs.secret" .) }}
 {{- fail (printf "tls.secretName: got %s, expected another name than that of the cluster's secret" $name) }}
@@ -44,6 +46,9 @@ stringData:
 {{- range $host := list $client (printf "*.%s" $base) }}
 {{- $inside := printf "%s.%s.svc" $host $.Release.Namespace }}
 {{- $names = concat $names (list $inside (printf "%s.%s" $inside $.Values.clusterDomain)) }}
+{{- end }}
+{{- with (.Values.site).domain }}
+{{- $names = append $names (printf "*.%s.%s" $base .) | uniq }}
 {{- end }}
 {{- $days := required "tls.days: expected for how many days the certificate is valid" $tls.days | int }}
 {{- $ca := genCA (printf "%s CA" $base) $days }}

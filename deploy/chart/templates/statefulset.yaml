@@ -4,13 +4,22 @@
 {{- $host := printf "$(POD_NAME).%s.$(POD_NAMESPACE).svc" $name }}
 - name: K
   value: {{ .Values.replicas | quote }}
+{{- if (.Values.site).join }}
+- name: KVS_JOIN
+  value: {{ join "," .Values.site.join | quote }}
+{{- else }}
 # The pods in VIEW found the cluster.  All others join it.
 - name: VIEW
   value: {{ include "kvs.first" . }}
 - name: KVS_JOIN
   value: {{ include "kvs.first" . }}
+{{- end }}
 - name: IPPORT
-  value: $(POD_NAME).{{ $name }}:8080
+  value: $(POD_NAME){{ include "kvs.suffix" . }}
+{{- with (.Values.site).name }}
+- name: KVS_SITE
+  value: {{ quote . }}
+{{- end }}
 {{- if gt (int .Values.groups) 1 }}
 # Each group adds its number to the two Redis ports below.
 - name: KVS_GROUPS
@@ -43,6 +52,7 @@
 
 {{- include "kvs.checkDependency" . -}}
 {{- include "kvs.checkSize" . -}}
+{{- include "kvs.checkSite" . -}}
 {{- $name := include "kvs.base" . -}}
 {{- $tls := ne .Values.tls.mode "none" -}}
 {{- $grouped := gt (int .Values.groups) 1 -}}
