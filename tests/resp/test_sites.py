@@ -1,6 +1,8 @@
 """Redis clients at distant sites (R39, R40)."""
 
+from collections.abc import Sequence
 from itertools import cycle
+from typing import Any
 
 from tests.resp.redis_case import RedisCase
 from tests.resp.test_master import QUESTION, announced
@@ -8,7 +10,10 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.simulation import Simulation
-from twisted_kvs.simulation.world.redis_client import RefusedCommand
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+)
 from twisted_kvs.simulation.world.sites import Sites
 
 LOCAL_S = 0.035
@@ -19,11 +24,19 @@ PLAIN = "SET k v", "GET k", "INCR n", "SCAN 0", "DBSIZE", "PUBLISH news x", "DEL
 class SitesCase(RedisCase):
     """A cluster across sites, with a client at each node."""
 
-    def spread(self, letters, round_trip_ms=250, *, k=3, named=True, **tuned):
+    def spread(
+        self,
+        letters: str,
+        round_trip_ms: int = 250,
+        *,
+        k: int = 3,
+        named: bool = True,
+        redis_local: bool = False,
+    ) -> None:
         """Start a node for each letter, at the site of that name."""
         sites = Sites(letters, round_trip_ms, named)
         self.simulation = Simulation(
-            Settings(**tuned), nodes=len(letters), k=k, sites=sites
+            Settings(redis_local=redis_local), nodes=len(letters), k=k, sites=sites
         )
         self.cluster, self.names = self.simulation.cluster, self.simulation.names
         self.ports = {}
@@ -33,13 +46,19 @@ class SitesCase(RedisCase):
         self.cluster.advance(5)
         self.lines = [self.connect(at) for at in range(len(letters))]
 
-    def run_all(self, commands, seconds, lines=None):
+    def run_all(
+        self,
+        commands: Sequence[str],
+        seconds: float,
+        lines: Sequence[SimulatedRedisClient] = (),
+    ) -> tuple[float, list[object]]:
         """Let clients repeat commands; return the longest wait and all replies."""
         now = self.cluster.clock.seconds
         turns = {line: cycle(commands) for line in lines or self.lines}
-        sent, waits_s, replies, until = {}, [], [], now() + seconds
+        sent: dict[SimulatedRedisClient, float] = {}
+        waits_s, replies, until = [], [], now() + seconds
 
-        def go_on():
+        def go_on() -> bool:
             for line, turn in turns.items():
                 for reply in line.received():
                     self.assertNotIsInstance(reply, RefusedCommand)
@@ -55,7 +74,7 @@ class SitesCase(RedisCase):
         self.assertEqual(sent, {})
         return max(waits_s), replies
 
-    def holders(self):
+    def holders(self) -> int:
         """Let all clients try to take one lock at once; return how many get it."""
         for line in self.lines:
             line.send("SET", "lock", "mine", "NX")
@@ -64,9 +83,10 @@ class SitesCase(RedisCase):
         self.assertEqual(replies.count("OK") + replies.count(None), len(self.lines))
         return replies.count("OK")
 
-    def stop_soon(self, at):
+    def stop_soon(self, at: int) -> None:
         """Stop a node in order, while the next commands run."""
         process = self.cluster.process(self.node(at))
+        assert process is not None
         self.simulation.testbed.timeline.stops(process)
         self.cluster.clock.callLater(0.1, self.cluster.stop, process)
 
@@ -74,7 +94,7 @@ class SitesCase(RedisCase):
 class LatencyTests(SitesCase):
     """No command waits for another site."""
 
-    def test_under_load(self):
+    def test_under_load(self) -> None:
         """Not while all nodes write one key and publish, nor as a first command."""
         for letters, k in ("aabb", 3), ("abc", 3), ("aabb", 4), ("aaabb", 3):
             self.spread(letters, k=k)
@@ -83,7 +103,7 @@ class LatencyTests(SitesCase):
             longest_s, _ = self.run_all([*PLAIN, "SET k v NX", "PUBSUB NUMPAT"], 0.8)
             self.assertLess(longest_s, LOCAL_S, letters)
 
-    def test_a_cut(self):
+    def test_a_cut(self) -> None:
         """A site without one of the first K members has the data, and goes on."""
         self.spread("aaabb")
         self.lines[0].ask("SET", "k", "v")
@@ -95,7 +115,7 @@ class LatencyTests(SitesCase):
             self.assertEqual(line.ask("SETNX", number, "v", limit_s=0.1), 1)
             self.cluster.advance(0.3)
 
-    def test_redis_local(self):
+    def test_redis_local(self) -> None:
         """With or without names of sites, only conditional commands travel."""
         for letters, named in ("aabb", True), ("abc", False):
             self.spread(letters, named=named, redis_local=True)
@@ -106,23 +126,25 @@ class LatencyTests(SitesCase):
 class OrderTests(SitesCase):
     """Each site has one primary."""
 
-    def test_locks(self):
+    def test_locks(self) -> None:
         """A lock has one holder at each site; without names, one at any distance."""
         self.spread("aabb")
         self.assertEqual(self.holders(), 2)
         self.spread("aabb", 300, named=False)
         self.assertEqual(self.holders(), 1)
 
-    def test_the_master(self):
+    def test_the_master(self) -> None:
         """Sentinel and CLUSTER name the primary of the site."""
         self.spread("aabb", 80)
-        ports = [line.ask(*QUESTION)[1] for line in self.lines]
+        masters: Any = [line.ask(*QUESTION) for line in self.lines]
+        ports = [port for _, port in masters]
         self.assertEqual(ports, [ports[0], ports[0], b"7002", b"7002"])
         self.assertIn(ports[0], [b"7000", b"7001"])
-        [[_, _, *nodes]] = self.lines[3].ask("CLUSTER", "SLOTS")
+        slots: Any = self.lines[3].ask("CLUSTER", "SLOTS")
+        [[_, _, *nodes]] = slots
         self.assertEqual([node[1] for node in nodes], [7002, 7003])
 
-    def test_a_handover_within_the_site(self):
+    def test_a_handover_within_the_site(self) -> None:
         """A second replica takes over without a round trip."""
         self.spread("abbb", k=3)
         first = self.names.index(self.node(3).primary_order.of("b").queue()[0])
@@ -132,7 +154,7 @@ class OrderTests(SitesCase):
         self.assertCountEqual(numbers, range(1, len(numbers) + 1))
         self.assertLess(longest_s, 0.1)
 
-    def test_another_site_stands_in(self):
+    def test_another_site_stands_in(self) -> None:
         """The order holds from the stop of a site's only replica to the next one."""
         self.spread("aabbb")
         self.stop_soon(2)
@@ -143,7 +165,7 @@ class OrderTests(SitesCase):
         self.assertCountEqual(numbers, range(1, len(numbers) + 1))
         self.assertLess(self.run_all(["INCR n"], 0.1, self.lines[3:])[0], LOCAL_S)
 
-    def test_a_message_follows_its_writes(self):
+    def test_a_message_follows_its_writes(self) -> None:
         """A subscriber at another site reads at once what the publisher had written."""
         self.spread("aabb")
         subscriber = self.connect(3)
