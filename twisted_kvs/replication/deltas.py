@@ -37,6 +37,7 @@ from twisted_kvs.storage.api import START, Cursor, Snapshot, SnapshotLost
 from .lost_writes import LostWrites
 from .messenger import Messenger
 from .replica_set import ReplicaSet
+from .site_links import FetchTurn, crosses_sites, neighbours
 from .standing import OwnStanding
 
 SESSION_BITS = 48
@@ -65,6 +66,7 @@ class _Session:
     resynchronisation sends after the missing writes so that the peer can remove what
     was deleted (R10); None if nothing is left to list."""
     last: PartAnswer | None = None
+    scale: int = 1
 
     @property
     def ended(self) -> bool:
@@ -100,6 +102,7 @@ class DeltaSender:
         *,
         one_part: bool,
         staged: VersionVector = EMPTY,
+        scale: int = 1,
     ) -> Delta | None:
         """
         Make a delta of the durable versions that a peer lacks.
@@ -112,6 +115,7 @@ class DeltaSender:
         :param one_part: return None if the delta does not fit into one part.
         :param staged: leave out the versions that this vector covers; the peer has them
             from an interrupted delta, see ``Pull``.
+        :param scale: multiplies the limit for the bytes of a part.
         :returns: the delta or its first part; None if it needs several parts, and these
             are not wanted or too many such deltas are under way.
         """
@@ -133,7 +137,7 @@ class DeltaSender:
             base = asker if whole else restrict(asker, sorted(frontier.vv))
             full = not leq(frontier.floor, base)
             known = join(base, staged)
-            versions, cursor = self._list(snapshot, known, START)
+            versions, cursor = self._list(snapshot, known, START, scale)
             if cursor is None and not full:
                 return self._delta(base, frontier, versions=versions)
             if one_part or not self._has_place(peer):
@@ -151,6 +155,7 @@ class DeltaSender:
             0,
             self._runtime.now(),
             START if full else None,
+            scale=scale,
         )
         what = "missing writes and deletions" if full else "missing writes"
         self._log.debug("sending {what} to {peer}, in parts", what=what, peer=peer)
@@ -216,7 +221,7 @@ class DeltaSender:
         """
         if session.cursor is not None:
             versions, session.cursor = self._list(
-                session.snapshot, session.known, session.cursor
+                session.snapshot, session.known, session.cursor, session.scale
             )
             return PartAnswer(versions=versions, more=not session.ended)
         assert session.listed is not None
@@ -240,14 +245,14 @@ class DeltaSender:
         self._sessions.clear()
 
     def _list(
-        self, snapshot: Snapshot, base: VersionVector, after: Cursor
+        self, snapshot: Snapshot, base: VersionVector, after: Cursor, scale: int
     ) -> tuple[list[Version], Cursor | None]:
         settings = self._runtime.settings
         return snapshot.missing(
             base,
             after,
             versions_max=settings.delta_part_versions_max,
-            bytes_max=settings.delta_part_bytes_max,
+            bytes_max=settings.delta_part_bytes_max * scale,
         )
 
     def _delta(
@@ -465,17 +470,21 @@ class Pulls:
         self._running: dict[Name, list[Deferred[bool]]] = {}
         self._queued: dict[Name, list[Deferred[bool]]] = {}
         self.pulls = 0
+        self.turn = FetchTurn(self.runtime, self.members, self.messenger)
 
     @property
     def receiving(self) -> bool:
         return self.receiver.receiving is not None
 
-    def pull(self, peer: Name, *, connect_s: float) -> Deferred[bool]:
+    def pull(
+        self, peer: Name, *, connect_s: float, large: bool = False
+    ) -> Deferred[bool]:
         """
         Pull missing writes from a peer, with a request that is sent *after* this call.
 
         Calls made while a pull is under way share the next one.
 
+        :param large: whether a peer at another site has just withheld a large delta.
         :returns: fires with True if asking the peer again is useless for now: it sent
             all that it has, or cannot be reached.  Fires with False if it or this node
             was busy with a delta in parts.  Never fails.
@@ -484,15 +493,20 @@ class Pulls:
         if peer in self._running:
             self._queued.setdefault(peer, []).append(waiter)
         else:
-            self._start(peer, [waiter], connect_s)
+            self._start(peer, [waiter], connect_s, large=large)
         return waiter
 
     def _start(
-        self, peer: Name, waiters: list[Deferred[bool]], connect_s: float
+        self,
+        peer: Name,
+        waiters: list[Deferred[bool]],
+        connect_s: float,
+        *,
+        large: bool = False,
     ) -> None:
         self._running[peer] = waiters
         self.pulls += 1
-        ensureDeferred(self._pull(peer, connect_s)).addErrback(
+        ensureDeferred(self._pull(peer, connect_s, large=large)).addErrback(
             self._crashed
         ).addCallback(self._finished, peer, connect_s)
 
@@ -512,7 +526,35 @@ class Pulls:
             if not waiter.called:
                 waiter.callback(given)
 
-    async def _pull(self, peer: Name, connect_s: float) -> bool:
+    async def _pull(self, peer: Name, connect_s: float, *, large: bool) -> bool:
+        if not crosses_sites(self.members, peer):
+            return bool(await self._ask(peer, connect_s, one_part=self.receiving))
+        given = None if large else await self._ask(peer, connect_s, one_part=True)
+        return await self._pull_in_turn(peer) if given is None else given
+
+    async def _pull_in_turn(self, peer: Name) -> bool:
+        """Pull from another site only what no node of this site has (R41)."""
+        settings = self.runtime.settings
+        connect_s = settings.gossip_connect_s
+        if not await self.turn.take():
+            return False
+        try:
+            for name in neighbours(self.members):
+                await self.pull(name, connect_s=connect_s)
+            if self.receiving:
+                return False
+            # On a thin link even the first part may take seconds.
+            total_s = settings.gossip_total_s
+            return bool(
+                await self._ask(peer, connect_s, one_part=False, total_s=total_s)
+            )
+        finally:
+            self.turn.release()
+
+    async def _ask(
+        self, peer: Name, connect_s: float, *, one_part: bool, total_s: float = 0.0
+    ) -> bool | None:
+        """Pull once; return as ``pull`` fires, or None if the delta was withheld."""
         replica, messenger = self.replica_set.replica, self.messenger
         if not replica.holds_all:
             return True
@@ -523,12 +565,14 @@ class Pulls:
                 Pull(
                     header=messenger.header(),
                     base=dict(replica.durable.vv),
-                    one_part=self.receiver.receiving is not None,
+                    one_part=one_part,
                 ),
                 connect_s=connect_s,
-                total_s=self.runtime.settings.gossip_progress_s,
+                total_s=total_s or self.runtime.settings.gossip_progress_s,
             )
-            if isinstance(answer, PullAnswer) and answer.delta is not None:
+            if isinstance(answer, PullAnswer):
+                if answer.delta is None:
+                    return None
                 if not self.receiver.may_take(peer, answer.delta):
                     return False
                 # Record what the peer has even if the delta cannot be applied, for

@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChanges
-from twisted_kvs.core.causality import Name, VersionVector, join, leq, restrict
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
 from twisted_kvs.core.cluster.gossip import PeerShuffle
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import (
@@ -55,6 +55,7 @@ from .deltas import DeltaReceiver, DeltaSender, Pulls
 from .lost_writes import LostWrites
 from .messenger import Messenger
 from .replica_set import ReplicaSet
+from .site_links import PART_SCALE, IdleLinks, crosses_sites, detours, is_small
 from .standing import ExchangeWanted, OwnStanding
 
 
@@ -85,6 +86,9 @@ class Exchanges:
         """Picks the next removed member to contact, among those that may not know of
         their removal."""
         self._next_unaware = 0.0
+        self._idle = IdleLinks(
+            self.runtime, self.members, self.replica_set, self.messenger
+        )
         self._dialled: dict[Name, float] = {}
         """When this node last started a gossip exchange with each peer."""
         self.under_way: dict[Name, list[Deferred[bool]]] = {}
@@ -127,7 +131,7 @@ class Exchanges:
             if unaware is not None:
                 self._next_unaware = now + settings.suspect_dial_s
                 targets.append(unaware)
-        for name in targets:
+        for name in self._idle.thin_out(targets) + detours(members):
             self.start(name)
 
     def _offered(self) -> bool:
@@ -198,6 +202,7 @@ class Exchanges:
             self._equal(peer, mine, hello.header, vv, view)
             whole = vv if hello.header.whole else None
             self.replica_set.told(peer, asked_at, vv, whole)
+            self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
             return Outcome.EQUAL
         if self._is_stranger(peer, View(hello.vectors.view)):
             return Outcome.REFUSED
@@ -205,7 +210,22 @@ class Exchanges:
             had = hello.vectors.vv
             whole = join(had, hello.vectors.dropped)
             self.replica_set.told(peer, asked_at, had, whole)
-        delta, more = self._give(peer, hello.header, hello.vectors)
+        # The digests of a proxy and a replica differ even if both are idle.
+        if self._idle.has_no_news(peer, hello.header.digest):
+            outcome = Outcome.EQUAL
+        else:
+            outcome = await self._swap_deltas(peer, hello.header, hello.vectors)
+        if outcome is not Outcome.REFUSED:
+            self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
+        return outcome
+
+    async def _swap_deltas(
+        self, peer: Name, header: Header, vectors: Vectors
+    ) -> Outcome:
+        """Send a peer the writes that it lacks, and take those that this node lacks."""
+        messenger, replica = self.messenger, self.replica_set.replica
+        crosses = crosses_sites(self.members, peer)
+        delta, more = self._give(peer, header, vectors)
         answer = await self._ask(
             peer,
             Exchange(
@@ -213,7 +233,7 @@ class Exchanges:
                 vectors=messenger.vectors(peer),
                 delta=delta,
                 pull_me=more,
-                one_part=self.receiver.receiving is not None,
+                one_part=crosses or self.receiver.receiving is not None,
                 wants=replica.holds_all and self.standing.pulling,
             ),
         )
@@ -222,7 +242,27 @@ class Exchanges:
         self._learn(peer, answer.vectors)
         if answer.delta is not None:
             await self._take(peer, answer.delta, answer.vectors)
+        elif crosses:
+            self._pull_large(peer, answer.vectors)
         return Outcome.EXCHANGED
+
+    def _pull_large(self, peer: Name, vectors: Vectors) -> None:
+        """
+        Pull a delta that a peer at another site has withheld, and then take the peer's
+        vectors as its report (R12).  Gossip with the peer goes on meanwhile (R41).
+        """
+        members, replica_set = self.members, self.replica_set
+        if not (replica_set.replica.holds_all and self.standing.pulling):
+            return
+        state = replica_set.of(peer)
+        before = members.last_loss, state.reported_at
+
+        def pulled(_: bool) -> None:
+            if (members.last_loss, state.reported_at) == before:
+                replica_set.learn_report(peer, vectors)
+
+        connect_s = self.runtime.settings.gossip_connect_s
+        self.pulls.pull(peer, connect_s=connect_s, large=True).addCallback(pulled)
 
     def _is_stranger(self, peer: Name, theirs: View) -> bool:
         """
@@ -256,8 +296,26 @@ class Exchanges:
         """
         if not header.holds_all:
             return None, False
-        delta = self.sender.make(peer, vectors.vv, one_part=True)
+        delta = self._make(peer, vectors.vv, one_part=True)
         return delta, delta is None
+
+    def _make(
+        self,
+        peer: Name,
+        base: VersionVector,
+        *,
+        one_part: bool,
+        staged: VersionVector = EMPTY,
+    ) -> Delta | None:
+        """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
+        crosses = crosses_sites(self.members, peer)
+        scale = PART_SCALE if crosses and not one_part else 1
+        delta = self.sender.make(
+            peer, base, one_part=one_part, staged=staged, scale=scale
+        )
+        if delta is not None and crosses and one_part:
+            return delta if is_small(delta) else None
+        return delta
 
     def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
         """
@@ -266,7 +324,10 @@ class Exchanges:
         """
         header = self.messenger.header()
         equal = request.header.digest == header.digest
-        return HelloAnswer(header, None if equal else self.messenger.vectors(peer))
+        vectors = None if equal else self.messenger.vectors(peer)
+        # A node with a full disk fetches in vain, and must not hold up its site.
+        competes = request.fetches and not self.replica_set.committer.full
+        return HelloAnswer(header, vectors, competes and self.pulls.turn.objects(peer))
 
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """
@@ -296,13 +357,13 @@ class Exchanges:
                 await self._take(peer, request.delta, request.vectors)
             except KVSError as error:
                 self.warn(peer, error)
-        if request.pull_me:
+        if request.pull_me and crosses_sites(self.members, peer):
+            self._pull_large(peer, request.vectors)
+        elif request.pull_me:
             self.pull(peer)
         delta = None
         if request.wants:
-            delta = self.sender.make(
-                peer, request.vectors.vv, one_part=request.one_part
-            )
+            delta = self._make(peer, request.vectors.vv, one_part=request.one_part)
         return ExchangeAnswer(
             header=messenger.header(), vectors=messenger.vectors(peer), delta=delta
         )
@@ -320,7 +381,7 @@ class Exchanges:
 
     def answer_pull(self, peer: Name, request: Pull) -> PullAnswer:
         self.replica_set.notice_clash(peer, request.base)
-        delta = self.sender.make(
+        delta = self._make(
             peer, request.base, one_part=request.one_part, staged=request.staged
         )
         return PullAnswer(self.messenger.header(), delta)

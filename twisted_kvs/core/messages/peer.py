@@ -205,6 +205,8 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     (R30)."""
     site: SiteName = ""
     """The site whose primary the sender wants to become; empty: the cluster (R39)."""
+    fetches: bool = False
+    """Whether the sender wants its site's turn to fetch from another site (R41)."""
 
 
 class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
@@ -214,8 +216,8 @@ class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
     vectors: Vectors | None
     """The answering node's version vectors and view; None if the digests are equal."""
     objects: bool = False
-    """Whether the answering node objects to the asker becoming the primary now
-    (R38)."""
+    """Whether the answering node objects to the asker becoming the primary now (R38),
+    or to its fetching from another site (R41)."""
     works_on: RequestIds = []
     """The ids in ``Hello.awaits`` of forwarded requests that the answering node is
     still working on."""
