@@ -29,10 +29,11 @@ class SlowPullTests(SynchronousTestCase):
             staleness_wait_s=1, answer_reserve_s=0, connect_s=1, busy_wait_s=0
         )
         runtime = Fake(clock=clock, now=clock.seconds, settings=settings, moment=float)
+        members = Fake(sites=Fake(longest_delay_s=lambda _: 0))
         staleness_bound = StalenessBound(
-            runtime, Fake(), Fake(), pulls=Fake(pull=pull), exchanges=Fake()
+            runtime, members, Fake(), pulls=Fake(pull=pull), exchanges=Fake()
         )
-        self.patch(staleness_bound, "_behind", lambda _: ["peer"])
+        self.patch(staleness_bound, "_behind", lambda *_: ["peer"])
         request = Fake(options=Fake(max_staleness_s=0), deadline=10)
         caught_up = Deferred.fromCoroutine(staleness_bound.catch_up(request))
         self.assertEqual([call.getTime() for call in clock.getDelayedCalls()], [2])
