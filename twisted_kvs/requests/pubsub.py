@@ -242,6 +242,8 @@ class PubSub:
                 self._give_up(queue)
             elif counts:
                 queue.late_until = 0.0
+            if not self._members.sites.is_local(member):
+                counts = ()  # Else the count would depend on who answers first.
             for message, heard in zip_longest(batch, counts[: len(batch)]):
                 message.answered(member, heard or 0)
         queue.flying = False
