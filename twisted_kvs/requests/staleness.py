@@ -121,8 +121,10 @@ class StalenessBound:
         ]
         if not pulls:
             return
-        limit_s = settings.ask_tried_s + self._members.sites.longest_delay_s(names)
-        if not request.conditional:
+        delay_s = self._members.sites.longest_delay_s(names)
+        limit_s = settings.ask_tried_s + delay_s
+        # A far client's condition has no time for a further round trip (R40).
+        if not request.conditional or (delay_s and not request.options.tried):
             left_s = request.deadline - settings.answer_reserve_s - runtime.now()
             limit_s = min(limit_s, max(left_s, 0))
         # Fires without an error, also when time is up.

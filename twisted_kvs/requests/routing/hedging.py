@@ -46,6 +46,8 @@ class HedgedRead(Generic[_T]):
         self._runtime = runtime
         self._ask = ask
         self._delay_s = delay_s
+        # A near replica may have to fetch the client's writes from a far one.
+        self._fetch_s = max(map(delay_s, targets), default=0.0)
         self._targets = iter(targets)
         self._until = runtime.now() + within_s
         self._result: Deferred[_T | None] = Deferred()
@@ -85,7 +87,8 @@ class HedgedRead(Generic[_T]):
             delay_s = self._delay_s(name)
             hedge_s = settings.read_hedge_s + delay_s
             self._timer = runtime.clock.callLater(hedge_s, self._next)
-            trying = self._try(name, min(settings.read_try_s + delay_s, left_s))
+            try_s = settings.read_try_s + delay_s + self._fetch_s
+            trying = self._try(name, min(try_s, left_s))
             ensureDeferred(trying).addErrback(self._crashed)
         elif not self._running:
             self._result.callback(None)
