@@ -99,6 +99,10 @@ class Sites:
         """Whether the round trip to a peer is too long to confirm a write (R3)."""
         return self.round_trip_s(peer) > self._runtime.settings.push_ack_s
 
+    def may_be_far(self, peer: Name) -> bool:
+        """Whether a peer seems far, but has not answered often enough to tell."""
+        return self._round_trips[peer].may_exceed(self._runtime.settings.push_ack_s)
+
     def is_distant(self, peer: Name) -> bool:
         """Whether a peer is far or at another site, so that others are asked first."""
         return self.is_far(peer) or self.is_remote(peer)

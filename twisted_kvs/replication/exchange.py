@@ -126,6 +126,8 @@ class Exchanges:
             wait = settings.suspect_dial_s if suspect else settings.probe_after_s / 2
             if name in members.peers and now - self._dialled.get(name, -1e9) >= wait:
                 targets.append(name)
+        # Time limits are too short for a far peer until it has answered a few times.
+        targets += filter(members.sites.may_be_far, sorted(members.peers - suspects))
         if now >= self._next_unaware:
             unaware = self._unaware.draw(members.unaware(), self.runtime.rng)
             if unaware is not None:
@@ -336,10 +338,11 @@ class Exchanges:
         """
         mine = self.messenger.header()
         # Before any answer, the Hello may be older than this process and its disk, so
-        # it cannot show that this node has caught up with a serving replica.
-        is_doubtful = (
-            request.header.standing is Standing.SERVING
-            and self.members.peer(peer).answered_at == -math.inf
+        # it cannot show that this node has caught up with a serving replica.  The Hello
+        # of a distant peer may well be older than this node's promotion.
+        is_doubtful = request.header.standing is Standing.SERVING and (
+            self.members.peer(peer).answered_at == -math.inf
+            or (self.members.sites.is_distant(peer) and self.standing.catches_up)
         )
         if request.header.digest == mine.digest and not is_doubtful:
             vv = self.replica_set.replica.durable.vv

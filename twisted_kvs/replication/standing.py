@@ -143,7 +143,7 @@ class OwnStanding:
         return self._replica_set.replica.membership.record.after_move
 
     @property
-    def _catches_up(self) -> bool:
+    def catches_up(self) -> bool:
         """Whether this node is a replica that has not caught up yet."""
         # A timeout alone can make this node a replica.  Until ``settle`` has noticed
         # that, its catch-up state is from the last time that it was one.
@@ -215,7 +215,7 @@ class OwnStanding:
         provisional or serving (R15).
         """
         members = self._members
-        if members.joining or not self._catches_up:
+        if members.joining or not self.catches_up:
             return
         behind = self._is_behind()
         if members.alone and not behind and self._search_waiters is None:
@@ -303,7 +303,7 @@ class OwnStanding:
         :param standing: the peer's catch-up state when it made the delta.
         """
         members = self._members
-        if not self._catches_up:
+        if not self.catches_up:
             return
         if peer in members.peers:
             if standing is Standing.SERVING and not self._may_predate_move(peer):

@@ -27,6 +27,10 @@ class RoundTrip:
     _answers: int = 0
     _window_ends: float = -math.inf
 
+    def may_exceed(self, limit_s: float) -> bool:
+        """Whether the first answers, too few for an estimate, all took longer."""
+        return self.seconds is None and limit_s < self._shortest_s < math.inf
+
     def add(self, took_s: float, now: float) -> None:
         """Record how long the peer took to answer a message."""
         self._answers += 1
