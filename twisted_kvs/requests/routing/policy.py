@@ -194,6 +194,8 @@ class RoutingPolicy:
             for name in self.members.replicas():
                 if name != me:
                     self.probes.start(name)
+        if takeover.objector and takeover.stands_in(takeover.objector):
+            return takeover.objector
         return takeover.objector if queue and order.unreachable() else None
 
     def may_send(self, name: Name, request: KeyRequest) -> bool:
