@@ -211,9 +211,10 @@ class _Fetch:
         is_distant = self._members.sites.is_distant
         self._distant = sorted(filter(is_distant, origins & alive))
         if self._distant:
-            origins = set(
-                filterfalse(is_distant, [*origins, *self._members.replicas()])
-            )
+            # A demoted replica goes on pulling for a while, and shows its writes.
+            peers = self._members.peers
+            origins |= {name for name in peers if self._replica_set.of(name).holds_all}
+            origins = set(filterfalse(is_distant, origins))
             self._await_push()
         for name in sorted(origins & alive):
             self._ask(name)

@@ -7,6 +7,7 @@ A *step* is one command that uses keys, or the commands of one transaction.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -15,6 +16,7 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.steps import StepPlan
+from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import Needs, Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import Payload
@@ -118,7 +120,20 @@ class StepRequests:
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | Changed), result
+        if routing.site != self._sites.own:
+            await self._bring_to_site(result.payload)
         return result
+
+    async def _bring_to_site(self, past: Payload) -> None:
+        """
+        Wait until this site has the writes that a decision at another site has seen.
+
+        After the reply, all Redis clients of this node would wait for them (R39).
+        """
+        if any(map(self._sites.is_remote, self._primary_order.queue()[:1])):
+            options = RequestOptions(ordered=True, site=self._sites.own)
+            with suppress(KVSError):
+                await self._reads.look(Operation.QUERY, "", past, options, waits=True)
 
     async def run_one(
         self,
