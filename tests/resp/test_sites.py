@@ -174,3 +174,29 @@ class OrderTests(SitesCase):
             self.lines[0].ask(*command.split())
         self.assertEqual(subscriber.answer(), [b"message", b"news", b"k"])
         self.assertEqual(self.lines[3].ask("GET", "k", limit_s=LOCAL_S), b"new")
+
+    def test_a_condition_sees_its_site(self) -> None:
+        """A command for the cluster's primary undoes no finished write of its site."""
+        self.spread("abab", k=2, redis_local=True)
+        for replica, proxy in self.lines[::2], self.lines[1::2]:
+            replica.ask("SET", "k", "old")
+            self.cluster.advance(1)
+            replica.ask("SET", "other", "keeps the link busy")
+            replica.ask("DEL", "k")
+            self.assertIsNone(proxy.ask("SET", "k", "back", "XX"))
+            for line in self.lines:
+                line.ask("SET", "other", "keeps the link busy")
+            self.assertEqual(proxy.ask("SET", "k", "new", "NX"), "OK")
+            self.assertEqual(replica.ask("GET", "k"), b"new")
+
+    def test_a_session_moves(self) -> None:
+        """Only the client that has moved waits for its writes, also at a proxy."""
+        self.spread("aabb")
+        for at in 2, 3:
+            self.lines[0].ask("SET", "k", at)
+            token = self.lines[0].ask("KVS.SESSION")
+            assert isinstance(token, bytes)
+            self.lines[at].send("KVS.SESSION", token)
+            self.assertIsNone(self.connect(at).ask("GET", "other", limit_s=LOCAL_S))
+            self.assertEqual(self.lines[at].answer(), 1)
+            self.assertEqual(self.lines[at].ask("GET", "k"), b"%d" % at)

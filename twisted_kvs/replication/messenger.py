@@ -214,6 +214,7 @@ class Messenger:
         state.wall_us, state.release = header.wall_us, header.release
         state.auth = header.auth
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
+        state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())
         replica.hear_lamport(header.lamport)
         self._replica_set.share_generation()

@@ -130,6 +130,8 @@ class Lookups:
                 request.options.steps, store_view, self._runtime.turn.piece()
             )
             upto = join_upto([*looked.values(), *examined])
+            if not request.options.steps:
+                upto = replica.durable.closed  # A barrier asks what this node has.
         except LongRead:
             # The replica that then runs the commands shows at least this node's state.
             replies, upto = [], replica.durable.closed

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Awaitable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count, zip_longest
 from typing import Protocol
@@ -24,7 +23,6 @@ from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import (
     BadPeerMessage,
-    KVSError,
     Overloaded,
     PeerError,
     TooLarge,
@@ -36,11 +34,10 @@ from twisted_kvs.core.messages.peer import (
     PublishAnswer,
     SubscriberCounts,
 )
-from twisted_kvs.core.messages.requests import Operation, RequestOptions
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.messenger import Messenger
 
-from .reads import ReadRequests
+from .steps import StepRequests
 
 QUEUE_BYTES_MAX = 16 * 2**20
 """The limit for the pub/sub messages that wait to be sent to one member.  A message in
@@ -138,9 +135,9 @@ class PubSub:
         members: Members,
         *,
         messenger: Messenger,
-        reads: ReadRequests,
+        steps: StepRequests,
     ) -> None:
-        self._reads = reads
+        self._steps = steps
         self._runtime, self._members, self._messenger = runtime, members, messenger
         self._local_subscribers: Subscribers | None = None
         self._queues: dict[Name, _Backlog] = {}
@@ -299,21 +296,12 @@ class PubSub:
         self._hearing.add(boot_id)
         try:
             if self._local_subscribers and self._members.sites.is_remote(sender):
-                await self._await_writes(Payload(publish.vector, publish.lamport))
+                # After the delivery, all Redis clients of this node would wait for the
+                # writes that precede the messages (R39).
+                await self._steps.barrier(Payload(publish.vector, publish.lamport))
             return PublishAnswer(await self._deliver(publish))
         finally:
             self._hearing.discard(boot_id)
-
-    async def _await_writes(self, past: Payload) -> None:
-        """
-        Wait until this site has the writes that precede messages from another site.
-
-        After the delivery, all Redis clients of this node would wait for them (R39).
-        """
-        sites = self._members.sites
-        options = RequestOptions(ordered=not sites.is_solitary, site=sites.own)
-        with suppress(KVSError):
-            await self._reads.look(Operation.QUERY, "", past, options, waits=True)
 
     def _check_member(self, sender: Name) -> None:
         if sender not in self._members.peers:

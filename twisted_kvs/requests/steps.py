@@ -98,6 +98,10 @@ class StepRequests:
         :param client_left: returns whether one of their clients may have given up.
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
+        leaves_site = routing.site != self._sites.own
+        if leaves_site:
+            # The cluster's primary must not undo a write that this site has finished.
+            payload = await self.barrier(payload) or payload
         until = self._runtime.now() + self._runtime.settings.request_s
         # A node that has just started learns meanwhile which replica is the primary.
         await self._forwarder.ready()

@@ -36,7 +36,8 @@ async def move_session(client: RedisClient, args: Args) -> Reply:
     KVS.SESSION: carry a session to another node.
 
     Without an argument, return the session's causal payload.  With a payload, wait
-    until this node has all writes that it covers.
+    until this node, or the primary that runs its commands, has all writes that it
+    covers.
     """
     shared = client.shared
     client.token()
@@ -47,6 +48,11 @@ async def move_session(client: RedisClient, args: Args) -> Reply:
         return complete(node.tokens.encode(session.past)).encode()
     packed, _ = shared.open_tokens([args.take().decode("latin-1")])
     payload = node.replica.durable.expand(packed)
+    if node.members.sites.own or not node.members.is_replica:
+        # Before the payload is shared, or the node's other clients would wait, too.
+        arrived = await node.steps.barrier(payload)
+        session.learn(payload)
+        return int(arrived is not None)
     session.learn(payload)
     await node.reads.wait_for(payload)
     return int(session.answers_alone())
