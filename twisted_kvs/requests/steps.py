@@ -124,20 +124,26 @@ class StepRequests:
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | Changed), result
-        if routing.site != self._sites.own:
-            await self._bring_to_site(result.payload)
+        if leaves_site:
+            # After the reply, all Redis clients of this node would wait for its writes.
+            await self.barrier(result.payload)
         return result
 
-    async def _bring_to_site(self, past: Payload) -> None:
+    async def barrier(self, past: Payload) -> Payload | None:
         """
-        Wait until this site has the writes that a decision at another site has seen.
+        Wait until the primary of this site has the writes of a payload (R39).
 
-        After the reply, all Redis clients of this node would wait for them (R39).
+        :returns: a payload with all that the primary has; None if writes are missing.
         """
-        if any(map(self._sites.is_remote, self._primary_order.queue()[:1])):
-            options = RequestOptions(ordered=True, site=self._sites.own)
-            with suppress(KVSError):
-                await self._reads.look(Operation.QUERY, "", past, options, waits=True)
+        options = RequestOptions(
+            ordered=not self._sites.is_solitary, site=self._sites.own
+        )
+        with suppress(KVSError):
+            found = await self._reads.look(
+                Operation.QUERY, "", past, options, waits=True
+            )
+            return found.payload if found.fresh else None
+        return None
 
     async def run_one(
         self,
