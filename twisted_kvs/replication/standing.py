@@ -134,8 +134,7 @@ class OwnStanding:
         if replica_set.committer.full and replica_set.replica.durable.vv:
             return False
         return any(
-            members.heard_lately(name) and members.reaches(name)
-            for name in self._ahead()
+            self._may_answer(name) and members.reaches(name) for name in self._ahead()
         )
 
     @property
@@ -233,11 +232,21 @@ class OwnStanding:
         Whether a node that this replica waits for while catching up may have writes
         that this replica lacks.
         """
-        heard = self._members.heard_lately
+        heard = self._may_answer
         # After the view was reordered, wait for silent members, too: all were alive at
         # the move, and the former replica may be partitioned now.
         awaited = self._members.peers if self._after_move else ()
         return any(name in awaited or heard(name) for name in self._ahead())
+
+    def _may_answer(self, name: Name) -> bool:
+        """Whether a node was heard lately, or its first answer may be on its way."""
+        members = self._members
+        # A first answer from another site can take longer than ``start_hold_s`` (R40).
+        return members.heard_lately(name) or (
+            bool(self._runtime.settings.site)
+            and name in members.alive()
+            and members.peer(name).failed_since is None
+        )
 
     def _ahead(self) -> list[Name]:
         """
