@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, actor_name
 from twisted_kvs.core.errors import KVSError, NotServing, PeerUnreachable
 from twisted_kvs.core.messages.peer import NOT_PRIMARY, Refused
 from twisted_kvs.core.messages.results import Changed, Result
@@ -114,10 +114,15 @@ class Router:
         """
         runtime, replica = self.runtime, self.policy.replica_set.replica
         until = runtime.now() + runtime.settings.push_ack_s
+        members, vector = self.policy.members, result.payload.vector
+        if request.options.site:
+            # Writes of other sites may have reached only the primary so far (R39).
+            is_local = members.sites.is_local
+            vector = {a: n for a, n in vector.items() if is_local(actor_name(a))}
         while (
             isinstance(result, Changed)
-            and replica.holds_all
-            and replica.lacks(request.key, result.payload.vector)
+            and members.is_replica  # A demoted one gets no push.
+            and replica.lacks(request.key, vector)
             and runtime.now() < until
         ):
             await deferLater(runtime.clock, LOOK_S)
