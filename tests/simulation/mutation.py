@@ -20,6 +20,8 @@ class Mutation:
     """Whether it is tried on the histories of ``kvs simulate --merging``."""
     groups: bool = False
     """The same for ``--groups``."""
+    sites: bool = False
+    """The same for ``--sites``."""
 
     def __str__(self) -> str:
         """Return rule and description."""

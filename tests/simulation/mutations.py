@@ -26,12 +26,13 @@ from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
+from tests.simulation.broken_sites import SITES
 from tests.simulation.broken_steps import STEPS
 from tests.simulation.mutation import Mutation
 from tests.simulation.rare import history_for
 from twisted_kvs.simulation.world.cluster import Died
 
-MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS)
+MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
 NOT_PATCHED = "simulation"
 PROGRAM = """
@@ -109,7 +110,7 @@ def check(mutation: Mutation, *, seed: int, limit: int, drawn: bool = False) -> 
             str(copy),
             str(seed),
             str(limit),
-            json.dumps([history, mutation.merging, mutation.groups]),
+            json.dumps([history, mutation.merging, mutation.groups, mutation.sites]),
         )
         output = subprocess.run(
             [sys.executable, "-c", PROGRAM, *given],

@@ -160,8 +160,12 @@ class Plan:
         So a checker gets at least about as many cases without an excuse as with one.
         """
         again = [op for op in self.history if op[0] in AGAIN]
-        if all(op[0] in CLIENTS for op in self.history):
+        if not self.sites and all(op[0] in CLIENTS for op in self.history):
             return []
+        if self.sites and self.sites.named:
+            # A restart of a site has many races, whose replies need not be local.
+            races = 1 + 6 * sum(op[0] == "restart_site" for op in self.history)
+            again += [("race", self.seed + n, 0, False) for n in range(races)]
         return [*again, *ALWAYS_AGAIN]
 
     def lines(self) -> list[str]:

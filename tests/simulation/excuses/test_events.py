@@ -21,6 +21,7 @@ from twisted_kvs.simulation.checks.monitor import CHECKERS
 from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.report import too_lenient, verdict_lines
 from twisted_kvs.simulation.runner import Totals
+from twisted_kvs.simulation.world.sites import Sites
 
 
 class RefusalTests(ExcuseCase):
@@ -233,9 +234,10 @@ class CountTests(ExcuseCase):
                 ("split_one", 0, 2),
             ]
         )
-        counted = {
-            name.partition(":")[0] for name, _ in simulation.testbed.verdicts.counts
-        }
+        far = Simulation(nodes=2, sites=Sites("ab", 80))
+        far.step(("renew", 0))
+        counts = simulation.testbed.verdicts.counts + far.testbed.verdicts.counts
+        counted = {name.partition(":")[0] for name, _ in counts}
         # A logged error fails the run, whatever has happened.
         self.assertEqual(counted, set(CHECKERS) - {"errors"})
 

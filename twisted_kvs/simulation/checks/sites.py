@@ -14,13 +14,14 @@ from collections.abc import Iterable, Sequence
 from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.excuses.events import Cause, Event
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S, SETTLED_S, STALE
-from twisted_kvs.simulation.model.oracle import covered
+from twisted_kvs.simulation.model.oracle import covered, joined
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.network import LATE_S
 from twisted_kvs.simulation.world.sites import FAR_S
 
 from .facts import Facts
 
+_LOSSES = Cause.LOST_DISK, Cause.OLD_DISK
 _LEFT_BEHIND = Cause.ROLLBACK, Cause.TWIN, Cause.REMOVED
 """The faults after which a node of release 0.3.0 may no longer hold the protocol
 version back."""
@@ -54,6 +55,12 @@ class SiteChecks:
     def are_together(self, one: Name, other: Name) -> bool:
         """Return whether two nodes have the same ``KVS_SITE``, or none."""
         return self._cluster.sites.get(one) == self._cluster.sites.get(other)
+
+    def is_remote(self, one: Name, other: Name) -> bool:
+        """Return whether the Redis clients of one node never wait for the other."""
+        is_far = self._cluster.network.distance_s(one, other) > FAR_S
+        by_distance = is_far and self._cluster.settings.redis_local
+        return by_distance or not self.are_together(one, other)
 
     def near(self, node: Name, names: Iterable[Name]) -> list[Name]:
         """Return the other nodes that are at the site of a node, and not far."""
@@ -100,19 +107,28 @@ class SiteChecks:
         self, node: Name, what: object, *, sent: float, plain: bool
     ) -> None:
         """
-        Check that a Redis reply has come sooner than an answer of another site could.
+        Check that a Redis reply has come too soon to have waited for another site.
 
         :param plain: whether no command of the request needs a decision.
         """
         cluster, since = self._cluster, sent - SETTLED_S
-        round_trip_s = cluster.network.round_trip_s
-        if not cluster.sites or cluster.speaks or round_trip_s <= FAR_S:
+        if not cluster.sites or cluster.speaks or not self._timeline.far_s:
             return
         if cluster.settings.redis_local and not plain:
             return
         slow = Event.OVERLOAD if self._slow_at >= since else None
         excuse = self._timeline.find(STALE, since=since) or slow
         excuse = excuse or self._timeline.find([Cause.BUSY], since=sent)
+        excuse = excuse or self._lost_write()
         waited = self._timeline.now - sent
-        if self._verdicts.judges("sites", excuse) and waited >= round_trip_s:
+        if self._verdicts.judges("sites", excuse) and waited > FAR_S:
             raise Violation("sites", f"{node} took {waited:.3f} s: {what}")
+
+    def _lost_write(self) -> Cause | None:
+        """Return the loss, if any, of a write that nodes still search at all sites."""
+        loss = self._timeline.find(_LOSSES, since=0.0)
+        if loss is None:
+            return None
+        known = joined(*(p.node.replica.applied.vv for p in self._cluster.processes))
+        writes = self._oracle.writes.values()
+        return None if all(covered(write, known) for write in writes) else loss

@@ -165,6 +165,11 @@ class Timeline:
         return self._cluster.clock.seconds()
 
     @property
+    def has_sites(self) -> bool:
+        """Whether the nodes have ``KVS_SITE``."""
+        return bool(self._cluster.sites)
+
+    @property
     def far_s(self) -> float:
         """The round trip between sites, if time limits grow by it; else 0 (R40)."""
         round_trip_s = self._cluster.network.round_trip_s

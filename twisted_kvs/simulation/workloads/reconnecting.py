@@ -57,8 +57,8 @@ class ReconnectingClients:
         if isinstance(wrote, RefusedCommand):
             return
         # Without its session, a client finds its write at once only at the same site.
-        together = self._monitor.sites.are_together
-        names = [name for name in self._testbed.names if together(name, first[0].name)]
+        is_remote = self._monitor.sites.is_remote
+        names = [n for n in self._testbed.names if not is_remote(n, first[0].name)]
         lines = list(filter(None, map(self._connect, names)))
         for found in self._ask(lines, "GET", key):
             excuse = clients.may_be_stale(began)

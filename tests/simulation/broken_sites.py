@@ -1,0 +1,146 @@
+"""
+Ways to break the rules for sites and distance; they are tried on histories with those.
+
+``python -m tests.simulation.mutations`` prints the checker that notices each.
+"""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+_FOUND = "tests.simulation.test_found_at_sites.FoundTests.test_"
+_ORDER_OF = "def of(self, site: str) -> PrimaryOrder:\n"
+_TAKEOVER_OF = "def of(self, site: str) -> Takeover:\n"
+
+
+def _broken(rule: str, says: str, old: str, new: str, *, found: str = "") -> Mutation:
+    return Mutation(
+        rule, says, ((old, new),), test=found and _FOUND + found, sites=True
+    )
+
+
+SITES = (
+    _broken(
+        "R39",
+        "a site gets no replica of its own",
+        "if site and at >= k and",
+        "if False and",
+    ),
+    _broken(
+        "R39",
+        "the queue of a site does not begin with its replicas",
+        "site_of(name) != self.site",
+        "0",
+    ),
+    _broken(
+        "R39",
+        "each replica of a site runs commands by itself",
+        "ordered = not (stays or sites.is_solitary)",
+        "ordered = not (stays or sites.is_solitary or sites.own)",
+    ),
+    Mutation(
+        "R39",
+        "each site decides the conditions of HTTP clients",
+        (
+            (_ORDER_OF, f"{_ORDER_OF}        site = site or self._members.sites.own\n"),
+            (
+                _TAKEOVER_OF,
+                f"{_TAKEOVER_OF}        site = site or self.members.sites.own\n",
+            ),
+        ),
+        sites=True,
+    ),
+    _broken(
+        "R39",
+        "each site runs its scripts in spite of KVS_REDIS_LOCAL",
+        '"" if settings.redis_local else self.own',
+        "self.own",
+    ),
+    _broken(
+        "R39",
+        "the primary of a site takes over without asking",
+        "        if self._is_within_site():\n",
+        "        if self.primary_order.site:\n            names = []\n",
+        found="order_through_restarts",
+    ),
+    _broken(
+        "R39",
+        "sites count beside a node of the last release",
+        "use_sites(self.version >= SITES_PROTOCOL)",
+        "use_sites(True)",
+        found="one_order_during_an_update",
+    ),
+    _broken(
+        "R39",
+        "the first command of a connection pulls from all sites",
+        "self._members.peers - self._left_out(request)",
+        "self._members.peers",
+    ),
+    _broken(
+        "R39",
+        "PUBLISH waits for other sites",
+        "filter(members.sites.is_local, queues)",
+        "queues",
+    ),
+    Mutation(
+        "R39",
+        "a push from another site is shown before the writes that it comes after",
+        (("replica.holds_all and self.members.sites.is_remote(peer)", "False"),),
+        test=f"{_FOUND}writes_of_two_far_nodes",
+    ),
+    _broken(
+        "R39",
+        "PUBLISH counts the subscribers of other sites",
+        "if not self._members.sites.is_local(member):",
+        "if False:",
+        found="count_of_subscribers",
+    ),
+    _broken(
+        "R39",
+        "a far decision is answered before its writes are at the site",
+        "await self.barrier(result.payload)",
+        "pass",
+        found="plain_command_after_a_far_decision",
+    ),
+    _broken(
+        "R39",
+        "a restarted replica waits for a primary that it takes for a proxy",
+        "if takeover.objector and takeover.stands_in(takeover.objector):",
+        "if False:",
+        found="restart_beside_a_stand_in",
+    ),
+    _broken(
+        "R40",
+        "time limits ignore the round trip",
+        "min(self.round_trip_s(peer), ROUND_TRIP_MAX_S)",
+        "0.0",
+    ),
+    _broken(
+        "R40",
+        "the search for an ETag outlasts its request",
+        " or (delay_s and not request.options.tried)",
+        "",
+        found="far_condition_that_fails",
+    ),
+    _broken(
+        "R40",
+        "a near replica gets no time to fetch from a far one",
+        " + self._fetch_s",
+        "",
+        found="session_moves_to_a_far_proxy",
+    ),
+    _broken(
+        "R40",
+        "only ordinary gossip measures the first round trips",
+        "filter(members.sites.may_be_far, sorted(members.peers - suspects))",
+        "[]",
+        found="round_trips_are_known_soon",
+    ),
+    _broken(
+        "R40",
+        "empty replicas serve before another site can answer",
+        "bool(self._runtime.settings.site)",
+        "False",
+        found="a_site_loses_its_disks",
+    ),
+)

@@ -1,0 +1,101 @@
+"""Short histories for faults that ``kvs simulate --sites`` found, or seldom finds."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.simulation.histories import SETTINGS, run
+from twisted_kvs.simulation.runner import Order
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.world.sites import Sites
+
+LOCAL = "brisk and local"
+
+
+class FoundTests(SynchronousTestCase):
+    """Each history runs with a few seeds, since gossip can hide its fault."""
+
+    def assert_passes(
+        self,
+        history: str,
+        sites: Sites,
+        *,
+        k: int,
+        settings: str = "ordinary",
+        older: bool = False,
+    ) -> None:
+        """Run operations such as ``"slow 0 900; kill 0"``; a checker may raise."""
+        for seed in range(4):
+            simulation = Simulation(
+                SETTINGS[settings],
+                seed=seed,
+                nodes=len(sites.letters),
+                k=k,
+                sites=sites,
+                older=older,
+            )
+            for name, *numbers in map(str.split, history.split(";")):
+                simulation.step((name, *map(int, numbers)))
+            simulation.clients.finish()
+
+    def test_count_of_subscribers(self) -> None:
+        """PUBLISH counts no subscriber of another site, however fast that answers."""
+        self.assert_passes("publish 72", Sites("aabb", 0), k=3)
+
+    def test_far_condition_that_fails(self) -> None:
+        """A far client that has just written gets 412 in time, and not 504."""
+        history = (
+            "put 0 1 0; advance 10; put 0 1 0; advance 10; get 0 1 0; put 1 0 0; "
+            "compare_and_set 0 1 0"
+        )
+        self.assert_passes(history, Sites("ab", 300), k=2)
+
+    def test_session_moves_to_a_far_proxy(self) -> None:
+        """The proxy leaves its replica the time to fetch the session's writes."""
+        history = "put 0 1 0; advance 10; put 0 1 0; advance 10; get 0 2 0"
+        self.assert_passes(history, Sites("abab", 300), k=2)
+
+    def test_plain_command_after_a_far_decision(self) -> None:
+        """With ``KVS_REDIS_LOCAL``, a decision delays no plain command."""
+        history = "; ".join(f"race {draw} 0 0" for draw in range(6))
+        self.assert_passes(history, Sites("abbb", 250), k=1, settings=LOCAL)
+
+    def test_round_trips_are_known_soon(self) -> None:
+        """Seconds after its start, a far proxy sends no write a second time."""
+        sites = Sites("aaabb", 300, named=False)
+        self.assert_passes("reconnect_and_read 2 0", sites, k=1, settings=LOCAL)
+
+    def test_restart_beside_a_stand_in(self) -> None:
+        """A restarted replica finds a primary that stands in for a dead member."""
+        self.assert_passes("kill 1; restart_site 3 497", Sites("aabb", 140), k=3)
+
+    def test_order_through_restarts(self) -> None:
+        """The primary of a site moves to another site and back, in one order."""
+        self.assert_passes("restart_site 1 0", Sites("abbb", 20), k=1)
+
+    def test_a_site_loses_its_disks(self) -> None:
+        """Two empty replicas do not serve before the far one has answered."""
+        history = "put 0 0 0; advance 1000; replace 0; replace 1; advance 2000"
+        self.assert_passes(history, Sites("aab", 300), k=3)
+
+    def test_one_order_during_an_update(self) -> None:
+        """While a member runs the last release, all sites have the same primary."""
+        history = "update 1; advance 6000; race 1 0 0"
+        self.assert_passes(history, Sites("ab", 80), k=2, older=True)
+
+    def test_far_write_at_one_node_of_a_site(self) -> None:
+        """No client waits if only the primary has it, or only a demoted replica."""
+        for seed in (1046, 481):
+            run(Order(seed=0, runs=1, sites=True).plan(seed))
+
+    def test_hello_from_before_a_promotion(self) -> None:
+        """A new replica does not take a far Hello as proof that it has caught up."""
+        run(Order(seed=0, runs=1, sites=True, groups=True).plan(44))
+
+    def test_writes_of_two_far_nodes(self) -> None:
+        """No client waits because a far write has overtaken the one before it."""
+        history = (
+            "put 0 0 0; advance 20; put 0 0 0; advance 10; put 0 1 1; advance 160; "
+            "renew 1; renew 0"
+        )
+        self.assert_passes(history, Sites("aab", 300), k=3)
