@@ -209,18 +209,21 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same 100 histories at every run, 100 of CRDTs and 40 with splits."""
+    """Simulate the same histories at every run: plain, CRDTs, splits and sites."""
     session.run(*SIMULATE, "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--merging", "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--groups", "--runs=40", "--seed=11")
+    session.run(*SIMULATE, "--sites", "--runs=30", "--seed=1")
 
 
 @with_tools
 def seeds(session: nox.Session) -> None:
-    """Simulate 2,000 new histories, as many of CRDTs, and 500 with splits."""
+    """Simulate 2,000 new histories, as many of CRDTs, 500 of splits, 500 of sites."""
     session.run(*SIMULATE, "--runs=2000")
     session.run(*SIMULATE, "--merging", "--runs=2000")
     session.run(*SIMULATE, "--groups", "--runs=500")
+    session.run(*SIMULATE, "--sites", "--runs=300")
+    session.run(*SIMULATE, "--sites", "--groups", "--runs=200")
 
 
 @with_tools
