@@ -26,13 +26,14 @@ from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
+from tests.simulation.broken_site_links import SITE_LINKS
 from tests.simulation.broken_sites import SITES
 from tests.simulation.broken_steps import STEPS
 from tests.simulation.mutation import Mutation
 from tests.simulation.rare import history_for
 from twisted_kvs.simulation.world.cluster import Died
 
-MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES)
+MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES, *SITE_LINKS)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
 NOT_PATCHED = "simulation"
 PROGRAM = """

@@ -115,11 +115,11 @@ class CatchUpTests(SiteLinksCase):
     def test_compaction_under_load(self) -> None:
         """Compaction goes on while every delta between the sites is large."""
         self.start("aabb", 4)
-        for _ in range(4):
+        for _ in range(2):
             vv = self.cluster.nodes[self.names[0]].replica.durable.vv
-            for name in self.names * 40:
-                self.write(name, 1, 10_000)
-                self.cluster.advance(0.05)
+            for name in self.names * 120:
+                self.write(name, 1, 9000)
+                self.cluster.advance(0.005)
         for node in self.cluster.nodes.values():
             self.assertTrue(leq(vv, node.compactor.stable), node.me)
 
