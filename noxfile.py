@@ -431,6 +431,14 @@ def hosts(session: nox.Session) -> None:
     run_tests(session, *switch, PYTHON, *TRIAL, "tests.hosts")
 
 
+@with_tools
+def sites(session: nox.Session) -> None:
+    """Run nodes and Django at distant sites; needs root, iproute2, a quiet machine."""
+    python = install_applications(session)
+    switch = (*AS_ROOT, "env", "KVS_SITE_TESTS=1", TIMED)
+    run_tests(session, *switch, python, *TRIAL, *(session.posargs or ["tests.sites"]))
+
+
 @nox.session(reuse_venv=True)
 def redis_py(session: nox.Session) -> None:
     """Run redis-py's own tests against a node; needs root."""
