@@ -12,6 +12,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import replace
+from importlib import import_module
 from pathlib import Path
 from types import FrameType, ModuleType
 
@@ -86,7 +87,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument(
         "--only",
         action="append",
-        choices=sorted(MEASUREMENTS),
+        choices=sorted([*MEASUREMENTS, "sites"]),
         help="only this measurement; may be given again",
     )
     parser.add_argument(
@@ -118,7 +119,9 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
         plan = against.QUICK if options.quick else against.Plan()
         yield "against", against, replace(plan, checkout=options.against)
     names = options.only or ([] if options.against else MEASUREMENTS)
-    for name, module in MEASUREMENTS.items():
+    # Only on request: it needs root, and the packages of the tests.
+    extra = {"sites": import_module("bench.sites")} if "sites" in names else {}
+    for name, module in (MEASUREMENTS | extra).items():
         if name in names:
             plan = module.QUICK if options.quick else module.Plan()
             yield (
