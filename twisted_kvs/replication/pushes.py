@@ -176,12 +176,15 @@ class Pushes:
                 executed=replica.executed.of(batch),
                 cuts=cuts_id(replica.durable.cuts),
             )
+            # On a thin link a batch takes seconds, and a pull would send it again.
+            is_far = self._members.sites.is_far(peer)
+            total_s = settings.gossip_total_s if is_far else settings.gossip_progress_s
             try:
                 answer = await self._messenger.ask(
                     peer,
                     push,
                     connect_s=settings.connect_s,
-                    total_s=settings.gossip_progress_s,
+                    total_s=total_s,
                 )
             except PeerError as error:
                 self._log.debug(
