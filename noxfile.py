@@ -209,18 +209,21 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same 100 histories at every run, 100 of CRDTs and 40 with splits."""
+    """Simulate the same histories at every run: plain, CRDTs, splits and sites."""
     session.run(*SIMULATE, "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--merging", "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--groups", "--runs=40", "--seed=11")
+    session.run(*SIMULATE, "--sites", "--runs=30", "--seed=1")
 
 
 @with_tools
 def seeds(session: nox.Session) -> None:
-    """Simulate 2,000 new histories, as many of CRDTs, and 500 with splits."""
+    """Simulate 2,000 new histories, as many of CRDTs, 500 of splits, 500 of sites."""
     session.run(*SIMULATE, "--runs=2000")
     session.run(*SIMULATE, "--merging", "--runs=2000")
     session.run(*SIMULATE, "--groups", "--runs=500")
+    session.run(*SIMULATE, "--sites", "--runs=300")
+    session.run(*SIMULATE, "--sites", "--groups", "--runs=200")
 
 
 @with_tools
@@ -426,6 +429,14 @@ def hosts(session: nox.Session) -> None:
     chosen = ("KVS_HOST_SEED=1", "KVS_HOST_MINUTES=1.2")
     switch = (*AS_ROOT, "env", "KVS_HOST_TESTS=required", TIMED, *chosen)
     run_tests(session, *switch, PYTHON, *TRIAL, "tests.hosts")
+
+
+@with_tools
+def sites(session: nox.Session) -> None:
+    """Run nodes and Django at distant sites; needs root, iproute2, a quiet machine."""
+    python = install_applications(session)
+    switch = (*AS_ROOT, "env", "KVS_SITE_TESTS=1", TIMED)
+    run_tests(session, *switch, python, *TRIAL, *(session.posargs or ["tests.sites"]))
 
 
 @nox.session(reuse_venv=True)

@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChanges
-from twisted_kvs.core.causality import Name, VersionVector, join, leq, restrict
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
 from twisted_kvs.core.cluster.gossip import PeerShuffle
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import (
@@ -47,12 +47,15 @@ from twisted_kvs.core.messages.peer import (
     Vectors,
 )
 from twisted_kvs.core.replica.cuts import cuts_id
+from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Outcome
 
+from .causal_delivery import in_causal_order
 from .deltas import DeltaReceiver, DeltaSender, Pulls
 from .lost_writes import LostWrites
 from .messenger import Messenger
 from .replica_set import ReplicaSet
+from .site_links import PART_SCALE, IdleLinks, crosses_sites, detours, is_small
 from .standing import ExchangeWanted, OwnStanding
 
 
@@ -83,6 +86,9 @@ class Exchanges:
         """Picks the next removed member to contact, among those that may not know of
         their removal."""
         self._next_unaware = 0.0
+        self._idle = IdleLinks(
+            self.runtime, self.members, self.replica_set, self.messenger
+        )
         self._dialled: dict[Name, float] = {}
         """When this node last started a gossip exchange with each peer."""
         self.under_way: dict[Name, list[Deferred[bool]]] = {}
@@ -120,12 +126,14 @@ class Exchanges:
             wait = settings.suspect_dial_s if suspect else settings.probe_after_s / 2
             if name in members.peers and now - self._dialled.get(name, -1e9) >= wait:
                 targets.append(name)
+        # Time limits are too short for a far peer until it has answered a few times.
+        targets += filter(members.sites.may_be_far, sorted(members.peers - suspects))
         if now >= self._next_unaware:
             unaware = self._unaware.draw(members.unaware(), self.runtime.rng)
             if unaware is not None:
                 self._next_unaware = now + settings.suspect_dial_s
                 targets.append(unaware)
-        for name in targets:
+        for name in self._idle.thin_out(targets) + detours(members):
             self.start(name)
 
     def _offered(self) -> bool:
@@ -196,6 +204,7 @@ class Exchanges:
             self._equal(peer, mine, hello.header, vv, view)
             whole = vv if hello.header.whole else None
             self.replica_set.told(peer, asked_at, vv, whole)
+            self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
             return Outcome.EQUAL
         if self._is_stranger(peer, View(hello.vectors.view)):
             return Outcome.REFUSED
@@ -203,7 +212,22 @@ class Exchanges:
             had = hello.vectors.vv
             whole = join(had, hello.vectors.dropped)
             self.replica_set.told(peer, asked_at, had, whole)
-        delta, more = self._give(peer, hello.header, hello.vectors)
+        # The digests of a proxy and a replica differ even if both are idle.
+        if self._idle.has_no_news(peer, hello.header.digest):
+            outcome = Outcome.EQUAL
+        else:
+            outcome = await self._swap_deltas(peer, hello.header, hello.vectors)
+        if outcome is not Outcome.REFUSED:
+            self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
+        return outcome
+
+    async def _swap_deltas(
+        self, peer: Name, header: Header, vectors: Vectors
+    ) -> Outcome:
+        """Send a peer the writes that it lacks, and take those that this node lacks."""
+        messenger, replica = self.messenger, self.replica_set.replica
+        crosses = crosses_sites(self.members, peer)
+        delta, more = self._give(peer, header, vectors)
         answer = await self._ask(
             peer,
             Exchange(
@@ -211,7 +235,7 @@ class Exchanges:
                 vectors=messenger.vectors(peer),
                 delta=delta,
                 pull_me=more,
-                one_part=self.receiver.receiving is not None,
+                one_part=crosses or self.receiver.receiving is not None,
                 wants=replica.holds_all and self.standing.pulling,
             ),
         )
@@ -220,7 +244,27 @@ class Exchanges:
         self._learn(peer, answer.vectors)
         if answer.delta is not None:
             await self._take(peer, answer.delta, answer.vectors)
+        elif crosses:
+            self._pull_large(peer, answer.vectors)
         return Outcome.EXCHANGED
+
+    def _pull_large(self, peer: Name, vectors: Vectors) -> None:
+        """
+        Pull a delta that a peer at another site has withheld, and then take the peer's
+        vectors as its report (R12).  Gossip with the peer goes on meanwhile (R41).
+        """
+        members, replica_set = self.members, self.replica_set
+        if not (replica_set.replica.holds_all and self.standing.pulling):
+            return
+        state = replica_set.of(peer)
+        before = members.last_loss, state.reported_at
+
+        def pulled(_: bool) -> None:
+            if (members.last_loss, state.reported_at) == before:
+                replica_set.learn_report(peer, vectors)
+
+        connect_s = self.runtime.settings.gossip_connect_s
+        self.pulls.pull(peer, connect_s=connect_s, large=True).addCallback(pulled)
 
     def _is_stranger(self, peer: Name, theirs: View) -> bool:
         """
@@ -254,8 +298,26 @@ class Exchanges:
         """
         if not header.holds_all:
             return None, False
-        delta = self.sender.make(peer, vectors.vv, one_part=True)
+        delta = self._make(peer, vectors.vv, one_part=True)
         return delta, delta is None
+
+    def _make(
+        self,
+        peer: Name,
+        base: VersionVector,
+        *,
+        one_part: bool,
+        staged: VersionVector = EMPTY,
+    ) -> Delta | None:
+        """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
+        crosses = crosses_sites(self.members, peer)
+        scale = PART_SCALE if crosses and not one_part else 1
+        delta = self.sender.make(
+            peer, base, one_part=one_part, staged=staged, scale=scale
+        )
+        if delta is not None and crosses and one_part:
+            return delta if is_small(delta) else None
+        return delta
 
     def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
         """
@@ -264,7 +326,10 @@ class Exchanges:
         """
         header = self.messenger.header()
         equal = request.header.digest == header.digest
-        return HelloAnswer(header, None if equal else self.messenger.vectors(peer))
+        vectors = None if equal else self.messenger.vectors(peer)
+        # A node with a full disk fetches in vain, and must not hold up its site.
+        competes = request.fetches and not self.replica_set.committer.full
+        return HelloAnswer(header, vectors, competes and self.pulls.turn.objects(peer))
 
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """
@@ -273,10 +338,11 @@ class Exchanges:
         """
         mine = self.messenger.header()
         # Before any answer, the Hello may be older than this process and its disk, so
-        # it cannot show that this node has caught up with a serving replica.
-        is_doubtful = (
-            request.header.standing is Standing.SERVING
-            and self.members.peer(peer).answered_at == -math.inf
+        # it cannot show that this node has caught up with a serving replica.  The Hello
+        # of a distant peer may well be older than this node's promotion.
+        is_doubtful = request.header.standing is Standing.SERVING and (
+            self.members.peer(peer).answered_at == -math.inf
+            or (self.members.sites.is_distant(peer) and self.standing.catches_up)
         )
         if request.header.digest == mine.digest and not is_doubtful:
             vv = self.replica_set.replica.durable.vv
@@ -294,13 +360,13 @@ class Exchanges:
                 await self._take(peer, request.delta, request.vectors)
             except KVSError as error:
                 self.warn(peer, error)
-        if request.pull_me:
+        if request.pull_me and crosses_sites(self.members, peer):
+            self._pull_large(peer, request.vectors)
+        elif request.pull_me:
             self.pull(peer)
         delta = None
         if request.wants:
-            delta = self.sender.make(
-                peer, request.vectors.vv, one_part=request.one_part
-            )
+            delta = self._make(peer, request.vectors.vv, one_part=request.one_part)
         return ExchangeAnswer(
             header=messenger.header(), vectors=messenger.vectors(peer), delta=delta
         )
@@ -318,7 +384,7 @@ class Exchanges:
 
     def answer_pull(self, peer: Name, request: Pull) -> PullAnswer:
         self.replica_set.notice_clash(peer, request.base)
-        delta = self.sender.make(
+        delta = self._make(
             peer, request.base, one_part=request.one_part, staged=request.staged
         )
         return PullAnswer(self.messenger.header(), delta)
@@ -329,19 +395,46 @@ class Exchanges:
         are durable.  Pull from the peer if earlier writes are missing (R8).
         """
         replica = self.replica_set.replica
-        if request.cuts != cuts_id(replica.cuts.known):
+        if replica.holds_all and self.members.sites.is_remote(peer):
+            is_taken = await self._apply_in_causal_order(peer, request)
+        else:
+            is_taken = self._apply_pushed(peer, request, request.versions)
+        if not is_taken:
             self.pull(peer)
             return PushAnswer({})
-        taken = replica.apply_push(request.versions, request.lamport, request.executed)
-        self.pushed += taken.taken
-        if taken.gap:
-            self.pull(peer)
         try:
-            await self.replica_set.committer.durable(taken.commit)
+            await self.replica_set.committer.durable(replica.last_commit)
         except DiskFull as error:
             return Refused(error.status, str(error))
         actors = {version.actor for version in request.versions}
         return PushAnswer(dict(restrict(replica.durable.vv, sorted(actors))))
+
+    def _apply_pushed(self, peer: Name, request: Push, versions: list[Version]) -> bool:
+        """Apply versions of a push; False if its sender disagrees on lost writes."""
+        replica = self.replica_set.replica
+        if request.cuts != cuts_id(replica.cuts.known):
+            return False
+        taken = replica.apply_push(versions, request.lamport, request.executed)
+        self.pushed += taken.taken
+        if taken.gap:
+            self.pull(peer)
+        return True
+
+    async def _apply_in_causal_order(self, peer: Name, request: Push) -> bool:
+        """
+        Apply a push from another site after the writes that it comes after; return
+        False if those do not arrive in time (R39).
+        """
+        replica, left = self.replica_set.replica, len(request.versions)
+        # The push of a missing write may wait for the answer to the push before it.
+        limit_s = self.runtime.settings.put_wait_s + 2 * self.members.longest_delay_s()
+        async for versions in in_causal_order(
+            self.runtime, replica, request.versions, limit_s=limit_s
+        ):
+            if self._apply_pushed(peer, request, versions):
+                self.replica_set.committer.kick()
+                left -= len(versions)
+        return not left
 
     def pull(self, peer: Name) -> None:
         """

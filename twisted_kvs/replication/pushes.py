@@ -108,11 +108,13 @@ class Pushes:
 
         :returns: fires with True at the first acknowledgement; with False when all
             pushes of the write have failed, or after ``push_ack_s``.  May be cancelled.
+            Replicas that are far or at another site are not waited for (R39, R40).
         """
         outstanding = {
             peer
             for peer, queue in self._queues.items()
             if queue.flying and not self._members.skipped(peer)
+            if not self._members.sites.is_distant(peer)
         }
         if not outstanding:
             return succeed(False)
@@ -174,12 +176,15 @@ class Pushes:
                 executed=replica.executed.of(batch),
                 cuts=cuts_id(replica.durable.cuts),
             )
+            # On a thin link a batch takes seconds, and a pull would send it again.
+            is_far = self._members.sites.is_far(peer)
+            total_s = settings.gossip_total_s if is_far else settings.gossip_progress_s
             try:
                 answer = await self._messenger.ask(
                     peer,
                     push,
                     connect_s=settings.connect_s,
-                    total_s=settings.gossip_progress_s,
+                    total_s=total_s,
                 )
             except PeerError as error:
                 self._log.debug(

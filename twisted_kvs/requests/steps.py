@@ -7,13 +7,16 @@ A *step* is one command that uses keys, or the commands of one transaction.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.steps import StepPlan
+from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import Needs, Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import Payload
@@ -37,6 +40,8 @@ class Routing(Struct, frozen=True, gc=False):
     recent: bool = False
     """Whether the replica first pulls all writes that the other members have
     acknowledged."""
+    site: str = ""
+    """The site whose primary runs the commands; empty: that of the cluster (R39)."""
 
 
 class StepRequests:
@@ -49,6 +54,7 @@ class StepRequests:
         runtime: Runtime,
         primary_order: PrimaryOrder,
         *,
+        sites: Sites,
         forwarder: Forwarder,
         reads: ReadRequests,
         writes: WriteRequests,
@@ -56,6 +62,7 @@ class StepRequests:
         self._runtime = runtime
         self._forwarder = forwarder
         self._primary_order = primary_order
+        self._sites = sites
         self._reads = reads
         self._writes = writes
 
@@ -65,7 +72,8 @@ class StepRequests:
         node.
         """
         if routing.ordered or routing.needs is Needs.DECISION:
-            return not (self._primary_order.is_primary and self._reads.answers_alone)
+            order = self._primary_order.of(routing.site)
+            return not (order.is_primary and self._reads.answers_alone)
         return not self._reads.answers_alone
 
     def may_mix(self) -> bool:
@@ -73,7 +81,7 @@ class StepRequests:
         Return whether conditional Redis commands may share a request with others: a
         primary answers, so the request will probably not be refused.
         """
-        return self._primary_order.answers
+        return self._primary_order.of(self._sites.own).answers
 
     async def run(
         self,
@@ -90,6 +98,10 @@ class StepRequests:
         :param client_left: returns whether one of their clients may have given up.
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
+        leaves_site = routing.site != self._sites.own
+        if leaves_site:
+            # The cluster's primary must not undo a write that this site has finished.
+            payload = await self.barrier(payload) or payload
         until = self._runtime.now() + self._runtime.settings.request_s
         # A node that has just started learns meanwhile which replica is the primary.
         await self._forwarder.ready()
@@ -112,7 +124,26 @@ class StepRequests:
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | Changed), result
+        if leaves_site:
+            # After the reply, all Redis clients of this node would wait for its writes.
+            await self.barrier(result.payload)
         return result
+
+    async def barrier(self, past: Payload) -> Payload | None:
+        """
+        Wait until the primary of this site has the writes of a payload (R39).
+
+        :returns: a payload with all that the primary has; None if writes are missing.
+        """
+        options = RequestOptions(
+            ordered=not self._sites.is_solitary, site=self._sites.own
+        )
+        with suppress(KVSError):
+            found = await self._reads.look(
+                Operation.QUERY, "", past, options, waits=True
+            )
+            return found.payload if found.fresh else None
+        return None
 
     async def run_one(
         self,
@@ -132,7 +163,10 @@ class StepRequests:
         await self._forwarder.ready()
         checked = {write.key for write in conditions}
         others = [Write(key) for key in dict.fromkeys(plan.keys) if key not in checked]
-        routing = Routing(plan.needs, ordered=plan.needs is not Needs.READS)
+        ordered = plan.needs is not Needs.READS
+        # The conditions of HTTP clients are exclusive in the whole cluster (R39).
+        stays = ordered and not conditions and plan.needs is not Needs.DECISION
+        routing = Routing(plan.needs, ordered, site=self._sites.own if stays else "")
         options = replace(options, steps=(plan.step,))
         keys = (*conditions, *others)
         return await self._send(keys, routing, payload, options, until=until)
@@ -149,12 +183,14 @@ class StepRequests:
         client_left: Callable[[], bool] | None = None,
     ) -> Deferred[Result]:
         reads = routing.needs is Needs.READS
+        order = self._primary_order.of(routing.site)
         options = replace(
             options,
             decided=routing.needs is Needs.DECISION,
             once=routing.needs is Needs.MERGES,
             # A read that the primary has begun is in the order, however late it ends.
-            ordered=routing.ordered and not (reads and self._primary_order.is_primary),
+            ordered=routing.ordered and not (reads and order.is_primary),
+            site=routing.site,
         )
         if reads:
             return self._reads.query(

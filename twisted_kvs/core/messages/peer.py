@@ -33,7 +33,7 @@ from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.protocol import PROTOCOL_MIN, Protocol
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, WireVector
+from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, SiteName, WireVector
 
 from .forwards import Forward, Forwarded, ForwardGets
 from .requests import Executed
@@ -127,6 +127,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """A keyed hash of the secrets in the sender's auth file (``Secrets.marks``), to
     detect differing files; empty if its clients need no token.  From protocol version 6
     on."""
+    site: SiteName = ""
+    """The name of the sender's site; empty if it has none (R39)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -201,6 +203,10 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     awaits: RequestIds = []
     """The ids of requests that the sender has forwarded, and whose answers it waits for
     (R30)."""
+    site: SiteName = ""
+    """The site whose primary the sender wants to become; empty: the cluster (R39)."""
+    fetches: bool = False
+    """Whether the sender wants its site's turn to fetch from another site (R41)."""
 
 
 class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
@@ -210,8 +216,8 @@ class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
     vectors: Vectors | None
     """The answering node's version vectors and view; None if the digests are equal."""
     objects: bool = False
-    """Whether the answering node objects to the asker becoming the primary now
-    (R38)."""
+    """Whether the answering node objects to the asker becoming the primary now (R38),
+    or to its fetching from another site (R41)."""
     works_on: RequestIds = []
     """The ids in ``Hello.awaits`` of forwarded requests that the answering node is
     still working on."""

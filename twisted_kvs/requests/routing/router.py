@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, actor_name
 from twisted_kvs.core.errors import KVSError, NotServing, PeerUnreachable
 from twisted_kvs.core.messages.peer import NOT_PRIMARY, Refused
 from twisted_kvs.core.messages.results import Changed, Result
@@ -70,7 +70,7 @@ class Router:
         it is refused.
         """
         policy, me = self.policy, self.runtime.me
-        primary = policy.find_primary()
+        primary = policy.find_primary(request.options.site)
         if primary is not None and primary != me:
             is_lost = primary in request.options.tried and primary != sender
             try:
@@ -100,6 +100,7 @@ class Router:
             raise NotServing("no replica has answered")
         elif not request.once:
             try_s = self.runtime.settings.write_try_s[route.unanswered]
+            try_s += forwarder.sites.delay_s(replicas[0])
             limit_s = min(try_s, forwarder.left(request))
         result = await forwarder.ask(replicas[0], request, limit_s)
         if route.ordered or route.stage is Stage.PRIMARY:
@@ -113,10 +114,15 @@ class Router:
         """
         runtime, replica = self.runtime, self.policy.replica_set.replica
         until = runtime.now() + runtime.settings.push_ack_s
+        members, vector = self.policy.members, result.payload.vector
+        if request.options.site:
+            # Writes of other sites may have reached only the primary so far (R39).
+            is_local = members.sites.is_local
+            vector = {a: n for a, n in vector.items() if is_local(actor_name(a))}
         while (
             isinstance(result, Changed)
-            and replica.holds_all
-            and replica.lacks(request.key, result.payload.vector)
+            and members.is_replica  # A demoted one gets no push.
+            and replica.lacks(request.key, vector)
             and runtime.now() < until
         ):
             await deferLater(runtime.clock, LOOK_S)
