@@ -285,11 +285,13 @@ class BusyTests(SynchronousTestCase):
         pulls = cluster.nodes[C].pulls
         ask = pulls.pull
 
-        def busy_at_first(peer: Name, *, connect_s: float) -> Deferred[bool]:
+        def busy_at_first(
+            peer: Name, *, connect_s: float, large: bool = False
+        ) -> Deferred[bool]:
             asked.append(peer)
             if len(asked) < 4:
                 return succeed(False)
-            return ask(peer, connect_s=connect_s)
+            return ask(peer, connect_s=connect_s, large=large)
 
         pulls.pull = busy_at_first  # type: ignore[method-assign] # the others are busy
         cluster.network.cut(B, C)
