@@ -21,6 +21,7 @@ from twisted_kvs.simulation.checks.monitor import CHECKERS
 from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.report import too_lenient, verdict_lines
 from twisted_kvs.simulation.runner import Totals
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.sites import Sites
 
 
