@@ -88,9 +88,10 @@ class FoundTests(SynchronousTestCase):
         for seed in (1046, 481):
             run(Order(seed=0, runs=1, sites=True).plan(seed))
 
-    def test_hello_from_before_a_promotion(self) -> None:
-        """A new replica does not take a far Hello as proof that it has caught up."""
+    def test_gossip_from_before_a_promotion(self) -> None:
+        """A new replica does not take far gossip as proof that it has caught up."""
         run(Order(seed=0, runs=1, sites=True, groups=True).plan(44))
+        run(Order(seed=0, runs=1, sites=True).plan(2161))
 
     def test_writes_of_two_far_nodes(self) -> None:
         """No client waits because a far write has overtaken the one before it."""

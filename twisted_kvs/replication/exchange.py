@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from dataclasses import KW_ONLY, dataclass
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -355,9 +356,12 @@ class Exchanges:
         """
         messenger = self.messenger
         self._learn(peer, request.vectors)
-        if request.delta is not None:
+        if (delta := request.delta) is not None:
+            if self.members.sites.is_distant(peer) and self.standing.catches_up:
+                # The delta may be older than this node's start or promotion (R15).
+                delta = replace(delta, standing=Standing.PROVISIONAL)
             try:
-                await self._take(peer, request.delta, request.vectors)
+                await self._take(peer, delta, request.vectors)
             except KVSError as error:
                 self.warn(peer, error)
         if request.pull_me and crosses_sites(self.members, peer):
