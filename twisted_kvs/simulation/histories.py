@@ -164,7 +164,7 @@ class Plan:
             return []
         if self.sites and self.sites.named:
             # A restart of a site has many races, whose replies need not be local.
-            races = 1 + 6 * sum(op[0] == "restart_site" for op in self.history)
+            races = 2 + 6 * sum(op[0] == "restart_site" for op in self.history)
             again += [("race", self.seed + n, 0, False) for n in range(races)]
         return [*again, *ALWAYS_AGAIN]
 
