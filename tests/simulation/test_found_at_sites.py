@@ -38,6 +38,10 @@ class FoundTests(SynchronousTestCase):
                 simulation.step((name, *map(int, numbers)))
             simulation.clients.finish()
 
+    def test_bounded_staleness_with_a_far_proxy(self) -> None:
+        """One round trip is enough to learn which writes a proxy has dropped."""
+        run(Order(seed=0, runs=1, sites=True).plan(2261))
+
     def test_count_of_subscribers(self) -> None:
         """PUBLISH counts no subscriber of another site, however fast that answers."""
         self.assert_passes("publish 72", Sites("aabb", 0), k=3)

@@ -391,7 +391,8 @@ class Exchanges:
         delta = self._make(
             peer, request.base, one_part=request.one_part, staged=request.staged
         )
-        return PullAnswer(self.messenger.header(), delta)
+        header, durable = self.messenger.header(), self.replica_set.replica.durable
+        return PullAnswer(header, delta, {} if header.whole else dict(durable.dropped))
 
     async def answer_push(self, peer: Name, request: Push) -> PushAnswer | Refused:
         """

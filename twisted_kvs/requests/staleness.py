@@ -74,7 +74,7 @@ class StalenessBound:
         return since
 
     def _ask(self, name: Name, *, again: bool) -> Deferred[bool]:
-        # Only an exchange names the writes that a proxy has dropped (R15).
+        # A proxy of 0.3.0 names the writes that it has dropped only in an exchange.
         if again and not self._replica_set.of(name).holds_all:
             return self._exchanges.start(name)
         return self._pulls.pull(name, connect_s=self._runtime.settings.connect_s)

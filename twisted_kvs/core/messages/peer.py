@@ -277,6 +277,9 @@ class PullAnswer(PeerMessage, frozen=True, tag="PullAnswer"):
     delta: Delta | None
     """The writes that the asker lacks, or their first part.  None if it asked for a
     single part and they do not fit."""
+    dropped: WireVector = {}
+    """The own writes that the sender dropped on becoming a proxy, if it still lacks
+    them (R15).  From protocol version 6 on."""
 
 
 class NextPart(PeerMessage, frozen=True, kw_only=True, tag="NextPart"):
