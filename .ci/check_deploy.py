@@ -274,7 +274,7 @@ def check_groups() -> None:
     }, container["resources"]
     assert container["startupProbe"]["failureThreshold"] == 3600
     [job] = objects["Job"]["spec"]["template"]["spec"]["containers"]
-    assert job["command"][-1] == "4"
+    assert job["command"][-2] == "4"
 
 
 def check_made_from_chart(found: list[tuple[str, Object]]) -> None:
