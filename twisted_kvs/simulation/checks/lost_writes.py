@@ -155,6 +155,7 @@ class LostWriteChecks:
         """
         self._see_cuts()
         covered_now = []
+        earlier = [vv for vv, _ in self._known.values()]
         for process in self._cluster.processes:
             replica = process.node.replica
             vv, cuts = replica.applied.vv, replica.cuts.known
@@ -171,11 +172,13 @@ class LostWriteChecks:
                 if had.get(dot[0], 0) >= dot[1] and not above(dot, knew):
                     self._events["returned"] += dot in self._oracle.gone
                     self._oracle.gone.discard(dot)
-                    # Writes of other nodes may have arrived in the same step.
+                    # Writes of other processes may have arrived in the same step, also
+                    # of one with this name.  Only the copies have new actors.
                     self._copied.setdefault(dot, []).extend(
                         (actor, counter)
                         for actor, counter in vv.items()
-                        if actor not in had and actor_name(actor) == process.name
+                        if actor_name(actor) == process.name
+                        and not any(actor in one for one in earlier)
                     )
                 else:
                     covered_now.append((process, dot))
