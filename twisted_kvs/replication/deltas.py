@@ -579,8 +579,8 @@ class Pulls:
                 # example with a full disk.
                 known = self.replica_set.of(peer).vv
                 messenger.learn_vv(peer, join(known, answer.delta.claim))
-                whole = answer.delta.claim if answer.header.whole else None
-                if answer.dropped:
+                whole = None
+                if answer.header.whole or answer.dropped:
                     whole = join(answer.delta.claim, answer.dropped)
                 self.replica_set.told(peer, asked_at, answer.delta.claim, whole)
                 return await self.receiver.take(peer, answer.delta)
