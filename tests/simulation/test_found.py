@@ -227,3 +227,9 @@ class FoundTests(SynchronousTestCase):
         self.assert_passes(
             history, seed=712000823, nodes=4, k=3, settings="small limits", brief=True
         )
+
+    def test_renewal_at_an_old_disk(self) -> None:
+        """A stale node is excused for renewing a value whose delete it lost (R31)."""
+        history = "put 0 0 0; advance 700; backup 0; delete 0 0 0; advance 12000; "
+        history += "partition 1; restore 0; advance 4000; renew 0"
+        self.assert_passes(history, seed=0, nodes=2, k=2, brief=True)

@@ -32,6 +32,7 @@ class LateWrites:
         reason."""
         self._removed_at: dict[Name, float] = {}
         """For each node that is removed from the view, the time of its removal."""
+        self._minted_at: dict[Dot, float] = {}
 
     def excuse(self, dot: Dot) -> Event | None:
         """
@@ -59,11 +60,13 @@ class LateWrites:
 
     def minted(self, write: Write, *, is_copy: bool) -> None:
         """
-        Record a new write, and whether a wrong clock ranks it before an earlier delete.
+        Record a new write, and whether it ranks before an earlier delete: by a wrong
+        clock, or as a renewal at a node whose old disk lacks the delete.
 
         :param is_copy: whether the write repeats, under a new dot, one that the cluster
             had given up as lost (R28).
         """
+        self._minted_at[write.dot] = self._cluster.clock.seconds()
         if is_copy:
             self._late[write.dot] = Event.LOST_WRITE
         for other in self._oracle.by_key[write.key]:
@@ -71,6 +74,17 @@ class LateWrites:
                 wrong = self._wrong_clock(write) or self._wrong_clock(other)
                 if wrong and not covered(other, write.past):
                     self._late.setdefault(write.dot, Event.CLOCK_ERROR)
+                elif self._renews_from_old_disk(write, other):
+                    self._late.setdefault(write.dot, Event.STALE_NODE)
+
+    def _renews_from_old_disk(self, write: Write, delete: Write) -> bool:
+        """Whether a renewal lacks a delete, after which its node got an old disk."""
+        restored_at = self._timeline.last_at(Cause.OLD_DISK, actor_name(write.actor))
+        return (
+            write.dot in self._oracle.renewals
+            and not covered(delete, write.past)
+            and restored_at >= self._minted_at[delete.dot]
+        )
 
     def _wrong_clock(self, write: Write) -> bool:
         name = actor_name(write.actor)
