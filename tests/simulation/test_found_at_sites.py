@@ -42,6 +42,14 @@ class FoundTests(SynchronousTestCase):
         """One round trip is enough to learn which writes a proxy has dropped."""
         run(Order(seed=0, runs=1, sites=True).plan(2261))
 
+    def test_a_far_primary_that_keeps_refusing(self) -> None:
+        """A plain write stops waiting early enough to run elsewhere in time."""
+        run(Order(seed=0, runs=1, sites=True).plan(718300032))
+
+    def test_a_slow_network_counts_as_distance(self) -> None:
+        """Time limits follow the round trip, whatever makes it long."""
+        run(Order(seed=0, runs=1, groups=True).plan(718200022))
+
     def test_count_of_subscribers(self) -> None:
         """PUBLISH counts no subscriber of another site, however fast that answers."""
         self.assert_passes("publish 72", Sites("aabb", 0), k=3)

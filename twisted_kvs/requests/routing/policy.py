@@ -125,6 +125,9 @@ class RoutingPolicy:
     def new_route(self, request: KeyRequest) -> Route:
         """Return the routing state for a request that has had no try yet."""
         ends_at = self.runtime.now() + self.runtime.settings.failover_s
+        if request.waits and (delay_s := self.members.longest_delay_s()):
+            deadline = request.deadline + HANDOVER_TRIPS * delay_s
+            request = replace(request, deadline=deadline)
         return Route(request, request.options.ordered, ends_at)
 
     def choose(self, route: Route) -> Sequence[Name]:
@@ -302,8 +305,11 @@ class RoutingPolicy:
         )
         waited_s = max(now - route.waits_since, vacant_s)
         if request.waits:
-            travel_s = HANDOVER_TRIPS * self.members.longest_delay_s()
-            waited_s, spare_s = waited_s - travel_s, spare_s - travel_s
+            delay_s = self.members.longest_delay_s()
+            waited_s, spare_s = (
+                waited_s - HANDOVER_TRIPS * delay_s,
+                spare_s + 2 * delay_s,
+            )
         return waited_s < settings.handover_s and self.forwarder.left(request) > spare_s
 
     def _give_up_on_primary(self, route: Route, error: KVSError) -> float:

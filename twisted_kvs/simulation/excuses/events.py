@@ -138,6 +138,8 @@ class Timeline:
         self._last: dict[Cause, dict[Name | None, float]] = {c: {} for c in Cause}
         """When each cause last affected each node; the node None stands for all
         nodes."""
+        self._delayed_at: dict[float, float] = {}
+        """For each longest round trip of a slow network, when it last held."""
         self._disks: set[SimulatedDisk] = set()
         self._speaks: dict[Name, int] = {}
         """The protocol version of the last process under each name."""
@@ -173,6 +175,12 @@ class Timeline:
     def far_s(self) -> float:
         """The round trip between sites, if time limits grow by it; else 0 (R40)."""
         round_trip_s = self._cluster.network.round_trip_s
+        return round_trip_s if round_trip_s > FAR_S else 0.0
+
+    def round_trip_s(self, *, since: float) -> float:
+        """Return ``far_s`` with what a slow network has added to it since a time."""
+        added = [trip_s for trip_s, at in self._delayed_at.items() if at >= since]
+        round_trip_s = self._cluster.network.round_trip_s + max(added, default=0.0)
         return round_trip_s if round_trip_s > FAR_S else 0.0
 
     def find(
@@ -373,6 +381,7 @@ class Timeline:
         self._lost, self._duplicated = lost, seen.duplicated
         if faults.delay_s[1] > SLOW_S or faults.reorder:
             self.note(Cause.SLOW_NETWORK)
+            self._delayed_at[2 * faults.delay_s[1]] = self._cluster.clock.rightNow
             if faults.delay_s[1] > STALL_S:
                 self.note(Cause.STALL)
 

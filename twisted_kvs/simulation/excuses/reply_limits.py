@@ -17,7 +17,8 @@ it."""
 TRIPS = 8
 """The round trips between far nodes by which the first two limits grow (R40)."""
 UNMEASURED_S = 0.3
-"""The round trip that a node assumes for another site until it has measured one."""
+"""The round trip that a node assumes for another site until it has measured one, and
+the longest by which limits grow."""
 _NEW_PEERS = (Cause.START, Cause.VIEW_CHANGE)
 _RECENT_S = 5.0
 _BUSY = (Cause.SLOW_DISK, Cause.BUSY)
@@ -36,7 +37,7 @@ def reply_limit_s(timeline: Timeline, sent: float, *, plain: bool) -> float:
     """
     if timeline.find(_BUSY, since=sent - REPLY_S):
         return BUSY_S
-    trip_s = timeline.far_s
+    trip_s = min(timeline.round_trip_s(since=sent - _RECENT_S), UNMEASURED_S)
     if timeline.has_sites and timeline.find(_NEW_PEERS, since=sent - _RECENT_S):
         trip_s = UNMEASURED_S
     if not plain and timeline.find(_FAILOVER, since=sent - _RECENT_S):
