@@ -6,7 +6,8 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.simulation.histories import Plan, run
+from twisted_kvs.simulation.fault_kinds import FAULTS
+from twisted_kvs.simulation.histories import Plan, draw_merging, run
 
 
 class FoundTests(SynchronousTestCase):
@@ -233,3 +234,7 @@ class FoundTests(SynchronousTestCase):
         history = "put 0 0 0; advance 700; backup 0; delete 0 0 0; advance 12000; "
         history += "partition 1; restore 0; advance 4000; renew 0"
         self.assert_passes(history, seed=0, nodes=2, k=2, brief=True)
+
+    def test_renewal_beside_a_sibling_from_the_future(self) -> None:
+        """A CRDT may be gone if its new TTL is over by the clock of another node."""
+        run(draw_merging(719100079, tuple(FAULTS)))

@@ -5,7 +5,8 @@ value back.
 A renewal (R31) has the value and the timestamp of what its node showed, and the node
 then shows the new TTL.  All values and all TTLs that clients send are different, so a
 renewal with another timestamp is noticed, too.  Only a write that cannot replace a
-version may rank just after it instead.  No event excuses any of this.
+version may rank just after it instead.  The only excuse is that a CRDT with its new TTL
+has already expired by the clock that dated one of its siblings.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, visible
 from twisted_kvs.node import Node
-from twisted_kvs.simulation.excuses.events import Verdicts
+from twisted_kvs.simulation.excuses.events import Event, Verdicts
 from twisted_kvs.simulation.model.crdt_spec import is_plain
 from twisted_kvs.simulation.model.linearizability import FOREVER, LIFE_S, Words
 from twisted_kvs.simulation.model.oracle import (
@@ -83,11 +84,16 @@ class RenewalChecks:
         has_value = write.value is not None and write.expires != EMPTIED
         shown = visible(siblings)
         if changes and _is_simple_renewal(changes[-1]) and has_value:
-            self._verdicts.judges("renewals")
             wanted = _expiry(changes[-1], wall_us)
-            assert shown and shown.expires == wanted, (
-                f"after {changes[-1]} the node shows {shown}, not the expiry {wanted}"
+            has_ended = not is_plain(write) and any(
+                0 < wanted <= v.ts for v in siblings
             )
+            if self._verdicts.judges(
+                "renewals", Event.CLOCK_ERROR if has_ended else None
+            ):
+                assert shown and shown.expires == wanted, (
+                    f"after {changes[-1]} the node shows {shown}, not expiry {wanted}"
+                )
         if is_plain(write):
             found = shown and (shown.value, shown.expires)
             assert found == ((write.value, write.expires) if has_value else None), (
