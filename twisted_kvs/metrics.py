@@ -68,7 +68,7 @@ class Kind(StrEnum):
     LIST = "list"
     """A listing of keys, or of the versions of one key."""
     WATCH = "watch"
-    """A request for the change feed; counted when its stream ends."""
+    """A request for the change feed, or a blocking command; counted when it ends."""
     VIEW = "view"
     """A request that reads or changes the membership: roles, replicas, update_view."""
     HEALTH = "health"

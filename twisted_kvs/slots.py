@@ -11,6 +11,7 @@ from binascii import crc_hqx
 from typing import NamedTuple
 
 from .core.databases import FIRST_PLAIN, database_and_name
+from .core.rows import head_of
 
 SLOTS = 16384
 COUNTS = (1, 2, 4, 8, 16)
@@ -33,7 +34,9 @@ def slot_of_key(key: str) -> int:
     Return the hash slot of a stored key; its database number does not count (R35).
     """
     # Each request runs this, and most stored keys need no decoding to get their name.
-    return slot_of(key.encode() if key >= FIRST_PLAIN else database_and_name(key)[1])
+    if key >= FIRST_PLAIN:
+        return slot_of(key.encode())
+    return slot_of(database_and_name(head_of(key))[1])
 
 
 class SlotRange(NamedTuple):

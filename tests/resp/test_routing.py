@@ -25,13 +25,28 @@ CALL = "return redis.pcall(unpack(ARGV))"
 KEY = object()
 _ENDINGS = {"append": [""], "zmpop": ["MIN"], "zremrangebylex": ["-", "+"]}
 """Of the commands that do not take 1 for every argument."""
+_EXAMPLES = {
+    **dict.fromkeys(
+        ("blpop", "brpop", "bzpopmin", "bzpopmax", "brpoplpush"), "k k 0.01"
+    ),
+    "lmove": "k k LEFT LEFT",
+    "blmove": "k k LEFT LEFT 0.01",
+    "lmpop": "2 k k LEFT",
+    "blmpop": "0.01 2 k k LEFT",
+    "bzmpop": "0.01 2 k k MIN",
+    "linsert": "k AFTER 1 1",
+    "xtrim": "k MAXLEN 1",
+    "xread": "STREAMS k k 0 0",
+}
 _SUBCOMMANDS = {"object": "ENCODING", "memory": "USAGE"}
 
 
 def example(command: Command[Any, Any]) -> list[Any]:
     """Return a valid call with two keys if the command takes them, each as ``KEY``."""
     assert command.keys is not None
-    first, last, step, counted = command.keys
+    first, last, step, counted, _ = command.keys
+    if given := _EXAMPLES.get(command.name):
+        return [command.name, *[KEY if word == "k" else word for word in given.split()]]
     words: list[Any] = [_SUBCOMMANDS[command.name]] if first > 1 else []
     words += [KEY, *["1"] * (step - 1)] * (2 if last < 0 else last - first + 1)
     if counted:

@@ -82,7 +82,7 @@ class Args:
         """
         self.name, self.quota, self.database = name, quota, database
         self._words, self._at = words, 0
-        self._value_bytes_max = value_bytes_max
+        self.value_bytes_max = value_bytes_max
 
     def __len__(self) -> int:
         """Return how many arguments are left."""
@@ -91,7 +91,7 @@ class Args:
     def of(self, name: str, words: Sequence[bytes]) -> Args:
         """Return the arguments of a nested command, which shares this one's quota."""
         return Args(
-            name, words, self._value_bytes_max, self.quota, database=self.database
+            name, words, self.value_bytes_max, self.quota, database=self.database
         )
 
     def take(self) -> bytes:
@@ -114,7 +114,7 @@ class Args:
 
     def value(self) -> bytes:
         """Consume the next argument as a string value; return its stored encoding."""
-        return to_stored(self.take(), self._value_bytes_max)
+        return to_stored(self.take(), self.value_bytes_max)
 
     def integer(self) -> int:
         return integer(self.take())
@@ -138,6 +138,25 @@ class Args:
         if not 0 < count <= len(self):
             raise RedisError(few if count < 1 else many)
         return [self.key() for _ in range(count)]
+
+    def multi_pop(self, ends: tuple[bytes, bytes]) -> tuple[list[str], bool, int]:
+        """
+        Consume ``numkeys key [key ...] end [COUNT count]``, as of LMPOP and ZMPOP.
+
+        :returns: the keys, whether the end is the first of ``ends``, and the count.
+        """
+        keys = self.counted_keys(
+            few="ERR numkeys should be greater than 0", many=SYNTAX
+        )
+        end, rest = self.take().upper() if self else b"", self.rest()
+        if end not in ends:
+            raise RedisError(SYNTAX)
+        count, error = 1, "ERR count should be greater than 0"
+        if len(rest) > 1 and rest[0].upper() == b"COUNT":
+            count, rest = integer(rest[1], error), rest[2:]
+        if rest or count < 1:
+            raise RedisError(error if count < 1 else SYNTAX)
+        return keys, end == ends[0], count
 
     def options(
         self,

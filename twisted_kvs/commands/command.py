@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from enum import Flag, auto
+from itertools import dropwhile
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
@@ -14,6 +16,7 @@ from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.metrics import Kind
 
 from .args import Args, Quota, wrong_count
+from .replies import RedisError
 
 _Subject = TypeVar("_Subject")
 _Result = TypeVar("_Result")
@@ -39,7 +42,7 @@ class KeyPlaces(NamedTuple):
     """
     The positions of the keys among a Redis command's arguments, counted from 1.
 
-    ``last`` is -1 for the last argument.
+    ``last`` is -1 for the last argument, and -2 for the one before it.
     """
 
     first: int
@@ -47,11 +50,16 @@ class KeyPlaces(NamedTuple):
     step: int = 1
     counted: bool = False
     """Whether ``numkeys key [key ...]`` follows the keys at fixed positions."""
+    streams: bool = False
+    """Whether the keys are the first half of the arguments after ``STREAMS``."""
 
     def find(self, words: list[bytes]) -> list[bytes]:
         """Return the keys among the arguments of a command."""
-        first, last, step, counted = self
-        named = words[first - 1 : last if last >= 0 else None : step]
+        first, last, step, counted, streams = self
+        if streams:
+            rest = [*dropwhile(lambda word: word.upper() != b"STREAMS", words)][1:]
+            return rest[: len(rest) // 2]
+        named = words[first - 1 : last if last >= 0 else last + 1 or None : step]
         if counted and words[last].isdigit() and len(words[last]) < 10:
             named += words[last + 1 :][: int(words[last])]
         return named
@@ -77,6 +85,9 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     it may be retried.  A function if that depends on the arguments.
     """
     runs: Runs = Runs.NORMALLY
+    timeout: Callable[[list[bytes]], float | None] | None = None
+    """For a blocking command: parses how many seconds it may wait; None: it does
+    not."""
 
     @property
     def writes(self) -> bool:
@@ -112,6 +123,12 @@ class RedisCall(Struct, frozen=True):
         """Return how this call uses the store, which decides where it may run."""
         needs = self.command.needs
         return needs if isinstance(needs, Needs) else needs(self.words)
+
+    def timeout_s(self) -> float | None:
+        """Return how long this call may block; None if it does not, or is invalid."""
+        with suppress(RedisError):
+            return self.command.timeout(self.words) if self.command.timeout else None
+        return None
 
     def allowed(self, token: AccessToken | None) -> list[str]:
         """

@@ -7,12 +7,7 @@ writes all or nothing.
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
-
-from msgspec import Struct
+from collections.abc import Callable, Mapping, Sequence
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.crdt.contents import (
@@ -35,14 +30,19 @@ from twisted_kvs.core.errors import (
     Unanswered,
     ValueDamaged,
 )
-from twisted_kvs.core.messages.requests import STEP_WRITES_MAX
-from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.messages.requests import STEP_WRITES_MAX, Wait
+from twisted_kvs.core.rows import receipt_key
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 
 from .args import QUOTA_BYTES, Quota
 from .channel_names import check_speaker
+from .receipts import MustLeaveSite, Receipt, add_receipt
 from .replies import RedisError, Reply
+from .sequences.copies import copy_in, copy_out
+from .sequences.row_buffer import RowBuffer
+from .sequences.sequence import SequenceDraft, SequenceView
+from .store_view import Edit, Held, StoreView
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 EXAMINED_MAX = 5000
@@ -68,81 +68,6 @@ class MustDivide(Exception):
     """A multi-key command must be split: its values would block the reactor."""
 
 
-class Held(NamedTuple):
-    """The value of a key in its stored encoding, with its expiry time."""
-
-    value: bytes
-    expires: int = 0
-    """When the value expires, in microseconds since the epoch; 0: never."""
-
-
-class Edit(Struct, frozen=True):
-    """The buffered write of Redis commands to one key: a new value, or a delete."""
-
-    held: Held | None
-    """The key's new value with its expiry time; None deletes the key."""
-    changes: bool = True
-    """False for a delete that has found no value."""
-    renewed_ts: int | None = None
-    """If only the TTL has changed: the timestamp that the value keeps (R31)."""
-    merged: bool = False
-    """Whether the new value is a CRDT state derived from the stored one (R33)."""
-
-
-class Lua(Protocol):
-    """The interface of the Lua interpreter; ``lua/process.py`` implements it."""
-
-    spent_s: float
-    """The CPU time that scripts and their commands have taken so far."""
-
-    def run(
-        self,
-        script: Sequence[object],
-        call: Callable[[list[bytes], int], object],
-        *,
-        since_s: float,
-    ) -> object:
-        """
-        Run a Lua script, and return its result, or its error as a table.
-
-        :param script: its code, its SHA-1 hash, KEYS and ARGV.
-        :param call: serves ``redis.call``, given the command's words and the RESP
-            version; an exception ends the script.
-        :param since_s: the value of ``spent_s`` from which the CPU limit counts.
-        :raises KVSError: if the script has exceeded a limit, or cannot run.
-        """
-
-
-@dataclass(slots=True)
-class StoreView:
-    """The view of the store on which commands run, with clock and Lua interpreter."""
-
-    siblings: Callable[[str], Antichain]
-    wall_us: int
-    rng: random.Random
-    lua: Lua
-    may_renew: Callable[[Version], bool] = lambda version: True
-    """
-    Whether this node may change the TTL of a version.  It may not if it could have
-    missed a delete whose tombstone is already compacted (R31).
-    """
-    editor: CrdtEditor | None = None
-    """Opens CRDTs for changes; None if the commands are read-only."""
-    listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
-    """For KEYS and SCAN in scripts: lists keys from a given one on, without values."""
-    holds: Callable[[str], bool] | None = None
-    """Whether a key belongs to this node's group (shard); None: every key does."""
-    unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
-    """A cache of decoded CRDT values by key, shared by the commands of a request."""
-    is_repeat: bool = False
-    """Whether this is a retry of commands that another replica may have executed."""
-
-    @property
-    def scripts_s(self) -> float:
-        """The CPU seconds that Lua scripts have used so far on this node."""
-        return self.lua.spent_s
-
-
 class Keyspace:
     """
     The keys as one Redis command, transaction or script reads and writes them.
@@ -158,13 +83,15 @@ class Keyspace:
         token: AccessToken | None,
         *,
         divisible: bool = False,
+        wait: Wait | None = None,
     ) -> None:
         """
         :param earlier: the buffered writes of earlier commands of the same request.
         :param token: says which keys the client may use; None: all.
         :param divisible: whether to raise ``MustDivide`` for large values.
+        :param wait: set if a blocking command may wait.
         """
-        self._divisible = divisible
+        self._divisible, self.wait = divisible, wait
         self._store_view, self._earlier, self._token = store_view, earlier, token
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self._edits: dict[str, Edit] = {}
@@ -185,6 +112,11 @@ class Keyspace:
         scripts' shared time limit runs from there."""
         self.messages: list[Reply] = []
         """The pub/sub messages of scripts, as a flat list: channel, text, and so on."""
+        self._rows: RowBuffer | None = None
+        self.receipts: dict[str, Receipt] = {}
+        """What the commands have popped, by the key of each receipt (R43)."""
+        self.peeked: set[str] = set()
+        """The lists whose elements were read; to remove from them counts as a pop."""
 
     def finish(self, value_bytes_max: int) -> dict[str, Edit]:
         """
@@ -200,6 +132,8 @@ class Keyspace:
                 self._edits[key] = Edit(held, renewed_ts=ts, merged=True)
                 self._store_view.unpacked[key] = held.value, draft.state
                 self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
+        if self._rows is not None:
+            self._edits.update(self._rows.finish())
         return self._edits
 
     def check_first_run(self) -> None:
@@ -235,8 +169,11 @@ class Keyspace:
 
     def whole(self, key: str) -> Held | None:
         """Return a key's encoded value of any type, to ``put`` it at another key."""
-        self._read(key)
-        draft = self._drafts.get(key)
+        kind, draft = self.kind(key), self._drafts.get(key)
+        if kind is not None and kind.is_sequence:
+            self.peeked.add(key)
+            content = Content(kind, copy_out(self.sequence(key, kind)))
+            return Held(pack_content(content), self.expiry(key) or 0)
         if draft is None:
             return self._intact(key)
         self.used.visit(len(draft.state.items) // _UNPACKED_SHARE)
@@ -256,7 +193,11 @@ class Keyspace:
 
     def replace(self, key: str, content: Content, expires: int = 0) -> None:
         """Replace the value of a key by a CRDT; empty content deletes the key."""
-        if content.items:
+        if content.items and content.kind.is_sequence:
+            self._open(key).replace(None, 0)
+            copy_in(self.changing(key, content.kind), content)
+            self._open(key).expire(expires)
+        elif content.items:
             draft = self._open(key)
             self._count_writes(draft, content.items)
             draft.replace(content, expires)
@@ -285,6 +226,8 @@ class Keyspace:
         """Delete a key; return whether it had a value."""
         self._write(key)
         self._load(key)
+        if key in self.peeked:
+            self.check_may_pop()
         if (draft := self._drafts.get(key)) and draft.state.items:
             draft.replace(None, 0)
             return True
@@ -360,6 +303,48 @@ class Keyspace:
         check_speaker(self._token, channel)
         self.used.spend(len(channel) + len(text))
         self.messages += channel, text
+
+    # Lists, streams and pops.
+
+    @property
+    def rows(self) -> RowBuffer:
+        """The rows of lists and streams, with the changes of these commands."""
+        if self._rows is None:
+            self._rows = RowBuffer(self._store_view, self._earlier, self.used)
+        return self._rows
+
+    def sequence(self, key: str, kind: ValueKind) -> SequenceView:
+        """Return a list or stream for reading; it is valid until the next change."""
+        return SequenceView(key, self.items(key, kind), self.rows)
+
+    def changing(self, key: str, kind: ValueKind) -> SequenceDraft:
+        """Open a list or stream for changes; it is valid until it is opened again."""
+        self._store_view.check_lists()
+        return SequenceDraft(key, self.draft(key, kind), self.rows)
+
+    def offers(self, key: str, kind: ValueKind) -> bool:
+        """
+        Return whether a key has a value for a blocking command.  As in Redis, another
+        type is an error only before the command has blocked.
+        """
+        found = self.kind(key)
+        if found not in (None, kind) and not (self.wait and self.wait.again):
+            raise RedisError(WRONG_TYPE)
+        return found is kind
+
+    def check_may_pop(self) -> None:
+        """Raise ``MustLeaveSite`` unless this node may hand out elements (R43)."""
+        self._store_view.check_lists()
+        if self._store_view.room is None:
+            raise MustLeaveSite
+
+    def keep_receipt(self, key: str, receipt: Receipt) -> None:
+        """Record what a pop takes from an open list or sorted set (R43)."""
+        editor, origin = self._store_view.editor, self._store_view.origin
+        assert editor is not None
+        receipt.expires = self._drafts[key].state.history.lifetime.expires
+        receipt.origin = self.wait.ticket.node if self.wait else origin
+        add_receipt(self.receipts, receipt_key(key, editor.new_tag()), receipt)
 
     # One kind of value; these methods raise WRONGTYPE if the key has another.
 

@@ -54,6 +54,8 @@ def _encoding(keyspace: Keyspace, key: str) -> bytes | None:
     kind = keyspace.kind(key)
     if kind is None:
         return None
+    if kind.is_sequence:
+        return b"quicklist" if kind is ValueKind.LIST else b"stream"
     if kind.is_string:
         held = keyspace.get(key)
         assert held is not None
@@ -92,7 +94,10 @@ def memory(keyspace: Keyspace, args: Args) -> Reply:
                 or integer(options[1]) < 0
             ):
                 raise RedisError(SYNTAX)
-            held = keyspace.whole(stored_key(args.database, raw))
+            key = stored_key(args.database, raw)
+            if (kind := keyspace.kind(key)) and kind.is_sequence:
+                return len(raw) + keyspace.sequence(key, kind).estimated_bytes()
+            held = keyspace.whole(key)
             return None if held is None else len(raw) + len(held.value)
         case b"HELP", []:
             return [Status(line) for line in _MEMORY_HELP]

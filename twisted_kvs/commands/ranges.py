@@ -181,7 +181,12 @@ def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     return len(names)
 
 
-def _pop(keyspace: Keyspace, args: Args, key: str, count: int, order: int) -> Shaped:
+def pop_members(
+    keyspace: Keyspace, args: Args, key: str, count: int, order: int
+) -> Shaped:
+    """
+    Remove the lowest (``order`` 1) or highest (-1) members; return them with scores.
+    """
     draft = keyspace.draft(key, ZSET)
     names = ranked(args, draft.state.items)[::order][:count]
     reply = with_contents(args, draft.state.items, names, ZSET)
@@ -195,26 +200,20 @@ def zpop(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     key, counted = args.key(), bool(args)
     if len(args) > 1:
         raise RedisError(SYNTAX)
-    reply = _pop(keyspace, args, key, args.count() if args else 1, -1 if reverse else 1)
+    reply = pop_members(
+        keyspace, args, key, args.count() if args else 1, -1 if reverse else 1
+    )
     return reply if counted else reply.items
 
 
 def zmpop(keyspace: Keyspace, args: Args) -> Reply:
     """ZMPOP: pop members from the first of several sorted sets that is not empty."""
-    keys = args.counted_keys(few="ERR numkeys should be greater than 0", many=SYNTAX)
-    end, rest = args.take().upper() if args else b"", args.rest()
-    if end not in {b"MIN", b"MAX"}:
-        raise RedisError(SYNTAX)
-    count, error = 1, "ERR count should be greater than 0"
-    if len(rest) > 1 and rest[0].upper() == b"COUNT":
-        count, rest = integer(rest[1], error), rest[2:]
-    if rest or count < 1:
-        raise RedisError(error if count < 1 else SYNTAX)
+    keys, lowest, count = args.multi_pop((b"MIN", b"MAX"))
     for key in keys:
         if keyspace.has(key):
             size = len(keyspace.draft(key, ZSET).state.items)
             args.quota.visit(4 * min(count, size))  # Each member gets a list.
-            flat = _pop(keyspace, args, key, count, -1 if end == b"MAX" else 1).items
+            flat = pop_members(keyspace, args, key, count, 1 if lowest else -1).items
             return [
                 database_and_name(key)[1],
                 [flat[at : at + 2] for at in range(0, len(flat), 2)],

@@ -5,11 +5,10 @@ from __future__ import annotations
 from .args import quoted
 from .replies import RedisError
 
-_QUEUES = (
-    "lists and streams serve as queues, and in a partition both sides would take the "
-    "same item; use a message broker"
+_CONSUMER_GROUPS = (
+    "streams are plain logs here: a consumer group keeps one position, and would skip "
+    "the entries that arrive behind it after a partition; use a list as a queue"
 )
-_BLOCKING = "no command waits for a key; use the form without B, or notifications"
 PARTS = (
     "concurrent changes of parts of a string cannot be merged, so one would be lost; "
     "use a hash or a set, or SET the whole value"
@@ -33,13 +32,7 @@ _MOVING = (
     "use MOVE or COPY between databases, kvs export and kvs import between clusters"
 )
 _GROUPS = {
-    _QUEUES: (
-        b"LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP LLEN LRANGE BLPOP BRPOP LREM LTRIM "
-        b"LINDEX LSET LINSERT LPOS LMOVE BLMOVE RPOPLPUSH BRPOPLPUSH LMPOP BLMPOP "
-        b"XADD XREAD XREADGROUP XRANGE XREVRANGE XLEN XDEL XTRIM XACK XGROUP XCLAIM "
-        b"XAUTOCLAIM XPENDING XINFO XSETID"
-    ),
-    _BLOCKING: b"BZPOPMIN BZPOPMAX BZMPOP",
+    _CONSUMER_GROUPS: b"XREADGROUP XACK XGROUP XCLAIM XAUTOCLAIM XPENDING XINFO XSETID",
     PARTS: b"SETRANGE",
     _BITS: (
         b"SETBIT GETBIT BITCOUNT BITPOS BITOP BITFIELD BITFIELD_RO PFADD PFCOUNT "

@@ -61,6 +61,14 @@ class Shape(enum.IntEnum):
     BIG_NUMBER = 6
     VERBATIM = 7
     """A RESP3 verbatim string; its items are a three-letter format and the text."""
+    # And no script returns these.
+    STREAMS = 8
+    """The reply of XREAD, as a flat list: key, entries, and so on."""
+    WAITING = 9
+    """No reply yet: the command is blocked.  Its items, if any, are its new
+    arguments."""
+    POPPED = 10
+    """How ``Popped`` travels: its receipts, then its replies."""
 
 
 class Shaped:
@@ -104,6 +112,12 @@ Reply: TypeAlias = Union[
 OK = Status("OK")
 
 
+class Popped(list[Reply]):
+    """The replies of a command or transaction whose pops must be confirmed (R43)."""
+
+    receipts: list[str]
+
+
 def score_text(score: float) -> bytes:
     """Format a sorted-set score with the digits that Redis sends."""
     return b"%.17g" % score
@@ -115,7 +129,11 @@ def _pack_other(other: KVSError | Shaped) -> Ext:
     return Ext(0, encode((other.code, str(other))))
 
 
-def _unpack_other(shape: int, packed: memoryview) -> KVSError | Shaped:
+def _unpack_other(shape: int, packed: memoryview) -> KVSError | Shaped | Popped:
+    if shape == Shape.POPPED:
+        popped = Popped()
+        popped.receipts, popped[:] = _unpack(packed)
+        return popped
     if shape:
         return Shaped(Shape(shape), _unpack(packed))
     code, message = decode(packed, type=tuple[str, str])

@@ -18,9 +18,13 @@ from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Step
 
 from .args import VISITS_MAX, Args
 from .command import RedisCall
-from .keyspace import Edit, Keyspace, MustDivide, StoreView
-from .replies import RedisError, Reply, pack_reply
-from .table import KEY_COMMANDS, UNNAMED
+from .keyspace import Keyspace, MustDivide
+from .receipts import MustLeaveSite, handed_out
+from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
+from .sequences.row_buffer import WRITE_VISITS, pack_internal
+from .store_view import Edit, StoreView
+from .table import KEY_COMMANDS, NODE_COMMANDS, UNNAMED
+from .waiting import STILL_WAITING, WaitingRoom, WouldBlock
 
 WORK_BYTES_MAX = 4 * 2**20
 """
@@ -34,6 +38,8 @@ quarter of the visits that one command may make uses that budget up.
 """
 DIVIDE = 0
 """The outcome that tells the client's node to split a large multi-key command."""
+LEAVE_SITE = 1
+"""The outcome of a step that would pop, and must run at the cluster's primary (R43)."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
@@ -94,44 +100,131 @@ def run_steps(
     """
     Run steps (Redis commands or transactions) in order, until a budget is used up.
 
-    At least the first step runs.
+    At least the first step runs.  At the primary, the blocked commands that a step has
+    made ready run right after it (R44).
 
     :param goes_on: returns whether there is time for another step.
     :returns: the packed outcome of each step that has run, and what they write.  An
         outcome is a list with the reply to each command, and then what scripts have
         published; None if a watched key has changed; or an error, and then the step
-        writes nothing.  ``DIVIDE`` is always the only outcome.
+        writes nothing.  ``DIVIDE`` or ``LEAVE_SITE`` is always the only outcome.
     :raises ValueDamaged: if the first step should run at another replica.
     :raises LongRead: if the store view raises it for the first step.
     """
     outcomes: list[bytes] = []
-    edits: dict[str, Edit] = {}
-    size = 0
+    request, room = _Request(store_view, goes_on, {}), store_view.room
+    if room is not None and room.ready:
+        request.serve(room)
     for step in steps:
-        keyspace = Keyspace(store_view, edits, step.token, divisible=step.divisible)
-        outcome: Reply
         try:
-            outcome = _run(step, keyspace)
-            failed = step.whole and outcome and isinstance(outcome[-1], KVSError)
-            more = {} if failed else keyspace.finish(step.value_bytes_max)
-            may_exceed = edits and len(edits) + len(more) > WRITES_MAX
-            if may_exceed and len(edits.keys() | more) > WRITES_MAX:
-                break  # Only after a script; the step runs again with the next request.
-            edits.update(more)
+            outcomes.append(
+                request.try_blocking(step, room) if step.wait else request.run(step)
+            )
+        except _Full:
+            break  # The step runs again with the next request.
         except (LongRead, ValueDamaged):
             if outcomes:
                 break
             raise
-        except MustDivide:
-            return outcomes or [pack_reply(DIVIDE)], edits
+        except (MustDivide, MustLeaveSite) as error:
+            outcome = DIVIDE if isinstance(error, MustDivide) else LEAVE_SITE
+            return outcomes or [pack_reply(outcome)], request.edits
+        request.may_refuse = True
+        if room is not None and room.ready:
+            request.serve(room)
+        if not request.has_room():
+            break
+    return outcomes, request.edits
+
+
+class _Full(Exception):
+    """The writes of a script, or the rows of a list, do not fit into the request."""
+
+
+class _Request(Struct):
+    """The steps of one request while they run, with their writes and their budget."""
+
+    store_view: StoreView
+    goes_on: Callable[[], bool]
+    edits: dict[str, Edit]
+    size: int = 0
+    may_refuse: bool = False
+    """Whether a step has run, so that further ones may be left to the next request."""
+
+    def has_room(self) -> bool:
+        return self.size <= WORK_BYTES_MAX and self.goes_on()
+
+    def run(self, step: Step) -> bytes:
+        """Run one step, keep its writes, and return its packed outcome."""
+        edits, room = self.edits, self.store_view.room
+        keyspace = Keyspace(
+            self.store_view, edits, step.token, divisible=step.divisible, wait=step.wait
+        )
+        outcome: Reply
+        try:
+            outcome, more = _finish(step, keyspace, _run(step, keyspace))
+            may_exceed = edits and len(edits) + len(more) > WRITES_MAX
+            if may_exceed and self.may_refuse and len(edits.keys() | more) > WRITES_MAX:
+                raise _Full
+            edits.update(more)
+            if room:
+                room.written(more)
+        except ValueDamaged:
+            raise
         except KVSError as error:
             outcome = error
-        outcomes.append(pack_reply(outcome))
-        size += len(outcomes[-1]) + keyspace.used.spent + keyspace.stored_bytes
-        size += _VISIT_BYTES * keyspace.used.visits
-        if size > WORK_BYTES_MAX or not goes_on():
-            break
-    return outcomes, edits
+        packed = pack_reply(outcome)
+        self.size += len(packed) + keyspace.used.spent + keyspace.stored_bytes
+        self.size += _VISIT_BYTES * keyspace.used.visits
+        return packed
+
+    def try_blocking(self, step: Step, room: WaitingRoom | None) -> bytes:
+        """Run one try of a blocking command, which the primary may know already."""
+        wait = step.wait
+        assert wait is not None
+        if room is None:
+            return STILL_WAITING
+        if outcome := room.outcome(wait.ticket):
+            return outcome
+        try:
+            outcome = STILL_WAITING if wait.last else self.run(step)
+        except WouldBlock as blocked:
+            return room.enter(step, blocked)
+        room.leave(wait.ticket)
+        return outcome
+
+    def serve(self, room: WaitingRoom) -> None:
+        """Run the blocked commands of the keys that were written, within the budget."""
+        while room.ready:
+            key = next(iter(room.ready))
+            del room.ready[key]
+            for waiter in room.waiting_for(key):
+                if not Keyspace(self.store_view, self.edits, None).has(key):
+                    break
+                try:
+                    if room.served and not self.has_room():
+                        raise _Full
+                    room.serve(waiter, self.run(waiter.step))
+                except (WouldBlock, ValueDamaged):
+                    continue
+                except _Full:
+                    room.ready[key] = None
+                    return
+
+
+def _finish(
+    step: Step, keyspace: Keyspace, replies: list[Reply] | None
+) -> tuple[Reply, dict[str, Edit]]:
+    """Return the outcome of a step and its writes, with the receipts of its pops."""
+    if step.whole and replies and isinstance(replies[-1], KVSError):
+        return replies, {}
+    edits = keyspace.finish(step.value_bytes_max)
+    receipts = keyspace.receipts and handed_out(keyspace.receipts, replies)
+    if not receipts:
+        return replies, edits
+    keyspace.rows.charge(WRITE_VISITS * len(receipts))
+    edits.update({key: pack_internal(one) for key, one in receipts.items()})
+    return Shaped(Shape.POPPED, [[*map(Status, receipts)], replies]), edits
 
 
 def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
@@ -140,7 +233,7 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
             return None
     replies: list[Reply] = []
     for name, words, database in step.commands:
-        command = KEY_COMMANDS.get(name.upper())
+        command = KEY_COMMANDS.get(name.upper()) or NODE_COMMANDS.get(name.upper())
         if command is None:
             raise BadRequest(f"the replica does not know the command {name!r}")
         try:

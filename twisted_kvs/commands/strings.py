@@ -10,9 +10,10 @@ from twisted_kvs.core.values import from_stored
 
 from .args import Args, wrong_count
 from .expiry import TIME_OPTIONS, TimeUnit, due, due_of, renew
-from .keyspace import Held, Keyspace
+from .keyspace import Keyspace
 from .refusals import PARTS
 from .replies import OK, Reply
+from .store_view import Held
 
 _OF_SET = {b"NX": 0, b"XX": 0}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
 _DEPENDENT = frozenset({b"NX", b"XX", b"GET", b"KEEPTTL"})

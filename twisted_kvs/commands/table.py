@@ -17,9 +17,12 @@ from . import (
     hashes,
     items,
     keys,
+    lists,
     objects,
+    pops,
     ranges,
     sets,
+    streams,
     strings,
     zsets,
 )
@@ -40,6 +43,8 @@ WRITES, DECISION = Needs.WRITES, Needs.DECISION
 PUT, BATCH = Kind.PUT, Kind.BATCH
 COUNTED, ONE_AND_COUNTED = KeyPlaces(1, 0, counted=True), KeyPlaces(1, 1, counted=True)
 HASH, SET, ZSET = ValueKind.HASH, ValueKind.SET, ValueKind.ZSET
+LIST, STREAM = ValueKind.LIST, ValueKind.STREAM
+BEFORE_TIMEOUT, AFTER_TIMEOUT = KeyPlaces(1, -2), KeyPlaces(2, 1, counted=True)
 _Row: TypeAlias = Command[Keyspace, Reply]
 
 
@@ -81,6 +86,19 @@ def _counts(
         return run(keyspace, args, **given)
 
     return _merges(name, arity, once, keys)
+
+
+def _pops(
+    name: str,
+    arity: int,
+    run: Callable[..., Reply],
+    keys: KeyPlaces = ONE,
+    **given: object,
+) -> _Row:
+    """Return the table entry of a pop or move; it blocks if its name begins with b."""
+    timeout = partial(pops.timeout_at, at=0 if keys is AFTER_TIMEOUT else -1)
+    row = Command(name, arity, partial(run, **given), PUT, keys, DECISION)
+    return row._replace(timeout=timeout) if name.startswith("b") else row
 
 
 def _combinations(how: Combination) -> list[_Row]:
@@ -193,6 +211,42 @@ KEY_COMMANDS = by_name(
     _reads("zrevrangebylex", -4, ranges.zrange, by=By.NAME, reverse=True),
     _reads("zintercard", -3, algebra.zintercard, COUNTED),
     *[row for how in Combination for row in _combinations(how)],
+    _pops("bzpopmin", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=ZSET, left=True),
+    _pops("bzpopmax", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=ZSET, left=False),
+    _pops("bzmpop", -5, pops.pop_many, AFTER_TIMEOUT, kind=ZSET, blocks=True),
+    # Lists.
+    _merges("lpush", -3, lists.push, left=True, creates=True),
+    _merges("rpush", -3, lists.push, left=False, creates=True),
+    _merges("lpushx", -3, lists.push, left=True, creates=False),
+    _merges("rpushx", -3, lists.push, left=False, creates=False),
+    _merges("lset", 4, lists.lset),
+    _merges("linsert", 5, lists.linsert),
+    _merges("lrem", 4, lists.lrem),
+    _merges("ltrim", 4, lists.ltrim),
+    _reads("llen", 2, lists.length, kind=LIST),
+    _reads("lrange", 4, lists.lrange),
+    _reads("lindex", 3, lists.lindex),
+    _reads("lpos", -3, lists.lpos),
+    _pops("lpop", -2, pops.pop, left=True),
+    _pops("rpop", -2, pops.pop, left=False),
+    _pops("lmpop", -4, pops.pop_many, COUNTED, kind=LIST, blocks=False),
+    _pops("lmove", 5, pops.move, TWO),
+    _pops("rpoplpush", 3, pops.move, TWO),
+    _pops("blpop", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=LIST, left=True),
+    _pops("brpop", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=LIST, left=False),
+    _pops("blmpop", -5, pops.pop_many, AFTER_TIMEOUT, kind=LIST, blocks=True),
+    _pops("blmove", 6, pops.move, TWO),
+    _pops("brpoplpush", 4, pops.move, TWO),
+    # Streams.
+    _merges("xadd", -5, streams.xadd),
+    _merges("xtrim", -4, streams.xtrim),
+    _merges("xdel", -3, streams.xdel),
+    _reads("xlen", 2, lists.length, kind=STREAM),
+    _reads("xrange", -4, streams.xrange, reverse=False),
+    _reads("xrevrange", -4, streams.xrange, reverse=True),
+    _reads("xread", -4, streams.xread, KeyPlaces(1, 0, streams=True))._replace(
+        timeout=streams.xread_timeout
+    ),
 )
 _script = partial(evaluate, commands=KEY_COMMANDS)
 KEY_COMMANDS |= by_name(
@@ -201,3 +255,9 @@ KEY_COMMANDS |= by_name(
     Command("evalsha", -3, evaluate_unknown, BATCH, UNNAMED, DECISION),
     Command("evalsha_ro", -3, evaluate_unknown, Kind.GET, UNNAMED),
 )
+CONFIRM: _Row = Command("kvs.confirm", -2, pops.confirm, PUT, UNNAMED, WRITES)
+RESTORE: _Row = Command("kvs.restore", 2, pops.restore, PUT, UNNAMED, DECISION)
+SERVE: _Row = Command("kvs.serve", 1, lambda *_: None, PUT, UNNAMED, DECISION)
+"""Does nothing; the primary serves blocked commands along with any request."""
+NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE)
+"""The commands that nodes send to the primary, and clients cannot (R43, R44)."""

@@ -26,6 +26,8 @@ REPEATS_PROTOCOL = 6
 that may have run before (R33)."""
 SITES_PROTOCOL = 6
 """The first protocol version in which each site has a replica and a primary (R39)."""
+LISTS_PROTOCOL = 6
+"""The first protocol version with lists, streams and blocking pops (R42 to R44)."""
 
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]
 """A protocol version in a message or a store.  Versions below ``PROTOCOL_MIN`` are

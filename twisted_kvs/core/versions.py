@@ -38,6 +38,7 @@ from .crdt.join import Dated, join_values
 from .databases import STORED_KEY_MAX
 from .errors import ValueDamaged
 from .names import name_order
+from .rows import ADDED_MAX
 from .values import DAMAGED, EMPTIED, Value, merges
 from .wire import Counter, WireVector
 
@@ -64,7 +65,9 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     counter: Counter
     """The number of this write among its actor's writes.  ``(actor, counter)`` is the
     dot, the unique id of the write."""
-    key: Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
+    key: Annotated[
+        str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX + ADDED_MAX)
+    ]
     value: Value | None
     """The stored value, in one of the formats of ``values.py``; None for a
     tombstone."""
@@ -234,6 +237,8 @@ def shown_among(write: Version, siblings: Sequence[Version]) -> Version:
     versions = (*siblings, write)
     if has_crdt(versions):
         return write  # A CRDT records what it has seen by itself (R32).
+    if write.is_seal:
+        return write
     won = _plain_winner(versions)
     if won.value == write.value and (won.value is None or won.expires == write.expires):
         return write

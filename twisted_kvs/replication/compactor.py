@@ -40,6 +40,7 @@ from twisted_kvs.storage.api import START, Expiry
 
 from .compaction_pass import CompactionGoal, CompactionPasses, Interrupted
 from .replica_set import ReplicaSet
+from .row_sweeper import RowSweeper
 from .standing import OwnStanding
 
 USEFUL_SHARE = 10
@@ -71,6 +72,9 @@ class Compactor:
         self._next = self._next_retiring = 0.0
         self._running = False
         self._passes = CompactionPasses(runtime, replica_set)
+        self.rows = RowSweeper(
+            runtime, replica_set, lambda: self._passes.able and self._seals()
+        )
         self.keep_pace = self._passes.keep_pace
         self._unreported: dict[Name, tuple[VersionVector, float]] = {}
         """For each member that is behind: a version vector of this node that the member
@@ -172,6 +176,7 @@ class Compactor:
         if seals:
             # Retire also under constant writes: each restart leaves an actor behind.
             self._retire(goal.stable)
+            self.rows.start(goal.stable)
         if goal == self._passes.done:
             return
         self._running = True

@@ -30,6 +30,7 @@ from .in_flight import InFlight
 from .key_counts import KeyCounter
 from .peers import Peers
 from .pubsub import PubSub
+from .queues.blocked import BlockedClients
 from .reads import ReadRequests
 from .reports import Reports
 from .steps import StepRequests
@@ -108,6 +109,7 @@ class NodeApi(Protocol):
     reads: ReadRequests
     writes: WriteRequests
     steps: StepRequests
+    blocked: BlockedClients
     pubsub: PubSub
     key_counter: KeyCounter
     lua: LuaProcess

@@ -14,8 +14,8 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
-from twisted_kvs.commands.keyspace import Lua, StoreView
 from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
+from twisted_kvs.commands.store_view import Lua, StoreView
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.crdt.contents import kind_of
 from twisted_kvs.core.databases import in_words
@@ -117,15 +117,16 @@ class Lookups:
                 examined.append(found[1])
                 yield found
 
+        store_view = StoreView(
+            siblings,
+            self._wall_us(),
+            self._rng,
+            lua=self._lua,
+            listed=listed,
+            holds=self._holds,
+            is_stable=replica.is_stable,
+        )
         try:
-            store_view = StoreView(
-                siblings,
-                self._wall_us(),
-                self._rng,
-                lua=self._lua,
-                listed=listed,
-                holds=self._holds,
-            )
             replies, _ = run_steps(
                 request.options.steps, store_view, self._runtime.turn.piece()
             )
@@ -136,7 +137,7 @@ class Lookups:
             # The replica that then runs the commands shows at least this node's state.
             replies, upto = [], replica.durable.closed
         seen = replica.seen((), Payload(join(vector, upto), lamport))
-        fresh = not replica.lacks(request.key, vector)
+        fresh = not (replica.lacks(request.key, vector) or store_view.lacks_rows)
         return Replied(replies=replies, payload=seen, fresh=fresh)
 
     def list_keys(self, request: KeyRequest) -> Listed:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -15,13 +16,19 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
-from twisted_kvs.commands.steps import StepPlan
+from twisted_kvs.commands.command import Command, RedisCall
+from twisted_kvs.commands.replies import Popped, Reply, pack_reply, unpack_reply
+from twisted_kvs.commands.steps import LEAVE_SITE, StepPlan
+from twisted_kvs.commands.steps import plan as plan_step
+from twisted_kvs.commands.table import CONFIRM
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import Needs, Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
-from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.protocol import LISTS_PROTOCOL
 from twisted_kvs.replication.primary import PrimaryOrder
 
+from .queues.confirmations import Confirmations
 from .reads import ReadRequests
 from .routing.forwarding import Forwarder
 from .write.writes import WriteRequests
@@ -65,6 +72,9 @@ class StepRequests:
         self._sites = sites
         self._reads = reads
         self._writes = writes
+        self.confirmations = Confirmations(
+            runtime, lambda keys, past: self.run_own(CONFIRM, [keys], past)
+        )
 
     def travel(self, routing: Routing) -> bool:
         """
@@ -129,6 +139,26 @@ class StepRequests:
             await self.barrier(result.payload)
         return result
 
+    async def run_own(
+        self,
+        command: Command[Any, Any],
+        calls: list[list[str]],
+        past: Payload = EMPTY_PAYLOAD,
+        *,
+        recent: bool = False,
+    ) -> list[Reply]:
+        """
+        Run calls of one of the ``NODE_COMMANDS`` at the cluster's primary, each as a
+        step; return the outcomes of those that have run.
+        """
+        limit = self._runtime.settings.value_bytes_max
+        words = [[word.encode() for word in call] for call in calls]
+        plans = [
+            plan_step([RedisCall(command, one, limit, 0)], {}, None) for one in words
+        ]
+        result = await self.run(plans, Routing(plans[0].needs, True, recent), past)
+        return list(map(unpack_reply, result.replies))
+
     async def barrier(self, past: Payload) -> Payload | None:
         """
         Wait until the primary of this site has the writes of a payload (R39).
@@ -169,7 +199,23 @@ class StepRequests:
         routing = Routing(plan.needs, ordered, site=self._sites.own if stays else "")
         options = replace(options, steps=(plan.step,))
         keys = (*conditions, *others)
-        return await self._send(keys, routing, payload, options, until=until)
+        held = self.confirmations.begin()
+        try:
+            result = await self._send(keys, routing, payload, options, until=until)
+            if isinstance(result, Changed) and result.replies == [
+                pack_reply(LEAVE_SITE)
+            ]:
+                routing = Routing(Needs.DECISION, True)
+                result = await self._send(
+                    keys, routing, result.payload, options, until=until
+                )
+        finally:
+            self.confirmations.end(held)
+        if routing.needs is Needs.DECISION and isinstance(result, Changed):
+            for outcome in map(unpack_reply, result.replies):
+                if isinstance(outcome, Popped):
+                    self.confirmations.confirm(outcome.receipts, result.payload)
+        return result
 
     def _send(
         self,
@@ -184,9 +230,12 @@ class StepRequests:
     ) -> Deferred[Result]:
         reads = routing.needs is Needs.READS
         order = self._primary_order.of(routing.site)
+        decided = routing.needs is Needs.DECISION
+        may_pop = decided and self._forwarder.version >= LISTS_PROTOCOL
         options = replace(
             options,
-            decided=routing.needs is Needs.DECISION,
+            decided=decided,
+            origin=self._runtime.me if may_pop else None,
             once=routing.needs is Needs.MERGES,
             # A read that the primary has begun is in the order, however late it ends.
             ordered=routing.ordered and not (reads and order.is_primary),

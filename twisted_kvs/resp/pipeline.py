@@ -53,7 +53,7 @@ class PipelineBatch:
             known.check(len(args))
             limit = shared.node.settings.value_bytes_max
             call = RedisCall(known, args[1:], limit, client.database)
-            if is_long(call):
+            if is_long(call) or (known.timeout and call.timeout_s() is not None):
                 return False
             if shared.router is not None:
                 shared.router.check([call], client.own_address)

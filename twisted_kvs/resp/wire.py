@@ -82,7 +82,9 @@ def _shaped(shape: Shape, items: list[Reply], protocol: int) -> bytes:
             return b"=%d\r\n%b:%b\r\n" % (len(text) + 4, form, text)
         case Shape.BOOLEAN | Shape.BIG_NUMBER | Shape.VERBATIM, _:
             return encode(items[-1], protocol)
-        case Shape.MAP, _ if protocol == 3:
+        case Shape.STREAMS, _ if protocol == 2:
+            return encode([items[at : at + 2] for at in range(0, len(items), 2)], 2)
+        case Shape.MAP | Shape.STREAMS, _ if protocol == 3:
             return _many(b"%", len(items) // 2, items, protocol)
     if shape is Shape.SET:
         return _many(b"*" if protocol == 2 else b"~", len(items), items, protocol)

@@ -170,6 +170,8 @@ def _result(reply: Reply) -> object:
             return reply.decode() if is_readable(reply) else Bytes(reply)
         case float() if math.isinf(reply):
             return str(reply)
+        case Shaped(shape=Shape.STREAMS, items=items):
+            return _result([items[at : at + 2] for at in range(0, len(items), 2)])
         case Shaped():
             return None if reply.shape is Shape.MISSING else _result(reply.items)
         case dict():

@@ -10,11 +10,13 @@ from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.cluster.gossip import DIGEST_BYTES
 from twisted_kvs.core.messages.forwards import Forward, Forwarded, ForwardGets, Get
 from twisted_kvs.core.messages.peer import (
+    AskReceipts,
     CountSubscribers,
     Delta,
     Exchange,
     ExchangeAnswer,
     Header,
+    HeldReceipts,
     Hello,
     HelloAnswer,
     Join,
@@ -31,6 +33,8 @@ from twisted_kvs.core.messages.peer import (
     PushAnswer,
     RedisAddress,
     Refused,
+    Served,
+    ServedAnswer,
     Standing,
     SubscriberCounts,
     Tell,
@@ -41,6 +45,7 @@ from twisted_kvs.core.messages.requests import (
     Executed,
     Operation,
     RequestOptions,
+    Ticket,
     Write,
 )
 from twisted_kvs.core.messages.results import (
@@ -61,6 +66,7 @@ LIVE = st.dictionaries(
 )
 KEYS = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=200)
 
+TICKETS = st.builds(Ticket, st.just("10.0.0.1:8080"), NATURALS, NATURALS)
 ETAGS = st.lists(st.text("0af*", max_size=3), max_size=2).map(tuple)
 
 
@@ -182,6 +188,13 @@ def requests() -> SearchStrategy[PeerRequest]:
             lamport=NATURALS,
         ),
         st.builds(CountSubscribers, names=st.lists(st.binary(), max_size=3)),
+        st.builds(
+            Served,
+            st.lists(st.tuples(TICKETS, st.binary()), max_size=3),
+            VECTORS,
+            NATURALS,
+        ),
+        st.builds(AskReceipts, st.dictionaries(KEYS, st.floats(0, 100), max_size=3)),
         st.builds(Join, headers()),
         st.builds(
             Tell,
@@ -226,6 +239,8 @@ def answers() -> SearchStrategy[PeerAnswer]:
         st.builds(Forwarded, NATURALS, st.lists(st.none() | _results(), max_size=3)),
         st.builds(TellAnswer, headers()),
         st.builds(JoinAnswer, headers()),
+        st.builds(ServedAnswer),
+        st.builds(HeldReceipts, st.lists(KEYS, max_size=3)),
         st.builds(PublishAnswer, st.lists(NATURALS, max_size=3)),
         st.builds(SubscriberCounts, st.dictionaries(st.binary(), NATURALS, max_size=3)),
         st.builds(Refused, st.integers(400, 599), st.text(max_size=20)),

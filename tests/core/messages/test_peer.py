@@ -47,16 +47,17 @@ class TagTests(SynchronousTestCase):
         """Requests keep their tags."""
         self.assert_tags(
             PeerRequest,
-            "CountSubscribers Exchange Forward ForwardGets Hello Join NextPart "
-            "Publish Pull Push Tell",
+            "AskReceipts CountSubscribers Exchange Forward ForwardGets Hello Join "
+            "NextPart Publish Pull Push Served Tell",
         )
 
     def test_answers(self) -> None:
         """Answers keep their tags."""
         self.assert_tags(
             PeerAnswer,
-            "ExchangeAnswer Forwarded HelloAnswer JoinAnswer PartAnswer PublishAnswer "
-            "PullAnswer PushAnswer Refused SubscriberCounts TellAnswer",
+            "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer PartAnswer "
+            "PublishAnswer PullAnswer PushAnswer Refused ServedAnswer "
+            "SubscriberCounts TellAnswer",
         )
 
     def test_results(self) -> None:

@@ -26,9 +26,10 @@ class Greeting(messages.Hello, frozen=True, tag=True):
 vars(messages)["PeerRequest"] |= Greeting
 
 from twisted_kvs.node import Node  # noqa: E402  # reads the above
+from twisted_kvs.requests.peer_answers import PeerAnswers  # noqa: E402  # so does this
 
 log = Logger("next_release")
-beat, answer = Node.beat, Node._answer_member
+beat, answer = Node.beat, PeerAnswers._answer_member
 
 
 def greet(node: Node) -> None:
@@ -42,14 +43,14 @@ def greet(node: Node) -> None:
 
 
 async def answer_greeting(
-    node: Node, sender: Any, boot_id: int, request: Any, left: Any
+    answers: PeerAnswers, sender: Any, boot_id: int, request: Any, left: Any
 ) -> Any:
     """Answer the new message as a ``Hello``, and say so."""
     if isinstance(request, Greeting):
         log.info("greeted by {sender}", sender=sender)
-    return await answer(node, sender, boot_id, request, left)
+    return await answer(answers, sender, boot_id, request, left)
 
 
 setattr(Node, "beat", greet)  # noqa: B010  # mypy forbids to assign methods
-setattr(Node, "_answer_member", answer_greeting)  # noqa: B010  # as above
+setattr(PeerAnswers, "_answer_member", answer_greeting)  # noqa: B010  # as above
 run()

@@ -46,6 +46,11 @@ def to_lua(reply: Reply, protocol: int) -> object:
             return {b"set": dict.fromkeys(items, True)}
         case Shaped(shape=Shape.PAIRS, items=items) if protocol == 3:
             return to_lua([items[at : at + 2] for at in range(0, len(items), 2)], 3)
+        case Shaped(shape=Shape.STREAMS, items=items):
+            pairs = zip(
+                items[::2], [to_lua(one, protocol) for one in items[1::2]], strict=True
+            )
+            return {b"map": dict(pairs)} if protocol == 3 else list(map(list, pairs))
         case Shaped(shape=Shape.SET | Shape.PAIRS, items=items):
             return to_lua(items, protocol)
     return None if protocol == 3 else False

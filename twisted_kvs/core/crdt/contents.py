@@ -22,7 +22,8 @@ ONLY = b""
 Items: TypeAlias = dict[bytes, bytes]
 """The visible content of a CRDT, by name: the fields of a hash; the members of a set,
 each with an empty content; those of a sorted set with their scores as text; or ``ONLY``
-with a plain value as it is stored."""
+with a plain value as it is stored.  ``lanes.py`` and ``positions.py`` describe the
+items of lists and streams."""
 
 
 class ValueKind(enum.Enum):
@@ -35,12 +36,16 @@ class ValueKind(enum.Enum):
     HASH = b"h"
     SET = b"e"
     ZSET = b"z"
+    LIST = b"l"
+    STREAM = b"x"
 
     def __init__(self, byte: bytes) -> None:
         self.head = CRDT + byte
         self.type = "string" if byte == b"c" else self.name.lower()
         """The name of the type as Redis ``TYPE`` reports it: a counter is a string."""
         self.is_string = self.type == "string"
+        self.is_sequence = byte in b"lx"
+        """Whether values of this kind are ordered, and may have rows (R42)."""
 
 
 class Content(msgspec.Struct, gc=False):
@@ -106,8 +111,7 @@ def content_of(value: bytes) -> Content:
 
 def plain_of(value: bytes) -> bytes | None:
     """
-    Return a stored string or counter without its CRDT wrapping; None for a hash, set or
-    sorted set.
+    Return a stored string or counter without its CRDT wrapping; None for a collection.
     """
     if not merges(value):
         return value

@@ -64,6 +64,10 @@ class Draft:
             history.born, history.lifetime = self._wall_us, Lifetime()
         return self._stamp()
 
+    def new_tag(self) -> bytes:
+        """Return the tag for a change that the caller makes to the state's items."""
+        return make_tag(self._change(), self._writer)
+
     def put(self, items: Items, with_cells: list[bytes] | None = None) -> None:
         """
         Set fields or members.  Unchanged ones are written, too, so that they survive a
@@ -146,12 +150,13 @@ class Draft:
         items, history = self.state.items, self.state.history
         if self.state.kind.is_string:
             return
+        is_sequence = self.state.kind.is_sequence
         if len(items) > max(ITEMS_MAX, self._before[0]):
+            what = "inserted elements" if is_sequence else "fields or members"
             raise TooLarge(
-                f"the value would have {len(items)} fields or members; the limit is "
-                f"{ITEMS_MAX}"
+                f"the value would have {len(items)} {what}; the limit is {ITEMS_MAX}"
             )
-        limit = min(bytes_max, BYTES_MAX)
+        limit = BYTES_MAX if is_sequence else min(bytes_max, BYTES_MAX)
         if history.size > max(limit, self._before[1]):
             raise TooLarge(
                 f"the value would have {history.size} bytes; the limit is {limit}"

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from .cells import FOLDED, TAG_BYTES, Cell, WriterShare, is_process, pack_cell
 from .contents import ONLY, ValueKind, kind_of
+from .lanes import LANE_MARK, join_lanes, lanes_of, pack_lane
 from .state import History, Lifetime, State
 
 
@@ -108,6 +109,13 @@ def _join(kind: ValueKind, horizon: int, one: State, other: State) -> State:
     own, theirs = map(one.cell, others), map(other.cell, others)
     cells = _join_cells(own, theirs, *histories, lead=lead)
     _store(joined, zip(others, cells, strict=True), other)
+    for lane in sorted({*one.history.lanes, *other.history.lanes}):
+        history.lanes[lane] = max([h.unseen(lane) for h in histories])
+    if kind.is_sequence:
+        for name in lanes_of(joined.items):
+            joined.drop(name)
+        for name, runs in join_lanes([one, other]).items():
+            joined.show(name, pack_lane(runs), LANE_MARK)
     joined.measure()
     return joined
 

@@ -97,6 +97,15 @@ class History(msgspec.Struct, array_like=True, gc=False):
     """Tombstones of removed items, in the format of ``removed``, that the planned
     garbage collection (``sweep``) will drop."""
     sweep: Sweep | None = None
+    lanes: dict[bytes, int] = {}
+    """For each log of list elements (lane) that this value has seen: the number of its
+    next element (R42)."""
+
+    def unseen(self, lane: bytes) -> int:
+        """
+        Return the number of the first element of a lane that is new to this value.
+        """
+        return self.lanes.get(lane, self.horizon + 1)
 
     def has_seen(self, tag: bytes) -> bool:
         """

@@ -36,7 +36,7 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, SiteName, WireVector
 
 from .forwards import Forward, Forwarded, ForwardGets
-from .requests import Executed
+from .requests import Executed, Ticket
 
 MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
@@ -404,6 +404,32 @@ class SubscriberCounts(PeerMessage, frozen=True, tag="SubscriberCounts"):
     """False if not all channel names fit into one message."""
 
 
+class Served(PeerMessage, frozen=True, tag="Served"):
+    """Carries the outcomes of blocked commands from the primary to their node (R44)."""
+
+    outcomes: list[tuple[Ticket, bytes]]
+    vector: WireVector
+    """The version vector of what these commands have read and written."""
+    lamport: Natural
+
+
+class ServedAnswer(PeerMessage, frozen=True, tag="ServedAnswer"):
+    """Acknowledges the outcomes of blocked commands."""
+
+
+class AskReceipts(PeerMessage, frozen=True, tag="AskReceipts"):
+    """Asks a node which of its clients' pops it may still confirm (R43)."""
+
+    ages_s: dict[str, float]
+    """For the key of each receipt, how long the primary has known it."""
+
+
+class HeldReceipts(PeerMessage, frozen=True, tag="HeldReceipts"):
+    """Names the receipts whose pops the primary must not undo yet."""
+
+    keys: list[str]
+
+
 NOT_SERVING = 421
 """Status of a refusal by a node that cannot serve a forwarded request: the asking peer
 should try another node.  Not 503: the peer would take it for overload, and for the
@@ -437,6 +463,8 @@ PeerRequest: TypeAlias = (
     | Join
     | Publish
     | CountSubscribers
+    | Served
+    | AskReceipts
 )
 PeerAnswer: TypeAlias = (
     HelloAnswer
@@ -449,5 +477,7 @@ PeerAnswer: TypeAlias = (
     | JoinAnswer
     | PublishAnswer
     | SubscriberCounts
+    | ServedAnswer
+    | HeldReceipts
     | Refused
 )

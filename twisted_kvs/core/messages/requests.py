@@ -234,6 +234,30 @@ class Needs(enum.IntEnum):
     """The command is a conditional write, which only the primary runs (R23)."""
 
 
+class Ticket(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Identifies one call of a blocking command in the whole cluster (R44)."""
+
+    node: Name
+    boot_id: int
+    number: Natural
+
+
+class Wait(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """
+    What the primary needs to keep a blocking command until it can be served (R44).
+    """
+
+    ticket: Ticket
+    waited_s: Annotated[float, msgspec.Meta(ge=0)]
+    """How long the client has waited; a new primary orders the clients by this."""
+    lease_s: Annotated[float, msgspec.Meta(ge=0, le=3600)]
+    """The primary drops the command if it is not sent again within this time."""
+    again: bool = False
+    """Whether the command has blocked before; it then ignores keys of another type."""
+    last: bool = False
+    """Whether the client waits no longer, and only asks if it has been served."""
+
+
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
     The unit that a replica runs atomically: one Redis command, or the commands of one
@@ -255,6 +279,8 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whether the client's node can split this multi-key command into smaller ones, if
     the values are too large for one turn of the event loop.  Nodes of protocol version
     5 ignore this."""
+    wait: Wait | None = None
+    """Set if the step is one blocking command whose client waits."""
 
 
 class RequestOptions(
@@ -324,6 +350,9 @@ class RequestOptions(
     site: SiteName = ""
     """The site whose primary runs the request; empty: the primary of the cluster (R39).
     From protocol version 6 on."""
+    origin: Name | None = None
+    """For Redis commands that may pop: the client's node, which confirms the pops
+    (R43).  From protocol version 6 on."""
 
 
 NO_OPTIONS = RequestOptions()

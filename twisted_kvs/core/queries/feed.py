@@ -31,6 +31,7 @@ from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.replica.cuts import below
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
+from twisted_kvs.core.rows import is_internal, outside
 from twisted_kvs.core.versions import Antichain, has_any_value, visible
 
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
@@ -250,7 +251,8 @@ class Feed:
     ) -> Iterator[tuple[str, Antichain]]:
         listed = antichains.lister(values=self._values)
         for prefix in self.prefixes:
-            for key, siblings in listed(max(prefix or self._least, after + "\0")):
+            first = max(prefix or self._least, after + "\0")
+            for key, siblings in listed(outside(first)):
                 if not key.startswith(prefix):
                     break
                 yield key, siblings
@@ -277,7 +279,7 @@ class Feed:
             for dot, key in changes:
                 prefixes = self.prefixes if key >= self._least else self._marked
                 wanted = key.startswith(prefixes) and key not in page.keys
-                wanted = wanted and key != NO_KEY
+                wanted = wanted and key != NO_KEY and not is_internal(key)
                 # Values count even if the reader does not want them: they are read.
                 if wanted and not page.add(key, antichains.durable(key), values=True):
                     return done if before is None else join(done, until(upto, before))

@@ -19,6 +19,7 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys import KEY_CODE_POINTS_MAX
 from twisted_kvs.core.messages.requests import Selection
 from twisted_kvs.core.replica.pending import PendingSiblings
+from twisted_kvs.core.rows import outside
 from twisted_kvs.core.values import shown_bytes
 from twisted_kvs.core.versions import Antichain, visible
 
@@ -96,7 +97,7 @@ def find_page(
     examined: list[Antichain] = []
     listed = antichains.lister(values=selection.values)
     room, read, last, deleted = bytes_max, 0, selection.after, ""
-    first: str | None = _start(selection)
+    first: str | None = outside(_start(selection))
     while first is not None:
         found = listed(first)
         first = None

@@ -17,9 +17,10 @@ from twisted_kvs.core.causality import (
     VersionVector,
     covers,
 )
-from twisted_kvs.core.crdt.cells import TAG_BYTES
+from twisted_kvs.core.crdt.cells import TAG_BYTES, make_tag
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.crdt.lanes import writer_of_lane
 from twisted_kvs.core.crdt.state import Lifetime, State, Sweep
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.settings import Settings
@@ -148,6 +149,10 @@ class CrdtEditor:
         self._stamp = max(wall_us, self._stamp + 1, floor + 1)
         return Draft(state, self._tick, writer, wall_us)
 
+    def new_tag(self) -> bytes:
+        """Return a timestamp and writer id that no other change in the cluster has."""
+        return make_tag(self._tick(), writer_of(self._actor()))
+
     def _tick(self) -> int:
         self._stamp += 1
         return self._stamp - 1
@@ -195,6 +200,8 @@ class CrdtEditor:
         if writers := history.seen.keys() & sweep.writers:
             stamps = [history.seen.pop(writer) for writer in writers]
             history.horizon = max(history.horizon, *stamps)
+            for lane in [n for n in history.lanes if writer_of_lane(n) in writers]:
+                del history.lanes[lane]
             for name, mark in list(state.marks.items()):
                 if len(mark) > TAG_BYTES and any(map(mark.__contains__, writers)):
                     cell = state.cell(name)

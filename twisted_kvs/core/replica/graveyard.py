@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.gc.retired_actors import Retired
+from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.versions import Version
 
 from .reader import Change, VersionReader
@@ -80,7 +81,9 @@ class Graveyard:
         """
         # Also if other versions of the key are left: a reader may have received these
         # while the deletion won against them.
-        self._new += [(seal.dot, seal.key) for seal in seals]
+        self._new += [
+            (seal.dot, seal.key) for seal in seals if not is_internal(seal.key)
+        ]
 
     def lose(self) -> None:
         """

@@ -32,6 +32,7 @@ from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.rows import AFTER_INTERNAL, ROWS, is_internal
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
 from .reader import Change, VersionReader
@@ -152,7 +153,8 @@ class PendingSiblings:
         """
         Return a function that lists keys in the durable state, from a given one on.
 
-        Use it within one turn of the reactor; see ``VersionReader.listed``.
+        Use it within one turn of the reactor; see ``VersionReader.listed``.  Rows and
+        receipts (R42) are listed only if the given key is one of them.
 
         :param applied: whether to include changes that are not durable yet.
         :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
@@ -161,7 +163,7 @@ class PendingSiblings:
             raise Overloaded("this node is storing many writes of others; try again")
         step = -1 if applied else 0
         if not self._steps:
-            return partial(self._listed, values=values)
+            return partial(_around_rows, partial(self._listed, values=values))
         # The store may already show commits that are not published.
         pending = sorted(self._steps)
 
@@ -174,7 +176,7 @@ class PendingSiblings:
                 key=itemgetter(0),
             )
 
-        return listed
+        return partial(_around_rows, listed)
 
     def _listed(self, first: str, *, values: bool) -> Iterator[tuple[str, Antichain]]:
         for key, siblings in self._reader.listed(first, values=values):
@@ -360,6 +362,21 @@ class PendingSiblings:
         if not staged:
             return siblings
         return maximal((*siblings, *staged))
+
+
+def _around_rows(
+    listed: Callable[[str], Iterator[tuple[str, Antichain]]], first: str
+) -> Iterator[tuple[str, Antichain]]:
+    """List keys from ``first`` on, and jump over the internal ones that follow it."""
+
+    def jumping() -> Iterator[tuple[str, Antichain]]:
+        for found in listed(first):
+            if is_internal(found[0]):
+                yield from listed(AFTER_INTERNAL)
+                return
+            yield found
+
+    return jumping() if first < ROWS else listed(first)
 
 
 def _size(key: str, siblings: Antichain) -> int:

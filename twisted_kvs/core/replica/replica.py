@@ -39,6 +39,7 @@ from twisted_kvs.core.causality import (
     leq,
     meet,
 )
+from twisted_kvs.core.crdt.contents import kind_of
 from twisted_kvs.core.gc import compaction
 from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.messages.requests import Executed
@@ -114,7 +115,7 @@ class Replica(AppliedState):
         """
         if leq(vector, self.durable.vv):
             return EMPTY
-        siblings = self.antichains.durable(key)
+        siblings = _self_contained(self.antichains.durable(key))
         known = join(self.durable.vv, *(version.upto for version in siblings))
         return {a: n for a, n in vector.items() if known.get(a, 0) < n}
 
@@ -125,7 +126,7 @@ class Replica(AppliedState):
         """
         if leq(vector, self._vv):
             return False
-        siblings = self.antichains.applied(key)
+        siblings = _self_contained(self.antichains.applied(key))
         return not leq(vector, join(self._vv, *(version.upto for version in siblings)))
 
     def etag(self, key: str, *, wall_us: int) -> str:
@@ -467,6 +468,20 @@ class Replica(AppliedState):
             changed += sealed or siblings is not before
         return Compacted(commit=self.last_commit, changed=changed, seals=seals)
 
+    def seal(self, keys: list[str]) -> None:
+        """Remove unused rows (R42), by seals; only while ``may_seal``."""
+        self.put_together(
+            [(key, None, 0) for key in keys],
+            Payload(EMPTY, 0),
+            wall_us=0,
+            renewed=dict.fromkeys(keys, SEAL_TS),
+        )
+
+    def is_stable(self, key: str) -> bool:
+        """Return whether every member is known to have all versions of a key (R12)."""
+        siblings, stable = self.antichains.applied(key), self.editor.stable
+        return self.may_seal and all(leq(one.upto, stable) for one in siblings)
+
     def forget_pasts(self, pasts: Pasts) -> None:
         """
         Drop the stored causal pasts of a range of versions, if the compaction floor
@@ -522,3 +537,11 @@ class Replica(AppliedState):
     def _change(self, key: str, siblings: Antichain, before: Antichain) -> None:
         self.antichains.change(key, siblings, self._commits.number, before=before)
         self._commits.touch(key)
+
+
+def _self_contained(siblings: Antichain) -> list[Version]:
+    """
+    Return the siblings that show all earlier writes of their key.  A list does not: its
+    rows may be among the missing writes (R42).
+    """
+    return [one for one in siblings if not kind_of(one.value or b"").is_sequence]

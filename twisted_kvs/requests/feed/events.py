@@ -24,6 +24,7 @@ from twisted_kvs.core.messages.requests import ExpiryPlace
 from twisted_kvs.core.messages.results import EventName, KeyEvent
 from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
 from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible, winner
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import START, Cursor, Expiry
@@ -133,6 +134,8 @@ class KeyEvents:
         came, changes, keys = {one.dot for one in commit.insert}, [], set()
         for version in commit.insert:
             key = version.key
+            if is_internal(key):
+                continue
             if key in keys or not (after := durable(key)):
                 changes.append(KeyChange(version.dot, key))
                 continue

@@ -18,8 +18,8 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.keyspace import Lua, StoreView
 from twisted_kvs.commands.steps import run_steps
+from twisted_kvs.commands.store_view import Lua, StoreView
 from twisted_kvs.core.causality import (
     EMPTY,
     VersionVector,
@@ -58,6 +58,7 @@ from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.queues.dispatch import Dispatcher
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest
 
@@ -95,8 +96,9 @@ class WriteExecutor:
         pending_acks: PendingAcks,
         batch_writer: BatchWriter,
         lua: Lua,
+        dispatcher: Dispatcher,
     ) -> None:
-        self._lua = lua
+        self._lua, self._dispatcher = lua, dispatcher
         self._primary_order = primary_order
         self._began_at = runtime.now()
         self._runtime = runtime
@@ -166,8 +168,9 @@ class WriteExecutor:
         earlier = self.find(request) if options.id else None
         unique = left is not None and is_forwarding_id(options.id)
         verdict = self._unwritten.get(options.id) if unique and not earlier else None
+        accepted = Accepted(request, result, digest, [])
         if verdict is None:
-            verdict = self._decide(Accepted(request, result, digest, []), earlier)
+            verdict = self._decide(accepted, earlier)
             if verdict is None:
                 if not shares:
                     self._close()
@@ -176,7 +179,7 @@ class WriteExecutor:
                 self._remember(request, verdict)
         # This may start a commit, and that may find the disk full.
         self._close()
-        self._settle(request, *verdict).chainDeferred(result)
+        self._settle(request, *verdict).chainDeferred(accepted.result)
 
     def _make_way(self, request: KeyRequest) -> bool:
         """
@@ -353,6 +356,20 @@ class WriteExecutor:
         Run a request's Redis commands on the in-memory state, and add their writes to a
         batch; return whether they write anything.
         """
+        dispatcher = self._dispatcher
+        try:
+            writes = self._add_steps(accepted)
+        except Exception:
+            dispatcher.take_served()(Failure())
+            raise
+        if dispatcher.room.served:
+            # Blocked clients get their outcomes when this request gets its own.
+            result, accepted.result = accepted.result, Deferred()
+            accepted.result.addBoth(dispatcher.take_served())
+            accepted.result.chainDeferred(result)
+        return writes
+
+    def _add_steps(self, accepted: Accepted) -> bool:
         request = accepted.request
         batch = self._begin(request)
         replica, rng = self._replica_set.replica, self._runtime.rng
@@ -367,6 +384,10 @@ class WriteExecutor:
             self._listed,
             self._runtime.holds,
             is_repeat=request.unanswered_at is not None,
+            has_lists=self._dispatcher.has_lists,
+            is_stable=replica.is_stable,
+            origin=request.options.origin or self._members.me,
+            room=self._dispatcher.room if self._primary_order.is_primary else None,
         )
         goes_on = self._runtime.turn.piece()
         accepted.replies, edits = run_steps(request.options.steps, store_view, goes_on)

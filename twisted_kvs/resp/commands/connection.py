@@ -14,6 +14,7 @@ from twisted_kvs.commands.args import (
 )
 from twisted_kvs.commands.replies import (
     OK,
+    NoArray,
     RedisError,
     Reply,
     Status,
@@ -34,7 +35,7 @@ _MISSING = {
         "nodes do not track reads; turn off client-side caching, or use notifications",
     ),
     **dict.fromkeys(
-        (b"KILL", b"PAUSE", b"UNPAUSE", b"UNBLOCK"),
+        (b"KILL", b"PAUSE", b"UNPAUSE"),
         "no client controls the connection of another one",
     ),
     b"REPLY": "every command gets a reply; use a pipeline",
@@ -171,11 +172,25 @@ def client_(client: RedisClient, args: Args) -> Reply:
             return _lines(known[one] for one in wanted if one in known)
         case b"LIST", [option, word] if option.upper() == b"TYPE":
             return _lines(_of_type(client.shared.clients.values(), word.lower()))
+        case b"UNBLOCK", [number, *how] if len(how) < 2:
+            if token is not None:
+                token.check_right("admin")
+            return _unblock(client.shared.clients.get(integer(number)), *how)
         case ((b"NO-EVICT" | b"NO-TOUCH"), [_]):
             return OK
         case name, _ if why := _MISSING.get(name):
             raise RedisError(f"ERR CLIENT {name.decode()} is not supported: {why}")
     raise RedisError("ERR unknown subcommand or wrong number of arguments for 'client'")
+
+
+def _unblock(other: RedisClient | None, how: bytes = b"TIMEOUT") -> int:
+    if how.upper() not in {b"TIMEOUT", b"ERROR"}:
+        raise RedisError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    if other is None or other.interrupt is None:
+        return 0
+    error = RedisError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+    other.interrupt(error if how.upper() == b"ERROR" else NoArray())
+    return 1
 
 
 def _of_type(clients: Iterable[RedisClient], wanted: bytes) -> list[RedisClient]:
@@ -198,7 +213,7 @@ def _line(client: RedisClient) -> bytes:
         "name": client.name.decode(),
         "age": int(client.shared.node.runtime.now() - client.began),
         "idle": 0,
-        "flags": "P" if client.subscribed else "N",
+        "flags": "P" if client.subscribed else "b" if client.interrupt else "N",
         "db": client.database,
         "sub": len(client.channels),
         "psub": len(client.patterns),

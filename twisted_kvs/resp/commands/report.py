@@ -43,8 +43,7 @@ def _clients(client: RedisClient) -> Fields:
     return {
         "connected_clients": len(shared.clients),
         "maxclients": shared.node.settings.connections_max,
-        # There is no command such as BLPOP.
-        "blocked_clients": 0,
+        "blocked_clients": len(shared.node.blocked),
         "pubsub_clients": sum([one.subscribed for one in shared.clients.values()]),
     }
 

@@ -131,10 +131,13 @@ def _describe(known: Command[Any, Any] | None) -> Reply:
     if known.name.endswith(("publish", "subscribe")):
         # Cluster clients then choose a node by the channel.
         flags.append(Status("pubsub"))
+    if known.timeout:
+        flags.append(Status("blocking"))
     keys = key_places(known)
-    if keys and keys.counted:
+    if keys and (keys.counted or keys.streams):
         flags.append(Status("movablekeys"))
-    places = keys[:3] if keys and keys.last and known.keys is not UNNAMED else (0, 0, 0)
+    is_fixed = keys and not 0 <= keys.last < keys.first and known.keys is not UNNAMED
+    places = keys[:3] if keys and is_fixed else (0, 0, 0)
     return [known.name.encode(), known.arity, flags, *places, [], [], [], []]
 
 

@@ -59,6 +59,7 @@ from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.payload import Payload, PayloadCodec, before
 from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.events import Cause, Event, Timeline, Verdicts
@@ -205,7 +206,8 @@ class Monitor:
         try:
             for version in commit.minted:
                 self._mint(version)
-                if version.is_seal:
+                # Rows and receipts are removed by seals without a tombstone (R42).
+                if version.is_seal and not is_internal(version.key):
                     self.verdicts.judges("stability: seals")
                     with checking("stability"):
                         self.stability.sealed(name, version)

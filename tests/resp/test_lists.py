@@ -1,0 +1,185 @@
+"""Lists and streams of any length, also when several nodes have written them (R42)."""
+
+from __future__ import annotations
+
+import random
+from itertools import takewhile
+
+from tests.resp.redis_case import OneNodeCase
+from tests.resp.test_failover import FailoverCase
+from twisted_kvs.commands import lists
+from twisted_kvs.commands.sequences import sequence
+from twisted_kvs.core.rows import ROWS, is_internal
+from twisted_kvs.node import Node
+
+
+def jobs(name: str, count: int, size: int = 100) -> list[bytes]:
+    """Return numbered elements of one size."""
+    return [f"{name}{n}".encode().ljust(size, b".") for n in range(count)]
+
+
+def internal_keys(node: Node) -> list[str]:
+    """Return the rows and receipts that a node stores, deleted ones included."""
+    listed = node.replica.antichains.lister(values=False)(ROWS)
+    return [*takewhile(is_internal, [key for key, siblings in listed if siblings])]
+
+
+class OneNodeTests(OneNodeCase):
+    """A list behaves like one of Python, wherever its elements are stored."""
+
+    def change(self, rng: random.Random, model: list[bytes]) -> None:
+        """Apply one random command to the list and to its model."""
+        new = jobs(
+            f"{rng.randrange(30)}-",
+            rng.choice((1, 3, 40)),
+            rng.choice((5, 100, 900, 2000)),
+        )
+        at, few = rng.randrange(len(model) or 1), rng.randrange(1, 9)
+        match rng.randrange(9) if model else 0:
+            case 0:
+                model += new
+                self.assertEqual(self.ask("RPUSH", "k", *new), len(model))
+            case 1:
+                model[:0] = new[::-1]
+                self.assertEqual(self.ask("LPUSH", "k", *new), len(model))
+            case 2:
+                self.assertEqual(self.ask("LPOP", "k", few), model[:few])
+                del model[:few]
+            case 3:
+                self.assertEqual(self.ask("RPOP", "k", few), model[::-1][:few])
+                del model[-few:]
+            case 4:
+                self.ask(
+                    "LINSERT", "k", ("BEFORE", "AFTER")[few % 2], model[at], new[0]
+                )
+                model.insert(model.index(model[at]) + few % 2, new[0])
+            case 5:
+                self.ask("LSET", "k", at, new[0])
+                model[at] = new[0]
+            case 6:
+                self.assertEqual(self.ask("LREM", "k", 1, model[at]), 1)
+                model.remove(model[at])
+            case 7:
+                self.ask("LTRIM", "k", few, -few - 1)
+                model[:] = model[few:-few]
+            case _:
+                model.insert(0, model.pop())
+                self.assertEqual(self.ask("RPOPLPUSH", "k", "k"), model[0])
+        self.assertEqual(
+            self.ask("LRANGE", "k", at, at + few), model[at : at + few + 1]
+        )
+
+    def test_random_commands(self) -> None:
+        """All replies are right, and nothing is left of the list after DEL."""
+        rng, model = random.Random(1), list[bytes]()
+        for _ in range(400):
+            self.change(rng, model)
+        self.cluster.advance(10)
+        self.assertEqual(self.ask("RENAME", "k", "other"), "OK")
+        self.assertEqual(self.ask("LRANGE", "other", 0, -1), model)
+        self.assert_replies(("KEYS *", [b"other"]), ("DBSIZE", 1), ("DEL other", 1))
+        self.cluster.advance(15)
+        self.assertEqual(internal_keys(self.node(0)), [])
+
+    def test_a_backlog_does_not_grow_the_value(self) -> None:
+        """A push or pop rewrites as much with 3,000 jobs waiting as with 300."""
+        sizes = set()
+        for _ in range(10):
+            self.ask("LPUSH", "k", *jobs("j", 330))
+            self.ask("RPOP", "k", 30)
+            [version] = self.node(0).replica.antichains.durable("k")
+            sizes.add(len(version.value or b""))
+        self.assertEqual(self.ask("LLEN", "k"), 3000)
+        self.assertEqual(len(sizes), 1)
+
+    def test_an_expired_list_frees_its_rows(self) -> None:
+        """A push after the expiry begins a new list."""
+        for key in "ab":
+            self.ask("RPUSH", key, *jobs("j", 100))
+            self.ask("EXPIRE", key, 1)
+        self.cluster.advance(1.1)
+        self.assert_replies(("RPUSH a x", 1), ("TTL a", -1), ("LPOP b", None))
+        self.cluster.advance(15)
+        self.assertEqual(internal_keys(self.node(0)), [])
+
+    def test_limits(self) -> None:
+        """Each limit is named, and the list stays as it was."""
+        self.patch(lists, "ELEMENT_BYTES_MAX", 3000)
+        self.patch(lists, "LENGTH_MAX", 6)
+        self.patch(sequence, "GAPS_MAX", 1)
+        self.assert_refused(self.ask("RPUSH", "k", b"x" * 3001), "the limit is 3000")
+        self.assert_refused(self.ask("RPUSH", "k", *"1234567"), "length of a list")
+        for _ in range(2):
+            self.ask("RPUSH", "k", *jobs("j", 2, 3000))
+            self.ask("RPOP", "k")
+        self.assert_refused(self.ask("RPUSH", "k", b"x" * 3000), "gaps")
+        self.assertEqual(self.ask("LLEN", "k"), 2)
+
+    def test_a_stream(self) -> None:
+        """Entries are found by their ids, and an emptied stream keeps its last id."""
+        for n, job in enumerate(jobs("j", 60), 1):
+            self.ask("XADD", "s", "MAXLEN", 50, f"{n}-*", "f", job)
+        entry = [b"31-0", [b"f", jobs("j", 60)[30]]]
+        self.assert_replies(
+            ("XDEL s 30 99", 1),
+            ("XLEN s", 49),
+            ("XRANGE s (29 + COUNT 1", [entry]),
+            ("XREVRANGE s 31 30", [entry]),
+            ("XREAD COUNT 1 STREAMS s none 29 0", [[b"s", [entry]]]),
+            ("XTRIM s MINID 61", 49),
+            ("TYPE s", "stream"),
+        )
+        self.assert_refused(self.ask("XADD", "s", "60", "f", "v"), "equal or smaller")
+        self.assert_refused(self.ask("XGROUP", "CREATE", "s", "g", "$"), "use a list")
+
+
+class MergeTests(FailoverCase):
+    """What both sides of a partition do to a list adds up."""
+
+    def cut(self) -> None:
+        """Fill a list, and cut off node 0."""
+        self.lines[0].ask("RPUSH", "k", *jobs("old", 60))
+        self.cluster.advance(1)
+        self.simulation.injector.partition(0b1)
+        self.cluster.advance(5)
+
+    def assert_healed(self, elements: list[bytes]) -> None:
+        """Check the list at each replica after the partition."""
+        self.simulation.injector.heal()
+        self.cluster.advance(15)
+        self.lines = [self.connect(at) for at in range(3)]
+        self.everywhere("READONLY")
+        self.assertEqual(self.everywhere("LLEN", "k"), [len(elements)] * 3)
+        self.assertEqual(self.everywhere("LRANGE", "k", "0", "-1"), [elements] * 3)
+
+    def test_pushes_and_pops(self) -> None:
+        """Pushes interleave by time; what either side has popped is gone."""
+        self.cut()
+        for n, job in enumerate(jobs("new", 20)):
+            self.lines[n % 2].ask("RPUSH", "k", job)
+        self.assertEqual(self.lines[0].ask("LPOP", "k", 30), jobs("old", 30))
+        self.assertEqual(self.lines[1].ask("LPOP", "k", 50), jobs("old", 50))
+        self.assert_healed(jobs("old", 60)[50:] + jobs("new", 20))
+
+    def test_a_delete_spares_new_elements(self) -> None:
+        """DEL removes only what its side has seen."""
+        self.cut()
+        self.lines[0].ask("RPUSH", "k", *jobs("new", 20))
+        self.lines[1].ask("DEL", "k")
+        self.assert_healed(jobs("new", 20))
+
+    def test_an_old_disk(self) -> None:
+        """Rows that were deleted meanwhile are neither shown nor counted."""
+        injector = self.simulation.injector
+        self.lines[0].ask("RPUSH", "k", *jobs("old", 20, 3000))
+        self.cluster.advance(1)
+        injector.backup(0)
+        self.lines[0].ask("DEL", "k")
+        self.cluster.advance(20)
+        injector.partition(0b1)
+        injector.restore(0)
+        self.cluster.advance(12)
+        self.assertEqual(self.connect(0).ask("RPUSH", "k", "new", limit_s=9), 21)
+        self.assert_healed([b"new"])
+        self.assertEqual(self.lines[0].ask("LPOP", "k"), b"new")
+        self.assertEqual(self.lines[0].ask("EXISTS", "k"), 0)

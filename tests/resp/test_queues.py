@@ -1,0 +1,155 @@
+"""
+Pops and blocked clients through closed connections, failovers and sites (R43, R44).
+"""
+
+from __future__ import annotations
+
+from tests.resp.test_failover import FailoverCase
+from tests.resp.test_lists import internal_keys, jobs
+from tests.resp.test_sites import LOCAL_S, SitesCase
+from twisted_kvs.requests.queues import blocked
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
+
+
+class QueueCase(FailoverCase):
+    """Workers at the nodes of a cluster."""
+
+    def block(self, at: int, command: str = "BLPOP q 0") -> SimulatedRedisClient:
+        """Return a new client that waits."""
+        line = self.connect(at)
+        line.send(*command.split())
+        self.cluster.advance(0.1)
+        self.assertEqual(line.received(), [])
+        return line
+
+    def assert_served_in_order(self, workers: list[SimulatedRedisClient]) -> None:
+        """Push a job for each worker, and check who gets which."""
+        pushed = jobs("j", len(workers), 900)
+        self.assertEqual(self.lines[3].ask("RPUSH", "q", *pushed), len(pushed))
+        self.assertEqual(self.lines[3].ask("LLEN", "q"), 0)
+        got = [line.answer(limit_s=0.05) for line in workers]
+        self.assertEqual(got, [[b"q", job] for job in pushed])
+
+    def assert_left(self, elements: list[bytes], key: str = "q") -> None:
+        """Check a list after all unconfirmed pops were undone."""
+        self.cluster.advance(8)
+        self.assertEqual(self.connect(self.other).ask("LRANGE", key, 0, -1), elements)
+
+
+class BlockingTests(QueueCase):
+    """The clients of all nodes wait in one queue."""
+
+    def test_order(self) -> None:
+        """The longest waiting client gets the first job, and nothing stays behind."""
+        workers = [self.block(at % 4) for at in range(8)]
+        self.cluster.advance(12)
+        self.assert_served_in_order(workers)
+        self.assert_left([])
+        self.assertEqual(internal_keys(self.node(0)), [])
+
+    def test_a_failover(self) -> None:
+        """Workers keep their order when the primary is killed."""
+        workers = [self.block(at) for at in (3, self.other, 3, self.other)]
+        self.simulation.injector.end(self.first)
+        self.cluster.advance(6)
+        self.assert_served_in_order(workers)
+
+    def test_a_timeout_and_a_closed_connection(self) -> None:
+        """Neither client takes a later job."""
+        patient, gone = self.block(3, "BRPOP q 0.5"), self.block(self.other)
+        gone.hang_up()
+        self.assertIsNone(patient.answer(limit_s=0.5))
+        self.assert_served_in_order([self.block(3)])
+
+    def test_moves_wake_each_other(self) -> None:
+        """One push passes through a chain of blocked clients."""
+        last, first = self.block(3), self.block(1, "BLMOVE a q LEFT LEFT 0")
+        self.lines[2].ask("RPUSH", "a", "x")
+        self.assertEqual([first.answer(), last.answer()], [b"x", [b"q", b"x"]])
+
+    def test_other_types(self) -> None:
+        """Sorted sets and streams wake their readers, and no client of a list."""
+        of_list, of_zset = self.block(3), self.block(3, "BZPOPMIN q 0")
+        readers = [self.block(at, "XREAD BLOCK 0 STREAMS q $") for at in (0, 3)]
+        self.lines[1].ask("ZADD", "q", 1, "m")
+        self.assertEqual(of_zset.answer(), [b"q", b"m", b"1"])
+        self.lines[1].ask("XADD", "q", "1-1", "f", "v")
+        self.cluster.advance(2)
+        for reader in readers:
+            self.assertEqual(reader.answer(), [[b"q", [[b"1-1", [b"f", b"v"]]]]])
+        self.assertEqual(of_list.received(), [])
+
+    def test_the_limit(self) -> None:
+        """A client beyond the limit is told so; CLIENT UNBLOCK makes room."""
+        self.patch(blocked, "BLOCKED_MAX", 1)
+        number = self.lines[3].ask("CLIENT", "ID")
+        self.lines[3].send("BLPOP", "q", 0)
+        self.assert_refused(self.connect(3).ask("BLPOP", "q", 0), "blocked clients")
+        self.assertEqual(self.connect(3).ask("CLIENT", "UNBLOCK", str(number)), 1)
+        self.assertIsNone(self.lines[3].answer())
+        self.block(3)
+
+
+class ReceiptTests(QueueCase):
+    """A pop that no client gets is undone, and no other one."""
+
+    def test_the_node_of_a_worker_dies(self) -> None:
+        """Its jobs return to their places, also one that was moved."""
+        self.block(3)
+        self.block(3, "BLMOVE q busy LEFT LEFT 0")
+        self.block(3, "BZPOPMIN z 0")
+        self.simulation.injector.end(3)
+        line = self.lines[self.first]
+        replies = self.pipeline(
+            line, "RPUSH q a b c", "ZADD z 1.5 m", "LLEN q", "ZCARD z"
+        )
+        self.assertEqual(replies, [3, 1, 1, 0])
+        self.assert_left([b"a", b"b", b"c"])
+        self.assertEqual(self.pipeline(line, "LLEN busy", "ZSCORE z m"), [0, b"1.5"])
+
+    def test_the_primary_dies_before_it_answers(self) -> None:
+        """A transaction's pops are undone, and the emptied list keeps its TTL."""
+        line = self.lines[self.first]
+        self.pipeline(line, "RPUSH q a b", "EXPIRE q 100", "MULTI", "RPOP q", "RPOP q")
+        for at in {0, 1, 2} - {self.first}:
+            self.simulation.injector.slow(at, 20)
+        line.send("EXEC")
+        self.cluster.advance(0.012)
+        self.simulation.injector.end(self.first)
+        self.assertEqual(line.received(), [])
+        self.assert_left([b"a", b"b"])
+        self.assertIn(self.lines[3].ask("TTL", "q"), range(80, 100))
+
+    def test_an_orderly_stop(self) -> None:
+        """A node confirms its last pops, and disconnects its blocked clients."""
+        for at in (3, self.first):
+            worker = self.block(at, "BLPOP none 0")
+            self.lines[at].ask("RPUSH", "q", "a")
+            self.assertEqual(self.lines[at].ask("LPOP", "q"), b"a")
+            self.simulation.injector.stop(at)
+            self.assertEqual((worker.closed, worker.received()), (True, []))
+            self.assert_left([])
+
+
+class SitesTests(SitesCase):
+    """Pushes stay at their site, and pops are decided in one place."""
+
+    def test_no_element_twice(self) -> None:
+        """That holds for commands, scripts, and transactions that read and trim."""
+        self.spread("aabb", 80)
+        self.lines[0].ask("RPUSH", "q", *range(60))
+        self.cluster.advance(1)
+        script = "EVAL return(redis.call('LPOP','q')) 0"
+        commands = "LPOP q", script, "MULTI", "LINDEX q 0", "LTRIM q 1 -1", "EXEC"
+        _, replies = self.run_all(commands, 1.5)
+        got = [one[0] if isinstance(one, list) else one for one in replies]
+        self.assertCountEqual([int(n) for n in got if isinstance(n, bytes)], range(60))
+
+    def test_pushes_are_local(self) -> None:
+        """A worker at either site gets the job of either site."""
+        self.spread("ab", 80)
+        for producer, worker in (self.lines, self.lines[::-1]):
+            worker.send("BLPOP", "q", 0)
+            self.cluster.advance(0.3)
+            self.assertEqual(producer.ask("RPUSH", "q", "x", limit_s=LOCAL_S), 1)
+            self.assertEqual(worker.answer(limit_s=0.2), [b"q", b"x"])

@@ -1,0 +1,1 @@
+"""Lists and streams: ordered collections of any length, stored in rows (R42)."""

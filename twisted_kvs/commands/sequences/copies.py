@@ -1,0 +1,34 @@
+"""
+Lists and streams as whole values without rows, as RENAME, COPY and MOVE pass them.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.core.crdt.cells import TAG_BYTES
+from twisted_kvs.core.crdt.contents import Content, Items, ValueKind
+from twisted_kvs.core.crdt.positions import INLINE
+
+from .sequence import SequenceDraft, SequenceView
+
+LAST_ID = b"i"
+"""The name of the item with the greatest id that a stream has had.  It also keeps a
+stream without entries from counting as deleted."""
+
+
+def copy_out(sequence: SequenceView) -> Items:
+    """Return the items of a value that holds all elements itself."""
+    items = {INLINE + one.position: one.content for one in sequence.walk()}
+    if LAST_ID in sequence.items:
+        items[LAST_ID] = sequence.items[LAST_ID]
+    return items
+
+
+def copy_in(sequence: SequenceDraft, content: Content) -> None:
+    """Fill an empty list or stream with what ``copy_out`` has returned."""
+    items = content.items
+    names = sorted([name for name in items if name[:1] == INLINE])
+    if content.kind is ValueKind.LIST:
+        sequence.push([items[name] for name in names], left=False)
+    else:
+        sequence.draft.put({LAST_ID: items[LAST_ID]})
+        sequence.extend([(name[1:-TAG_BYTES], items[name]) for name in names])

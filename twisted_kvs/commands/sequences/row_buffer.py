@@ -1,0 +1,116 @@
+"""The rows of lists and streams as one command, transaction or script sees them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import chain
+from typing import TypeAlias
+
+import msgspec
+
+from twisted_kvs.commands.args import VISITS_MAX, Quota
+from twisted_kvs.commands.store_view import SEALED, Edit, Held, StoreView
+from twisted_kvs.core.errors import TooLarge, ValueDamaged
+from twisted_kvs.core.rows import INTERNAL_VALUE
+from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX
+from twisted_kvs.core.versions import has_any_value
+
+READ_VISITS, WRITE_VISITS, BYTES_PER_VISIT = 30, 50, 1000
+"""What reading and writing a row cost of a command's work quota."""
+SEALS_MAX = 200
+"""How many emptied rows a command removes itself; the sweeper removes the others."""
+
+Row: TypeAlias = dict[int, tuple[bytes, int, bytes]]
+"""The elements of a row by their numbers: position, stamp of the last LSET, content."""
+_decode = msgspec.msgpack.Decoder(Row).decode
+
+
+class LongWalk(TooLarge):
+    """A command goes through more elements than fit into one turn of the reactor."""
+
+
+def pack_internal(content: object) -> Edit:
+    """Return the write that stores the content of a row or a receipt."""
+    value = INTERNAL_VALUE + msgspec.msgpack.encode(content)
+    if len(value) > VALUE_BYTES_MAX:
+        raise TooLarge(
+            f"these elements have {len(value)} bytes together; the limit is "
+            f"{VALUE_BYTES_MAX}"
+        )
+    return Edit(Held(value))
+
+
+class RowBuffer:
+    """
+    Reads and decodes each row once, and buffers the changed ones until ``finish``.
+    """
+
+    def __init__(
+        self, store_view: StoreView, earlier: Mapping[str, Edit], quota: Quota
+    ) -> None:
+        """:param earlier: the buffered writes of earlier commands of the request."""
+        self.store_view, self._earlier, self._quota = store_view, earlier, quota
+        self._rows: dict[str, Row] = {}
+        self._changed: dict[str, Row] = {}
+        self.seals_left = SEALS_MAX
+
+    def charge(self, visits: int) -> None:
+        """Count work on elements; raise ``LongWalk`` if the quota is used up."""
+        self._quota.visits += visits
+        if self._quota.visits > VISITS_MAX:
+            raise LongWalk(
+                "this goes through too many elements of a list or stream at once; the "
+                "limit is about 30,000 short ones, or 7,000 of 1 kB, and a third of "
+                "that for writes"
+            )
+
+    def values(self, key: str) -> list[bytes]:
+        """Return the values of all siblings of a row or receipt, still encoded."""
+        if edit := self._earlier.get(key):
+            values = [edit.held.value] if edit.held else []
+        else:
+            values = [one.value for one in self.store_view.siblings(key) if one.value]
+        if DAMAGED in values:
+            raise ValueDamaged("a value is damaged on the disk of this node")
+        self.charge(READ_VISITS + sum(map(len, values)) // BYTES_PER_VISIT)
+        return [value[1:] for value in values]
+
+    def read(self, key: str) -> Row:
+        """Return a row: the union of its siblings, in which the last LSET wins."""
+        row = self._rows.get(key)
+        if row is None:
+            row, *others = [*map(_decode, self.values(key))] or [{}]
+            for number, entry in chain(*map(dict.items, others)):
+                row[number] = max(entry, row.get(number, entry))
+            self._rows[key] = row
+        return row
+
+    def change(self, key: str) -> Row:
+        """Return a row that the caller modifies."""
+        if key not in self._changed:
+            self.charge(WRITE_VISITS)
+            self._changed[key] = self.read(key)
+        return self._changed[key]
+
+    def seal(self, key: str) -> None:
+        """Remove a row or receipt; a concurrent write of it survives (R9)."""
+        self.seals_left -= 1
+        self._rows[key] = self._changed[key] = {}
+
+    def following(self, first: str, prefix: str) -> str | None:
+        """Return the first existing row with a prefix, from the key ``first`` on."""
+        buffered = chain(self._earlier, self._changed)
+        found = [key for key in buffered if key >= first and key.startswith(prefix)]
+        for key, siblings in self.store_view.listed(first):
+            self.charge(READ_VISITS // 3)
+            if not key.startswith(prefix):
+                break
+            if has_any_value(siblings):
+                found.append(key)
+                break
+        return min(found, default=None)
+
+    def finish(self) -> dict[str, Edit]:
+        """Return the writes of all changed rows."""
+        changed = self._changed.items()
+        return {key: pack_internal(row) if row else SEALED for key, row in changed}

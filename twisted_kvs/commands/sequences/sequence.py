@@ -1,0 +1,305 @@
+"""
+Reads and changes a list or a stream, whose elements are in its value and in rows (R42).
+
+Invariant: the key's own value decides which elements exist.  Rows only hold their
+contents, so lengths are exact and a removal of any size is one write.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import islice
+from typing import TypeVar
+
+from twisted_kvs.core.crdt.cells import STAMP_BYTES
+from twisted_kvs.core.crdt.contents import Items
+from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.crdt.lanes import (
+    LANE_MARK,
+    Lane,
+    lane_name,
+    lanes_of,
+    overlaps,
+    pack_lane,
+    parse_row_name,
+    row_name,
+    row_numbers,
+    without,
+)
+from twisted_kvs.core.crdt.positions import INLINE, at_distance, between, outermost
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.rows import rows_of
+
+from .row_buffer import RowBuffer
+from .tracks import Element, ElementMissing, LaneTrack, Track, merged, split
+
+INLINE_BYTES_MAX = 2048
+"""A list keeps pushed elements in its own value up to this size, and needs no row."""
+ELEMENT_BYTES_MAX = 8 * 2**20
+LENGTH_MAX = 2**32 - 1
+"""Limit for the elements of a list or stream, as in Redis."""
+GAPS_MAX = 20_000
+"""Limit for the places in a lane at which elements were removed between others.  Each
+takes 18 bytes of the key's value, which every change rewrites."""
+_PROBED_MAX = 8
+"""Of so many lanes one element is read before a list is counted.  That finds lanes
+whose rows are gone, as when an old disk has brought back a deleted list."""
+_WALK_VISITS, _PUSH_VISITS = 2, 6
+
+_T = TypeVar("_T")
+
+
+class SequenceView:
+    """
+    A list or stream as one command reads it.
+
+    Elements whose rows this node lacks are left out from the moment that it notices.
+    """
+
+    def __init__(self, key: str, items: Items, rows: RowBuffer) -> None:
+        """:param items: the content of the key's own value."""
+        self.key, self.items, self._rows = key, items, rows
+        self._prefix = rows_of(key)
+        self._lanes = lanes_of(items)
+        self._missing: list[tuple[bytes, int, int]] = []
+        """The lane, start and stop of each range of numbers without rows."""
+        self._known_tracks: list[Track] | None = None
+        gaps = sum([len(lane.runs) for lane in self._lanes.values()])
+        rows.charge((len(items) + gaps) // 16)
+
+    @property
+    def _tracks(self) -> list[Track]:
+        if self._known_tracks is None:
+            runs = {name: lane.runs for name, lane in self._lanes.items()}
+            for name, start, stop in self._missing:
+                runs[name] = without(runs.get(name, []), start, stop)
+            inline = [
+                Element(n[1:], c) for n, c in self.items.items() if n[:1] == INLINE
+            ]
+            tracks: list[Track] = [sorted(inline)]
+            tracks += [
+                LaneTrack(self._rows, self._prefix, *one) for one in runs.items()
+            ]
+            self._known_tracks = list(filter(None, tracks))
+        return self._known_tracks
+
+    def __len__(self) -> int:
+        self._present(lambda: [track[0] for track in self._tracks[:_PROBED_MAX]])
+        return sum(map(len, self._tracks))
+
+    def estimated_bytes(self) -> int:
+        """Estimate the stored size of all elements from one element of each lane."""
+        sampled = self._present(lambda: [(len(one), one[0]) for one in self._tracks])
+        return sum([n * (len(one.position) + len(one.content)) for n, one in sampled])
+
+    def edges(self) -> list[bytes]:
+        """Return positions among which are the outermost ones, without reading rows."""
+        inline = [name[1:] for name in self.items if name[:1] == INLINE]
+        ends = [min(inline), max(inline)] if inline else []
+        return ends + [lane.edge for lane in self._lanes.values()]
+
+    def rank(self, position: bytes) -> int:
+        """Return how many elements lie before a position."""
+        return sum(self._present(partial(self._split, position)))
+
+    def walk(
+        self, start: int | bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[Element]:
+        """
+        List the elements from an index or position on, or those before it backwards.
+
+        :param start: None: list all elements.
+        """
+        if start is None:
+            start = 2 * LENGTH_MAX if reverse else 0
+        while True:
+            try:
+                for one in merged(self._tracks, self._split(start), reverse=reverse):
+                    self._rows.charge(_WALK_VISITS)
+                    start = one.position if reverse else one.position + b"\0"
+                    yield one
+            except ElementMissing as missing:
+                self._leave_out(missing)
+            else:
+                return
+
+    def at(self, index: int) -> Element | None:
+        """Return the element at an index, which counts from the end if negative."""
+        size = len(self)
+        if not -size <= index < size:
+            return None
+        return next(
+            self.walk(reverse=True) if index == -1 else self.walk(index % size), None
+        )
+
+    def _split(self, start: int | bytes) -> list[int]:
+        if isinstance(start, int):
+            return split(self._tracks, start)
+        return [bisect_left(track, (start,)) for track in self._tracks]
+
+    def _present(self, read: Callable[[], _T]) -> _T:
+        """Repeat a read until it meets no element whose row is missing."""
+        while True:
+            try:
+                return read()
+            except ElementMissing as missing:
+                self._leave_out(missing)
+
+    def _leave_out(self, missing: ElementMissing) -> None:
+        """Hide an element without a row, and all its neighbours that have none."""
+        name, runs, number = missing.track.name, missing.track.runs, missing.number
+
+        def next_row(first: int) -> int:
+            key = self._rows.following(
+                self._row(name, first), self._prefix + name.hex()
+            )
+            return parse_row_name(key[len(self._prefix) :])[1] if key else runs[-1]
+
+        start, stop = number, next_row(number)
+        if stop <= number:
+            stop = number + 1  # The row is here, but in an older version.
+        else:
+            start = runs[0] + bisect_left(range(runs[0], number), stop, key=next_row)
+        self._hide(name, start, stop)
+
+    def _hide(self, name: bytes, start: int, stop: int) -> None:
+        self._missing.append((name, start, stop))
+        self._known_tracks = None
+        store_view = self._rows.store_view
+        store_view.lacks_rows |= not store_view.is_stable(self.key)
+
+    def _row(self, name: bytes, number: int) -> str:
+        return self._prefix + row_name(name, number)
+
+
+class SequenceDraft(SequenceView):
+    """A list or stream as one command changes it."""
+
+    def __init__(self, key: str, draft: Draft, rows: RowBuffer) -> None:
+        super().__init__(key, draft.state.items, rows)
+        self.draft = draft
+
+    def push(self, contents: Iterable[bytes], *, left: bool) -> bytes:
+        """Add elements to one end of a list, one by one; return the last position."""
+        distance, position = outermost(self.edges()), b""
+        for content in contents:
+            tag = self.draft.new_tag()
+            distance = max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))
+            position = at_distance(distance, tag, left=left)
+            self._append(position, content, tag, left=left)
+        self._store()
+        return position
+
+    def extend(self, entries: Iterable[tuple[bytes, bytes]]) -> None:
+        """Add entries to a stream, given their ascending ids and their contents."""
+        for entry_id, content in entries:
+            tag = self.draft.new_tag()
+            self._append(entry_id + tag, content, tag, left=False)
+        self._store()
+
+    def _append(
+        self, position: bytes, content: bytes, tag: bytes, *, left: bool
+    ) -> None:
+        self._rows.charge(_PUSH_VISITS)
+        state = self.draft.state
+        if not self._lanes and state.history.size + len(content) <= INLINE_BYTES_MAX:
+            state.show(INLINE + position, content, tag)
+            return
+        name = lane_name(tag[STAMP_BYTES:], len(content), left=left)
+        stamp = int.from_bytes(tag[:STAMP_BYTES])
+        number = state.history.lanes.get(name, stamp)
+        if number in self._rows.read(self._row(name, number)):
+            # A blind write has replaced the version that knew this number.  Numbers
+            # never overtake stamps, so the stamp is an unused one.
+            number = stamp
+        lane = self._lanes.setdefault(name, Lane(position, []))
+        if lane.runs[-1:] == [number]:
+            lane.runs[-1] += 1
+        elif len(lane.runs) // 2 > GAPS_MAX:
+            raise TooLarge(
+                f"the limit for the gaps that removals have left between the elements "
+                f"of a list is {GAPS_MAX}; pop some elements first"
+            )
+        else:
+            lane.runs += number, number + 1
+        lane.edge, state.history.lanes[name] = position, number + 1
+        self._rows.change(self._row(name, number))[number] = position, 0, content
+
+    def insert(self, position: bytes, content: bytes) -> None:
+        """Add an element to a list, just before the given position."""
+        low = next(self.walk(position, reverse=True), None)
+        high = next(self.walk(position), None)
+        if low is None or high is None:
+            self.push([content], left=low is None)
+        else:
+            position = between(low.position, high.position, self.draft.new_tag())
+            self.draft.put({INLINE + position: content})
+            self._store()
+
+    def overwrite(self, element: Element, content: bytes) -> None:
+        """Give an element a new content."""
+        if element.lane:
+            row = self._rows.change(self._row(element.lane, element.number))
+            stamp = int.from_bytes(self.draft.new_tag()[:STAMP_BYTES])
+            stamp = max(stamp, row[element.number][1] + 1)
+            row[element.number] = element.position, stamp, content
+        else:
+            self.draft.put({INLINE + element.position: content})
+        self._store()
+
+    def remove(self, elements: Iterable[Element]) -> None:
+        """Remove elements that ``walk`` has listed."""
+        inline = []
+        for one in elements:
+            if one.lane:
+                self._cut(one.lane, one.number, one.number + 1)
+            else:
+                inline.append(INLINE + one.position)
+        self.draft.remove(inline)
+        self._store()
+
+    def trim(self, start: int, stop: int) -> None:
+        """Keep only the elements from one index to before another; reads few rows."""
+        lows, highs = self._present(lambda: (self._split(start), self._split(stop)))
+        inline = []
+        for track, low, high in zip(self._tracks, lows, highs, strict=True):
+            if isinstance(track, list):
+                inline = track[:low] + track[high:]
+                continue
+            for gone in filter(None, (range(low), range(high, len(track)))):
+                ends = track.number(gone[0]), track.number(gone[-1])
+                self._cut(track.name, min(ends), max(ends) + 1)
+        self.remove(inline)
+
+    def _cut(self, name: bytes, start: int, stop: int) -> None:
+        """Remove a range of numbers from a lane, and the rows that are empty then."""
+        self.draft.new_tag()
+        lane, first = self._lanes[name], row_numbers(name, start)
+        self._rows.charge(_WALK_VISITS + len(lane.runs) // 128)
+        before, lane.runs = lane.runs, without(lane.runs, start, stop)
+        rows = range(first.start, stop, len(first))
+        for number in islice(rows, max(self._rows.seals_left, 0)):
+            numbers = row_numbers(name, number)
+            if overlaps(before, numbers) and not overlaps(lane.runs, numbers):
+                self._rows.seal(self._row(name, number))
+
+    def _hide(self, name: bytes, start: int, stop: int) -> None:
+        super()._hide(name, start, stop)
+        # Otherwise the rows may still be on their way.
+        if self._rows.store_view.is_stable(self.key):
+            self.draft.new_tag()
+            self._lanes[name].runs = without(self._lanes[name].runs, start, stop)
+            self._store()
+
+    def _store(self) -> None:
+        """Write the lanes back into the key's value."""
+        state = self.draft.state
+        for name, lane in list(self._lanes.items()):
+            if lane.runs:
+                state.show(name, pack_lane(lane), LANE_MARK)
+            else:
+                state.drop(name)
+                del self._lanes[name]
+        self.items, self._known_tracks = state.items, None

@@ -1,0 +1,112 @@
+"""
+The sorted parts of a list or stream: its lanes, and the elements in its own value.
+
+The list is the merge of these *tracks* by position.  Each has random access, so finding
+an index or a position reads only a few rows.
+"""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from itertools import accumulate
+from operator import sub
+from typing import NamedTuple, TypeAlias
+
+from twisted_kvs.core.crdt.lanes import Runs, grows_left, row_name
+
+from .row_buffer import Row, RowBuffer
+
+
+class Element(NamedTuple):
+    """One element of a list, or one entry of a stream, and where it is stored."""
+
+    position: bytes
+    content: bytes
+    lane: bytes = b""
+    """The name of the lane whose rows have it; empty if the key's own value has it."""
+    number: int = 0
+
+
+class ElementMissing(Exception):
+    """A list names an element whose row this node lacks."""
+
+    def __init__(self, track: LaneTrack, number: int) -> None:
+        self.track, self.number = track, number
+
+
+class LaneTrack:
+    """The elements of one lane, in the order of the list, read from rows on demand."""
+
+    def __init__(self, rows: RowBuffer, prefix: str, name: bytes, runs: Runs) -> None:
+        """:param prefix: begins the keys of all rows of the list."""
+        self._rows, self._prefix, self.name, self.runs = rows, prefix, name, runs
+        self._before: list[int] = [0, *accumulate(map(sub, runs[1::2], runs[::2]))]
+        """How many elements precede each run; the last entry counts all."""
+        self._descends = grows_left(name)
+        self._row: Row = {}
+        """The row that was read last."""
+
+    def __len__(self) -> int:
+        return self._before[-1]
+
+    def number(self, index: int) -> int:
+        """Return the number of the element at an index, without reading a row."""
+        before = self._before
+        if self._descends:
+            index = before[-1] - 1 - index
+        run = bisect_right(before, index) - 1
+        return self.runs[2 * run] + index - before[run]
+
+    def __getitem__(self, index: int) -> Element:
+        number = self.number(index)
+        if number not in self._row:
+            self._row = self._rows.read(self._prefix + row_name(self.name, number))
+            if number not in self._row:
+                raise ElementMissing(self, number)
+        position, _, content = self._row[number]
+        return Element(position, content, self.name, number)
+
+
+Track: TypeAlias = LaneTrack | list[Element]
+
+
+def split(tracks: Sequence[Track], index: int) -> list[int]:
+    """
+    Return how many elements of each track precede an index of their merge.
+
+    Each round advances the track whose next ``step`` elements end first.  They all
+    precede the index as long as ``step`` elements of every track would fit before it.
+    """
+    sizes = list(map(len, tracks))
+    if index >= sum(sizes) or len(tracks) == 1:
+        return [min(index, size) for size in sizes]
+    counts = [0] * len(tracks)
+
+    def reach(at: int) -> tuple[bytes, int, int]:
+        count = min(counts[at] + step, sizes[at])
+        return tracks[at][count - 1].position, at, count
+
+    while index:
+        step = max(1, index // (2 * len(tracks)))
+        ends = sorted([reach(at) for at, size in enumerate(sizes) if counts[at] < size])
+        while index > (step - 1) * len(tracks):
+            _, at, count = heapq.heappop(ends)
+            index, counts[at] = index - count + counts[at], count
+            if count < sizes[at]:
+                heapq.heappush(ends, reach(at))
+    return counts
+
+
+def merged(
+    tracks: Sequence[Track], counts: list[int], *, reverse: bool
+) -> Iterator[Element]:
+    """
+    List the elements after the first ``counts`` of each track, or these backwards.
+    """
+    parts = [
+        map(one.__getitem__, range(at - 1, -1, -1) if reverse else range(at, len(one)))
+        for one, at in zip(tracks, counts, strict=True)
+    ]
+    return parts[0] if len(parts) == 1 else heapq.merge(*parts, reverse=reverse)

@@ -1,0 +1,122 @@
+"""What Redis commands get from their node, and the writes that they return to it."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple, Protocol
+
+from msgspec import Struct
+
+from twisted_kvs.core.crdt.contents import (
+    Content,
+)
+from twisted_kvs.core.errors import (
+    BadRequest,
+)
+from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.versions import (
+    SEAL_TS,
+    Antichain,
+    Version,
+)
+
+from .waiting import WaitingRoom
+
+
+class Held(NamedTuple):
+    """The value of a key in its stored encoding, with its expiry time."""
+
+    value: bytes
+    expires: int = 0
+    """When the value expires, in microseconds since the epoch; 0: never."""
+
+
+class Edit(Struct, frozen=True):
+    """The buffered write of Redis commands to one key: a new value, or a delete."""
+
+    held: Held | None
+    """The key's new value with its expiry time; None deletes the key."""
+    changes: bool = True
+    """False for a delete that has found no value."""
+    renewed_ts: int | None = None
+    """If only the TTL has changed: the timestamp that the value keeps (R31)."""
+    merged: bool = False
+    """Whether the new value is a CRDT state derived from the stored one (R33)."""
+
+
+SEALED = Edit(None, renewed_ts=SEAL_TS)
+"""Removes a key by a seal, which loses against every concurrent write (R9)."""
+
+
+class Lua(Protocol):
+    """The interface of the Lua interpreter; ``lua/process.py`` implements it."""
+
+    spent_s: float
+    """The CPU time that scripts and their commands have taken so far."""
+
+    def run(
+        self,
+        script: Sequence[object],
+        call: Callable[[list[bytes], int], object],
+        *,
+        since_s: float,
+    ) -> object:
+        """
+        Run a Lua script, and return its result, or its error as a table.
+
+        :param script: its code, its SHA-1 hash, KEYS and ARGV.
+        :param call: serves ``redis.call``, given the command's words and the RESP
+            version; an exception ends the script.
+        :param since_s: the value of ``spent_s`` from which the CPU limit counts.
+        :raises KVSError: if the script has exceeded a limit, or cannot run.
+        """
+
+
+@dataclass(slots=True)
+class StoreView:
+    """The view of the store on which commands run, with clock and Lua interpreter."""
+
+    siblings: Callable[[str], Antichain]
+    wall_us: int
+    rng: random.Random
+    lua: Lua
+    may_renew: Callable[[Version], bool] = lambda version: True
+    """
+    Whether this node may change the TTL of a version.  It may not if it could have
+    missed a delete whose tombstone is already compacted (R31).
+    """
+    editor: CrdtEditor | None = None
+    """Opens CRDTs for changes; None if the commands are read-only."""
+    listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
+    """For KEYS and SCAN in scripts: lists keys from a given one on, without values."""
+    holds: Callable[[str], bool] | None = None
+    """Whether a key belongs to this node's group (shard); None: every key does."""
+    unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
+    """A cache of decoded CRDT values by key, shared by the commands of a request."""
+    is_repeat: bool = False
+    """Whether this is a retry of commands that another replica may have executed."""
+    has_lists: bool = True
+    """Whether all members can store lists and streams (R29)."""
+    is_stable: Callable[[str], bool] = lambda key: False
+    """Whether every member has the versions of a key, so no row of it is under way."""
+    lacks_rows: bool = False
+    """Set when a command has left out elements whose rows have not arrived (R42)."""
+    origin: str = ""
+    """The node to which the clients are connected; it confirms their pops (R43)."""
+    room: WaitingRoom | None = None
+    """The blocked commands; None unless this node is the cluster's primary (R44)."""
+
+    @property
+    def scripts_s(self) -> float:
+        """The CPU seconds that Lua scripts have used so far on this node."""
+        return self.lua.spent_s
+
+    def check_lists(self) -> None:
+        """Raise ``BadRequest`` while a member may be too old for lists (R29)."""
+        if not self.has_lists:
+            raise BadRequest(
+                "lists, streams and blocking pops need release 0.4.0 on all members; "
+                "kvs status names the older ones"
+            )

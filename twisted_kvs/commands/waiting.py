@@ -1,0 +1,134 @@
+"""
+The primary's queue of blocked Redis clients, those of all nodes (R44).
+
+The primary keeps each blocking command that has found nothing, and runs it again right
+after a command has written one of its keys.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.messages.requests import Step, Ticket
+
+from .replies import Shape, Shaped, pack_reply
+
+STILL_WAITING = pack_reply(Shaped(Shape.WAITING, []))
+SERVED_S = 10.0
+"""For so long a late try of a client that was served is not taken for a new command."""
+
+
+class WouldBlock(Exception):
+    """A blocking command has found nothing, and waits for a write of ``keys``."""
+
+    def __init__(self, keys: list[str], words: list[bytes] | None = None) -> None:
+        """:param words: its arguments from now on, if they change, as ``$`` does."""
+        self.keys, self.words = keys, words
+
+
+@dataclass(eq=False, slots=True)
+class Waiter:
+    """A blocked command at the primary."""
+
+    ticket: Ticket
+    step: Step
+    keys: list[str]
+    since: float
+    until: float
+    """When the command is dropped, unless the client's node has sent it again."""
+
+
+class WaitingRoom:
+    """The blocked commands of each key, the longest waiting first; in memory only."""
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+        self._waiters: dict[Ticket, Waiter] = {}
+        self._queues: dict[str, list[Waiter]] = {}
+        self._outcomes: dict[Ticket, tuple[float, bytes]] = {}
+        """For commands that have ended: until when, and how, a try is answered."""
+        self.ready: dict[str, None] = {}
+        """The keys that were written since their blocked commands have last run."""
+        self.served: list[tuple[Ticket, bytes]] = []
+        """The outcomes to send to clients when the current request is durable."""
+
+    def __len__(self) -> int:
+        return len(self._waiters)
+
+    def enter(self, step: Step, blocked: WouldBlock) -> bytes:
+        """Queue a blocked command, or renew its place; return its packed outcome."""
+        wait, now = step.wait, self._now()
+        assert wait is not None
+        if known := self._waiters.get(wait.ticket):
+            known.until = now + wait.lease_s
+        else:
+            [(name, words, database)] = step.commands
+            commands = [(name, blocked.words or words, database)]
+            step = replace(step, commands=commands, wait=replace(wait, again=True))
+            keys = list(dict.fromkeys(blocked.keys))
+            waiter = Waiter(
+                wait.ticket, step, keys, now - wait.waited_s, now + wait.lease_s
+            )
+            self._waiters[wait.ticket] = waiter
+            for key in keys:
+                insort(
+                    self._queues.setdefault(key, []), waiter, key=attrgetter("since")
+                )
+        return pack_reply(Shaped(Shape.WAITING, [*(blocked.words or ())]))
+
+    def leave(self, ticket: Ticket) -> None:
+        """Take a command out of the queues, if it is there."""
+        waiter = self._waiters.pop(ticket, None)
+        if waiter is not None:
+            for key in waiter.keys:
+                self._queues[key].remove(waiter)
+                if not self._queues[key]:
+                    del self._queues[key]
+
+    def written(self, keys: Iterable[str] | None) -> None:
+        """Note that keys may have got elements; None: any key."""
+        queues = self._queues
+        waited = queues if keys is None else filter(queues.__contains__, keys)
+        self.ready.update(dict.fromkeys(waited))
+
+    def waiting_for(self, key: str) -> list[Waiter]:
+        """
+        Return the blocked commands of a key, in the order in which they are served.
+        """
+        return list(self._queues.get(key, ()))
+
+    def serve(self, waiter: Waiter, outcome: bytes) -> None:
+        """End the wait of a command that has run."""
+        self.leave(waiter.ticket)
+        self._outcomes[waiter.ticket] = (
+            max(waiter.until, self._now() + SERVED_S),
+            outcome,
+        )
+        self.served.append((waiter.ticket, outcome))
+
+    def outcome(self, ticket: Ticket) -> bytes | None:
+        """Return the answer to a try of a command that was served; else None."""
+        return self._outcomes.get(ticket, (0, None))[1]
+
+    def delivered(self, ticket: Ticket) -> None:
+        """Free an outcome that the client's node has got."""
+        self._outcomes[ticket] = self._now() + SERVED_S, STILL_WAITING
+
+    def revoke(self, is_void: Callable[[Ticket], bool]) -> None:
+        """Drop undelivered outcomes, so that the next tries run these commands anew."""
+        for ticket, (_, outcome) in list(self._outcomes.items()):
+            if outcome is not STILL_WAITING and is_void(ticket):
+                del self._outcomes[ticket]
+
+    def expire(self, is_gone: Callable[[Ticket], bool]) -> None:
+        """Drop the commands that were not renewed in time, or whose node is gone."""
+        now = self._now()
+        for ticket, waiter in list(self._waiters.items()):
+            if waiter.until < now or is_gone(ticket):
+                self.leave(ticket)
+        self._outcomes = {t: one for t, one in self._outcomes.items() if one[0] > now}

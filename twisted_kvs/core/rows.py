@@ -1,0 +1,49 @@
+"""
+The internal keys of the store, which clients neither see nor name.
+
+A *row* holds a part of a long value, whose own key is the *head* (R42).  A *receipt*
+holds popped elements until their client has got them (R43).  Both are ordinary versions
+for replication, and belong to the hash slot of their head.
+"""
+
+from __future__ import annotations
+
+ROWS, RECEIPTS, AFTER_INTERNAL = "\x11", "\x12", "\x13"
+"""The first characters of rows and of receipts, and a key that sorts after both."""
+INTERNAL_VALUE = b"\2"
+"""The first byte of the value of a row or receipt; MessagePack follows."""
+ADDED_MAX = 64
+"""How many characters an internal key has beyond those of its head, at most."""
+_LENGTH_DIGITS, _TAG_DIGITS = 4, 32
+
+
+def is_internal(key: str) -> bool:
+    """Return whether a stored key is that of a row or a receipt."""
+    return ROWS <= key < AFTER_INTERNAL
+
+
+def outside(first: str) -> str:
+    """Return where a client's listing from ``first`` on begins: at no internal key."""
+    return AFTER_INTERNAL if is_internal(first) else first
+
+
+def rows_of(head: str) -> str:
+    """Return the prefix of the rows of a key; no row of another key has it."""
+    return f"{ROWS}{len(head):0{_LENGTH_DIGITS}x}{head}"
+
+
+def receipt_key(head: str, tag: bytes) -> str:
+    """
+    Return the key for the receipt of the pop with this tag; later ones sort first.
+    """
+    return f"{RECEIPTS}{~int.from_bytes(tag) % 2**128:0{_TAG_DIGITS}x}{head}"
+
+
+def head_of(key: str) -> str:
+    """
+    Return the client's key to which a row or receipt belongs; else ``key`` itself.
+    """
+    if key.startswith(ROWS):
+        start = 1 + _LENGTH_DIGITS
+        return key[start : start + int(key[1:start], 16)]
+    return key[1 + _TAG_DIGITS :] if key.startswith(RECEIPTS) else key

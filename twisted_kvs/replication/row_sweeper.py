@@ -1,0 +1,150 @@
+"""
+Garbage collection of the rows that no list or stream refers to any more (R42).
+
+A pop removes its own rows.  DEL, an expiry or a large trim change only the key's value,
+and leave the rows to this sweeper, at the replica that writes seals (R9).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable
+
+from twisted.internet.defer import ensureDeferred
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, VersionVector, leq
+from twisted_kvs.core.crdt.contents import kind_of
+from twisted_kvs.core.crdt.lanes import (
+    Lane,
+    join_lanes,
+    overlaps,
+    parse_row_name,
+    row_name,
+    row_numbers,
+)
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.errors import DiskFull, ValueDamaged
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.rows import ROWS, head_of, rows_of
+from twisted_kvs.core.values import DAMAGED, merges
+from twisted_kvs.core.versions import has_any_value
+
+from .replica_set import ReplicaSet
+
+SLICE_ROWS, SEEK_ROWS = 200, 4
+"""The rows that one slice examines; skipping a run of rows counts as ``SEEK_ROWS``."""
+NOTED_MAX = 50_000
+"""With more changed lists than this, the sweeper goes through all rows instead."""
+
+
+class RowSweeper:
+    """
+    Seals the rows of removed elements, in slices; it skips the rows that are in use.
+    """
+
+    def __init__(
+        self, runtime: Runtime, replica_set: ReplicaSet, able: Callable[[], bool]
+    ) -> None:
+        """:param able: returns whether this node may write seals now."""
+        self._runtime, self._replica_set, self._able = runtime, replica_set, able
+        self._due: dict[str, tuple[VersionVector, str]] = {ROWS: (EMPTY, ROWS)}
+        """For each prefix of rows to sweep: the writes that every member must have
+        first, and the key at which the sweep goes on."""
+        self._running = False
+
+    def committed(self, commit: Commit) -> None:
+        """Note the lists whose rows a durable commit may have left unused."""
+        vv = commit.state.vv
+        if commit.validate is not None or len(self._due) > NOTED_MAX:
+            self._due = {ROWS: (vv, ROWS)}
+        for version in commit.removed:
+            if version.value and kind_of(version.value).is_sequence:
+                self._note(rows_of(version.key), vv)
+        for version in commit.insert:
+            if version.key[0] == ROWS and version.value:
+                self._note(rows_of(head_of(version.key)), vv)
+
+    def _note(self, prefix: str, vv: VersionVector) -> None:
+        self._due[prefix] = self._due.get(prefix, (vv,))[0], prefix
+
+    def start(self, stable: VersionVector) -> None:
+        """Sweep the lists whose changes every member has, unless a sweep is running."""
+        due = [prefix for prefix, (vv, _) in self._due.items() if leq(vv, stable)]
+        if due and not self._running:
+            self._running = True
+            ensureDeferred(self._sweep(due, stable))
+
+    async def _sweep(self, prefixes: list[str], stable: VersionVector) -> None:
+        replica_set, runtime = self._replica_set, self._runtime
+        prefix, first, room = "", None, SLICE_ROWS
+        try:
+            while self._able() and (first or prefixes):
+                if first is None:
+                    prefix = prefixes.pop()
+                    first = self._due.pop(prefix, (EMPTY, prefix))[1]
+                unused, first, examined = self._examine(prefix, first, stable)
+                if unused:
+                    replica_set.replica.seal(unused)
+                    replica_set.committer.kick()
+                if (room := room - examined) <= 0:
+                    room, commit = SLICE_ROWS, replica_set.replica.last_commit
+                    await replica_set.committer.durable(commit, with_others=True)
+                    await deferLater(runtime.clock, runtime.settings.compact_pause_s)
+        except DiskFull:
+            prefix = first = ROWS
+        finally:
+            self._running = False
+            if first is not None:
+                self._due.setdefault(prefix, (EMPTY, first))
+
+    def _examine(
+        self, prefix: str, first: str, stable: VersionVector
+    ) -> tuple[list[str], str | None, int]:
+        """
+        Go through the rows of one list, from ``first`` to the next row that is in use.
+
+        :returns: the unused rows; where to go on, None at the end; and the work done.
+        """
+        replica = self._replica_set.replica
+        unused, own, lanes, count = list[str](), "", None, SEEK_ROWS
+        for key, siblings in replica.antichains.lister(values=False, applied=True)(
+            first
+        ):
+            if not key.startswith(prefix):
+                break
+            if (count := count + 1) > SLICE_ROWS or not key.startswith(own):
+                return unused, key, count
+            if not own:
+                own, lanes = rows_of(head_of(key)), self._lanes(head_of(key))
+            if lanes is None or not has_any_value(siblings):
+                continue
+            name, number = parse_row_name(key[len(own) :])
+            runs, numbers = (
+                lanes[name].runs if name in lanes else [],
+                row_numbers(name, number),
+            )
+            if overlaps(runs, numbers):
+                stop = runs[bisect_right(runs, number) | 1]
+                if stop - number > SLICE_ROWS // 10 * len(numbers):
+                    return unused, own + row_name(name, stop), count + len(runs) // 20
+            elif all(leq(version.upto, stable) for version in siblings):
+                unused.append(key)
+            else:
+                # A row that returns (R28) may arrive before the value that names it.
+                self._note(own, replica.durable.vv)
+        return unused, None, count
+
+    def _lanes(self, head: str) -> dict[bytes, Lane] | None:
+        """
+        Return the elements that no sibling of a key has removed; None: unreadable.
+        """
+        values = [
+            one.value for one in self._replica_set.replica.antichains.applied(head)
+        ]
+        try:
+            states = [State.of(value) for value in values if merges(value)]
+        except ValueDamaged:
+            return None
+        return None if DAMAGED in values else join_lanes(states)

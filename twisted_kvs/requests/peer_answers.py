@@ -1,0 +1,179 @@
+"""Passes each message of a peer to the part of the node that answers it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+from twisted.internet.defer import ensureDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.forwards import Forward, ForwardGets
+from twisted_kvs.core.messages.peer import (
+    NOT_SERVING,
+    AskReceipts,
+    CountSubscribers,
+    Exchange,
+    Hello,
+    HelloAnswer,
+    Join,
+    JoinAnswer,
+    NextPart,
+    PeerAnswer,
+    PeerRequest,
+    Publish,
+    Pull,
+    Push,
+    Refused,
+    Served,
+    Tell,
+    TellAnswer,
+)
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.replication.compactor import Compactor
+from twisted_kvs.replication.deltas import DeltaSender
+from twisted_kvs.replication.exchange import Exchanges
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.takeover import Takeover
+from twisted_kvs.storage.committer import Committer
+
+from .from_peers import ForwardedRequests
+from .in_flight import InFlight
+from .pubsub import PubSub
+from .queues.blocked import BlockedClients
+from .routing.keepalive import KeepAlive
+from .steps import StepRequests
+from .view import ViewRequests
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class PeerAnswers:
+    """Checks the messages of peers, learns from their headers, and answers them."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    replica: Replica
+    committer: Committer
+    in_flight: InFlight
+    protocol: CommonProtocol
+    messenger: Messenger
+    exchanges: Exchanges
+    sender: DeltaSender
+    compactor: Compactor
+    takeover: Takeover
+    keepalive: KeepAlive
+    forwarded: ForwardedRequests
+    pubsub: PubSub
+    blocked: BlockedClients
+    steps: StepRequests
+    view_requests: ViewRequests
+
+    async def answer(
+        self,
+        sender: Name,
+        boot_id: int,
+        request: PeerRequest,
+        version: int,
+        asker_left: Callable[[], bool],
+    ) -> PeerAnswer:
+        """Answer a verified message of a peer; never fails: errors become refusals."""
+        messenger = self.messenger
+        try:
+            request = messenger.read(request)
+            if sender == self.runtime.me:
+                answer: PeerAnswer = self._refuse_double(boot_id)
+            elif self.in_flight.stopping and not isinstance(request, Pull):
+                # A new primary of the last release pulls what this node has granted.
+                await self.committer.durable(self.replica.last_commit)
+                answer = Refused(NOT_SERVING, "this node is stopping")
+            else:
+                header = getattr(request, "header", None)
+                self.protocol.check(sender, boot_id, version, header)
+                messenger.heard(sender, boot_id)
+                if header is not None:
+                    messenger.learn_header(sender, boot_id, header)
+                answer = await self._answer_member(sender, boot_id, request, asker_left)
+            return messenger.written_for(sender, answer)
+        except Exception:
+            return self._refuse(Failure(), sender)
+
+    def _refuse_double(self, boot_id: int) -> Refused:
+        """Refuse a message of this node, or of another process with its name."""
+        if boot_id != self.runtime.boot_id:
+            another = KVSError(
+                "another process uses the name of this node; stop one of the two, "
+                "or give it a name of its own"
+            )
+            self.exchanges.warn(self.runtime.me, another)
+        return Refused(400, f"the sender uses the name of this node, {self.runtime.me}")
+
+    async def _answer_member(
+        self,
+        sender: Name,
+        boot_id: int,
+        request: PeerRequest,
+        asker_left: Callable[[], bool],
+    ) -> PeerAnswer:
+        match request:
+            case Hello():
+                return await self._answer_hello(sender, request)
+            case Exchange():
+                return await self.exchanges.answer_exchange(sender, request)
+            case Pull():
+                return self.exchanges.answer_pull(sender, request)
+            case NextPart():
+                return self.sender.next_part(sender, request)
+            case Push():
+                storing = ensureDeferred(self.exchanges.answer_push(sender, request))
+                self.compactor.keep_pace()
+                return await storing
+            case Forward():
+                return await self.in_flight.run(
+                    self.forwarded.answer(sender, request, asker_left)
+                )
+            case ForwardGets():
+                return self.forwarded.answer_gets(request)
+            case Publish():
+                return await self.pubsub.answer(sender, boot_id, request)
+            case CountSubscribers():
+                return await self.pubsub.answer_count(sender, request)
+            case Served():
+                return self.blocked.answer(request)
+            case AskReceipts():
+                return self.steps.confirmations.answer(request)
+            case Tell():
+                self.view_requests.told(sender, request)
+                await self.committer.durable(self.replica.last_commit)
+                return TellAnswer(self.messenger.header())
+            case Join():
+                await self.in_flight.run(self.view_requests.admit(sender))
+                return JoinAnswer(self.messenger.header())
+
+    async def _answer_hello(self, sender: Name, hello: Hello) -> HelloAnswer:
+        # First, so that the answer names all that this node wrote as the primary.
+        takeover = self.takeover.of(hello.site)
+        objects = hello.takes_over and await takeover.objects(sender)
+        answer = self.exchanges.answer_hello(sender, hello)
+        self.exchanges.heard_hello(sender, hello)
+        if objects or hello.awaits:
+            awaited = self.keepalive.without_silent(hello.awaits)
+            works_on = self.forwarded.works_on(awaited)
+            return replace(answer, objects=objects, works_on=works_on)
+        return answer
+
+    def _refuse(self, failure: Failure, sender: Name) -> PeerAnswer:
+        error = failure.value
+        if isinstance(error, KVSError):
+            self.exchanges.warn(sender, error)
+            return Refused(error.status, str(error))
+        self._log.failure(
+            "internal error while answering {peer}", failure=failure, peer=sender
+        )
+        return Refused(500, f"internal error; see the log of {self.runtime.me}")

@@ -1,0 +1,71 @@
+"""The blocked clients that are connected to this node (R44)."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Protocol
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.messages.peer import Served, ServedAnswer
+from twisted_kvs.core.messages.requests import Ticket
+from twisted_kvs.core.payload import Payload
+
+BLOCKED_MAX = 5000
+"""Limit for the blocked clients of one node."""
+RENEW_S, RENEWALS_PER_S = 1.0, 200
+"""A node sends each blocked command again every second, but only so many a second."""
+
+
+class Blocked(Protocol):
+    """A client's command that waits for an element."""
+
+    def serve(self, outcome: bytes, past: Payload) -> None:
+        """Take the packed outcome that the primary has sent; ``past`` covers it."""
+
+    def wake(self) -> None:
+        """Send the command to the primary again."""
+
+
+class BlockedClients:
+    """Finds the waiting commands of this node's clients by their tickets."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._numbers = count(1)
+        self._blocked: dict[Ticket, Blocked] = {}
+
+    def __len__(self) -> int:
+        return len(self._blocked)
+
+    @property
+    def renew_s(self) -> float:
+        """The time between two tries of a blocked command."""
+        return max(RENEW_S, len(self) / RENEWALS_PER_S)
+
+    def add(self, blocked: Blocked) -> Ticket:
+        """Return the ticket for a new blocking command; ``remove`` it afterwards."""
+        if len(self) >= BLOCKED_MAX:
+            raise Overloaded(
+                f"the limit for the blocked clients of a node is {BLOCKED_MAX}; "
+                "connect "
+                "some workers to another node"
+            )
+        ticket = Ticket(self._runtime.me, self._runtime.boot_id, next(self._numbers))
+        self._blocked[ticket] = blocked
+        return ticket
+
+    def remove(self, ticket: Ticket) -> None:
+        del self._blocked[ticket]
+
+    def wake_all(self) -> None:
+        """Send all blocked commands to a new primary, the longest waiting first."""
+        for blocked in list(self._blocked.values()):
+            blocked.wake()
+
+    def answer(self, served: Served) -> ServedAnswer:
+        """Pass outcomes to their clients; pops for those that left stay unconfirmed."""
+        for ticket, outcome in served.outcomes:
+            if blocked := self._blocked.get(ticket):
+                blocked.serve(outcome, Payload(served.vector, served.lamport))
+        return ServedAnswer()

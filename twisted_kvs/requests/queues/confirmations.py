@@ -1,0 +1,114 @@
+"""The client's node confirms the pops whose replies it has sent (R43)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from itertools import count, islice
+
+from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+from twisted.internet.interfaces import IDelayedCall
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import join
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
+from twisted_kvs.core.messages.requests import WRITES_MAX
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+
+CONFIRM_S = 0.1
+"""Confirmations are collected for so long, so that many pops share one commit."""
+FINISH_S = 1.0
+"""Time limit for the last confirmations of a node that stops."""
+_IN_TRANSIT_S = 0.5
+"""Allows for clocks that run at different rates, when ages of two nodes are
+compared."""
+
+
+class Confirmations:
+    """
+    Removes the receipts of answered pops, and tells the primary which other receipts
+    may still be confirmed.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        remove: Callable[[list[str], Payload], Awaitable[object]],
+    ) -> None:
+        """:param remove: deletes receipts, after the writes of a payload."""
+        self._runtime, self._remove = runtime, remove
+        self._open: dict[int, float] = {}
+        """When each request began that may pop, and has not been answered."""
+        self._numbers = count()
+        self._answered: dict[str, None] = {}
+        self._past = EMPTY_PAYLOAD
+        self._timer: IDelayedCall | None = None
+        self._lock = DeferredLock()
+        self._stopped = False
+
+    def begin(self, since: float | None = None) -> int:
+        """Keep the primary from undoing pops from now on, or from ``since``."""
+        number = next(self._numbers)
+        self._open[number] = self._runtime.now() if since is None else since
+        return number
+
+    def end(self, number: int) -> None:
+        """Let the primary undo the pops since ``begin`` that were not confirmed."""
+        del self._open[number]
+
+    def confirm(self, receipts: Iterable[str], past: Payload) -> None:
+        """Record that a client gets popped elements; ``past`` covers the pop."""
+        self._answered.update(dict.fromkeys(receipts))
+        self._past = Payload(join(self._past.vector, past.vector), past.lamport)
+        self._flush_soon()
+
+    def _flush_soon(self) -> None:
+        if (
+            self._answered
+            and not self._stopped
+            and not (self._timer and self._timer.active())
+        ):
+            self._timer = self._runtime.clock.callLater(CONFIRM_S, self.flush)
+
+    def flush(self) -> Deferred[None]:
+        """Remove the receipts of all pops that were answered so far."""
+        return ensureDeferred(self._flush())
+
+    async def _flush(self) -> None:
+        async with self._lock:
+            with suppress(KVSError):
+                for _ in range(0, len(self._answered), WRITES_MAX):
+                    keys = list(islice(self._answered, WRITES_MAX))
+                    await self._remove(keys, self._past)
+                    for key in keys:
+                        del self._answered[key]
+        if not self._answered:
+            self._past = EMPTY_PAYLOAD
+        self._flush_soon()
+
+    def answer(self, asked: AskReceipts) -> HeldReceipts:
+        """Return the receipts that this node has confirmed or may still confirm."""
+        now = self._runtime.now()
+        open_s = now - min(self._open.values(), default=now) + _IN_TRANSIT_S
+        ages = asked.ages_s.items()
+        return HeldReceipts(
+            [k for k, age in ages if k in self._answered or age < open_s]
+        )
+
+    async def finish(self) -> None:
+        """Confirm the last pops before an orderly stop, or they would be undone."""
+        self.stop()
+        if self._answered:
+            flushed: Deferred[None] = Deferred(lambda _: None)
+            self.flush().addBoth(
+                lambda _: None if flushed.called else flushed.callback(None)
+            )
+            with suppress(DeferredTimeoutError):
+                await flushed.addTimeout(FINISH_S, self._runtime.clock)
+
+    def stop(self) -> None:
+        self._stopped = True
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()

@@ -1,0 +1,155 @@
+"""Carries the outcomes of blocked commands from the primary to their clients (R44)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from twisted.internet.defer import ensureDeferred
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.waiting import WaitingRoom
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.peer import Served, ServedAnswer
+from twisted_kvs.core.messages.requests import Ticket
+from twisted_kvs.core.messages.results import Result
+from twisted_kvs.core.protocol import LISTS_PROTOCOL
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.primary import PrimaryOrder
+
+from .blocked import BlockedClients
+
+SEND_S = 3.0
+"""Time limit for the message with the outcomes of a node's blocked clients."""
+
+
+class Dispatcher:
+    """Keeps the primary's queue of blocked commands, and sends out their outcomes."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        members: Members,
+        *,
+        primary_order: PrimaryOrder,
+        messenger: Messenger,
+        serve: Callable[[], Awaitable[object]],
+    ) -> None:
+        """:param serve: makes a write request in which only blocked commands run."""
+        self._runtime, self._members, self._serve = runtime, members, serve
+        self._primary_order, self._messenger = primary_order, messenger
+        self.room = WaitingRoom(runtime.now)
+        self.clients = BlockedClients(runtime)
+        self._sending: dict[Ticket, float] = {}
+        """Since when each outcome waits for the disk or is on its way."""
+        self._serves = False
+        self._first: list[Name] = []
+
+    @property
+    def has_lists(self) -> bool:
+        """Whether the cluster's protocol version allows lists and streams (R29)."""
+        return self._messenger.version >= LISTS_PROTOCOL
+
+    def take_served(self) -> Callable[[Result | Failure], Result | Failure]:
+        """
+        Take the outcomes of the commands that a write request has just unblocked.
+
+        :returns: the callback for the request's result, which sends or revokes them.
+        """
+        served, self.room.served = dict(self.room.served), []
+        self._sending.update(dict.fromkeys(served, self._runtime.now()))
+
+        def ended(result: Result | Failure) -> Result | Failure:
+            if isinstance(result, Failure):
+                self.room.revoke(served.__contains__)
+                for ticket in served:
+                    self._sending.pop(ticket, None)
+                return result
+            vector, lamport = result.payload
+            for node in dict.fromkeys([ticket.node for ticket in served]):
+                own = [one for one in served.items() if one[0].node == node]
+                ensureDeferred(self._send(node, Served(own, dict(vector), lamport)))
+            return result
+
+        return ended
+
+    async def _send(self, node: Name, served: Served) -> None:
+        answer: object = None
+        if node == self._runtime.me:
+            answer = self.clients.answer(served)
+        else:
+            with suppress(KVSError):
+                answer = await self._messenger.ask(
+                    node, served, connect_s=1, total_s=SEND_S
+                )
+        for ticket, _ in served.outcomes:
+            self._sending.pop(ticket, None)
+            if isinstance(answer, ServedAnswer):
+                self.room.delivered(ticket)
+        if not isinstance(answer, ServedAnswer):
+            # If the node is alive, its next tries fetch the outcomes and queue again.
+            self.room.expire(lambda ticket: ticket.node == node)
+
+    def sending_s(self, node: Name) -> float:
+        """Return the age of the oldest outcome that is on its way to a node."""
+        now = self._runtime.now()
+        return now - min(
+            [at for t, at in self._sending.items() if t.node == node], default=now
+        )
+
+    def revoke(self, node: Name) -> None:
+        """Drop the outcomes that a node has not got, before their pops are undone."""
+        self.room.revoke(lambda one: one.node == node and one not in self._sending)
+
+    def committed(self, commit: Commit) -> None:
+        """
+        Serve blocked commands after a commit, which may have pushes of other nodes.
+        """
+        if not self.room:
+            return
+        own = {version.dot for version in commit.minted}
+        keys = [one.key for one in commit.insert if one.dot not in own]
+        self.room.written(keys if commit.validate is None else None)
+        self._serve_soon()
+
+    def _serve_soon(self) -> None:
+        if self.room.ready and not self._serves:
+            self._serves = True
+            ensureDeferred(self._serve_ready())
+
+    async def _serve_ready(self) -> None:
+        try:
+            await deferLater(self._runtime.clock, 0)
+            with suppress(KVSError):
+                while self.room.ready and self._primary_order.is_primary:
+                    await self._runtime.turn.keep()
+                    await self._serve()
+        finally:
+            self._serves = False
+
+    def beat(self) -> None:
+        """
+        Follow changes of the primary and the members; call it in each gossip round.
+        """
+        alive = (
+            self._members.alive()
+            if self.room and self._primary_order.is_primary
+            else ()
+        )
+        self.room.expire(lambda one: one.node not in alive or self._has_restarted(one))
+        if self.room:
+            self._serve_soon()
+        if self.clients:
+            before, self._first = self._first, self._primary_order.queue()[:1]
+            if before != self._first:
+                self.clients.wake_all()
+
+    def _has_restarted(self, ticket: Ticket) -> bool:
+        if ticket.node == self._runtime.me:
+            return ticket.boot_id != self._runtime.boot_id
+        return self._members.peer(ticket.node).boot_id not in (ticket.boot_id, 0)

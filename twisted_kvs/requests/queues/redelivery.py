@@ -1,0 +1,140 @@
+"""The primary puts back the elements of pops that no client has got (R43)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field
+from itertools import islice
+
+from twisted.internet.defer import ensureDeferred
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.receipts import unpack_receipt
+from twisted_kvs.commands.replies import Reply
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.rows import RECEIPTS
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import has_any_value
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.primary import PrimaryOrder
+
+from .confirmations import Confirmations
+from .dispatch import Dispatcher
+
+ASK_AFTER_S = 1.0
+"""The primary asks the client's node about a receipt of this age."""
+UNREACHED_S = 10.0
+"""At this age a receipt is undone if the client's node is alive but does not answer."""
+_SCANNED_MAX, _ASKED_MAX = 1000, 500
+"""How many receipts one round reads from the store, and asks about."""
+
+
+@dataclass(eq=False, repr=False)
+class Redelivery:
+    """Tracks the unconfirmed receipts in the store, and undoes the abandoned pops."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    members: Members
+    replica: Replica
+    _: KW_ONLY
+    primary_order: PrimaryOrder
+    messenger: Messenger
+    confirmations: Confirmations
+    undo: Callable[[list[list[str]]], Awaitable[list[Reply]]]
+    """Runs the command that undoes a pop, once for each list of arguments."""
+    dispatcher: Dispatcher
+    restored: int = 0
+    """How many elements this node has put back."""
+    _seen_at: dict[str, float] = field(default_factory=dict)
+    _unscanned: str | None = RECEIPTS
+    """From this key on the store may have receipts that no commit has announced."""
+    _asking: set[Name] = field(default_factory=set)
+
+    def committed(self, commit: Commit) -> None:
+        """Note the receipts that a durable commit has added or removed."""
+        if commit.validate is not None or commit.forget_all:
+            self._seen_at, self._unscanned = {}, RECEIPTS
+        for version in commit.insert:
+            if version.key[0] == RECEIPTS:
+                if has_any_value(self.replica.antichains.durable(version.key)):
+                    self._seen_at.setdefault(version.key, self.runtime.now())
+                else:
+                    self._seen_at.pop(version.key, None)
+
+    def beat(self) -> None:
+        """At the primary, ask about old receipts; call this in every gossip round."""
+        if not (self._seen_at or self._unscanned) or not self.primary_order.is_primary:
+            return
+        self._scan()
+        now, by_origin = self.runtime.now(), dict[Name, dict[str, float]]()
+        for key, since in list(islice(self._seen_at.items(), _ASKED_MAX)):
+            if now - since < ASK_AFTER_S or not self.runtime.turn.has_time():
+                break
+            values = [one.value for one in self.replica.antichains.durable(key)]
+            if value := next((v for v in values if v and v != DAMAGED), None):
+                origin = Name(unpack_receipt(value[1:]).origin)
+                by_origin.setdefault(origin, {})[key] = now - since
+            else:
+                del self._seen_at[key]
+        for origin, ages_s in by_origin.items():
+            if origin not in self._asking:
+                self._asking.add(origin)
+                ensureDeferred(self._settle(origin, ages_s))
+
+    def _scan(self) -> None:
+        first, self._unscanned = self._unscanned, None
+        listed = self.replica.antichains.lister(values=False)(first) if first else ()
+        for count, (key, siblings) in enumerate(listed):
+            if key[0] != RECEIPTS:
+                break
+            if count == _SCANNED_MAX:
+                self._unscanned = key
+                break
+            if has_any_value(siblings):
+                self._seen_at.setdefault(key, self.runtime.now())
+
+    async def _settle(self, origin: Name, ages_s: dict[str, float]) -> None:
+        try:
+            sending_s = self.dispatcher.sending_s(origin)
+            ages_s = {key: age for key, age in ages_s.items() if age > sending_s}
+            held = await self._held(origin, AskReceipts(ages_s))
+            # The latest pop is undone first, which restores the order of a list.
+            if abandoned := sorted(ages_s.keys() - held):
+                with suppress(KVSError):
+                    await self._restore(origin, abandoned)
+        finally:
+            self._asking.remove(origin)
+
+    async def _held(self, origin: Name, asked: AskReceipts) -> list[str]:
+        """Return the receipts that a node may still confirm."""
+        if origin == self.runtime.me:
+            return self.confirmations.answer(asked).keys
+        with suppress(KVSError):
+            answer = await self.messenger.ask(origin, asked, connect_s=1, total_s=2)
+            if isinstance(answer, HeldReceipts):
+                return answer.keys
+        if origin not in self.members.alive():
+            return []
+        return [key for key, age in asked.ages_s.items() if age < UNREACHED_S]
+
+    async def _restore(self, origin: Name, keys: list[str]) -> None:
+        self.dispatcher.revoke(origin)
+        outcomes = await self.undo([[key] for key in keys])
+        replies = [one[0] for one in outcomes if isinstance(one, list)]
+        if count := sum([one for one in replies if isinstance(one, int)]):
+            self.restored += count
+            self._log.info(
+                "put back {count} popped elements: {origin} has not confirmed that its "
+                "clients got them",
+                count=count,
+                origin=origin,
+            )

@@ -1,0 +1,169 @@
+"""
+Runs the blocking commands of Redis clients, such as BRPOP and XREAD BLOCK (R44).
+
+The command waits at the primary, which sends its outcome.  This node repeats the
+command from time to time, so that it outlives a failover or a lost message.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.replies import Encoded, NoArray, Reply, Shaped, unpack_reply
+from twisted_kvs.commands.steps import plan
+from twisted_kvs.core.errors import (
+    KVSError,
+    NotPrimary,
+    NotServing,
+    Overloaded,
+    SlowDisk,
+    Unanswered,
+)
+from twisted_kvs.core.messages.requests import Needs, Wait
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.requests.steps import Routing
+
+from .client import RedisClient
+from .session import StepBatch
+
+RETRY_S = 0.1
+"""The pause after a try that has found no primary."""
+_LEASE_TRIES = 5
+"""The primary keeps a blocked command for so many times the pause between its tries."""
+_PASSING = NotPrimary, NotServing, Overloaded, SlowDisk, Unanswered
+"""After these errors the client goes on waiting; not so for a full disk."""
+
+
+class BlockingCommand:
+    """One call of a blocking command, from its first try to its reply."""
+
+    def __init__(self, client: RedisClient, call: RedisCall, timeout_s: float) -> None:
+        self._client, self._call, self._node = client, call, client.shared.node
+        self._began = self._node.runtime.now()
+        self._deadline = self._began + timeout_s
+        self._is_queued = self._hangs_up = False
+        self._timed_out: Reply = NoArray()
+        self._served: tuple[bytes, Payload, int] | None = None
+        """The outcome that the primary has sent, its payload, and its hold (R43)."""
+        self._sleep: Deferred[None] | None = None
+        self._ticket = self._node.blocked.add(self)
+
+    def serve(self, outcome: bytes, past: Payload) -> None:
+        """Take the outcome that the primary has sent."""
+        if self._served is None:
+            held = self._node.steps.confirmations.begin(self._began)
+            self._served = outcome, past, held
+            self.wake()
+
+    def wake(self) -> None:
+        """End the pause between two tries."""
+        if self._sleep is not None:
+            self._sleep.cancel()
+
+    def interrupt(self, reply: Reply = None) -> None:
+        """End the wait with a reply; without one, close the connection."""
+        self._hangs_up |= reply is None
+        self._timed_out, self._deadline = reply, self._began
+        self.wake()
+
+    async def run(self) -> Reply:
+        """Wait for the command's reply; a timeout gives nil."""
+        client = self._client
+        client.interrupt = self.interrupt
+        try:
+            outcome = await self._wait()
+        finally:
+            client.interrupt = None
+            self._node.blocked.remove(self._ticket)
+            if self._served is not None:
+                self._node.steps.confirmations.end(self._served[2])
+        if outcome is not None:
+            return outcome[0] if isinstance(outcome, list) else outcome
+        client.leaves |= self._hangs_up
+        return Encoded(b"") if self._hangs_up else self._timed_out
+
+    async def _wait(self) -> Reply:
+        """Return the outcome of the command; None if it has got nothing in time."""
+        now = self._node.runtime.now
+        while True:
+            pause_s = RETRY_S
+            try:
+                if (outcome := await self._try()) is not None:
+                    return outcome
+                pause_s = self._node.blocked.renew_s
+            except KVSError as error:
+                if type(error) not in _PASSING:
+                    raise
+            if self._client.has_left():
+                self.interrupt()
+            if self._served is None and now() < self._deadline:
+                pause_s = min(pause_s, self._deadline - now())
+                await self._pause(pause_s)
+            if self._served is not None or now() >= self._deadline - 1e-6:
+                break
+        if self._served is None:
+            with suppress(KVSError):
+                if (outcome := await self._try(last=True)) is not None:
+                    return outcome
+        return await self._take_served()
+
+    async def _pause(self, seconds: float) -> None:
+        # A blocked client must not use up the node's limit for running requests.
+        requests = self._client.shared.state.clients.requests
+        requests.used -= 1
+        self._sleep = deferLater(self._node.runtime.clock, seconds)
+        with suppress(CancelledError):
+            await self._sleep
+        self._sleep = None
+        requests.used += 1
+
+    async def _try(self, *, last: bool = False) -> Reply:
+        """Send the command to the primary; return None if it has no outcome yet."""
+        client, node = self._client, self._node
+        waited_s, lease_s = (
+            node.runtime.now() - self._began,
+            _LEASE_TRIES * node.blocked.renew_s,
+        )
+        wait = Wait(self._ticket, waited_s, lease_s, again=self._is_queued, last=last)
+        planned = plan([self._call], {}, client.token())
+        batch = StepBatch.of(replace(planned, step=replace(planned.step, wait=wait)))
+        # The last try takes nothing, so it need not wait for a new primary.
+        routing = Routing(
+            Needs.WRITES if last else Needs.DECISION, True, not client.used
+        )
+        held = node.steps.confirmations.begin()
+        try:
+            [outcome] = await client.shared.session.run(batch, routing, lambda: False)
+        finally:
+            node.steps.confirmations.end(held)
+        client.used = True
+        if isinstance(outcome, KVSError):
+            raise outcome
+        if not isinstance(outcome, Shaped):
+            return self._accept(outcome)
+        self._is_queued = True
+        if words := [word for word in outcome.items if isinstance(word, bytes)]:
+            self._call = replace(self._call, words=words)
+        return None
+
+    async def _take_served(self) -> Reply:
+        if self._served is None:
+            return None
+        outcome, past, _ = self._served
+        if self._node.members.sites.own:
+            await self._node.steps.barrier(past)
+        self._client.shared.session.learn(past)
+        return self._accept(unpack_reply(outcome))
+
+    def _accept(self, outcome: Reply) -> Reply:
+        """Confirm an outcome and return it; None if the client is gone."""
+        self._client.token()  # It may have expired meanwhile.
+        if (self._hangs_up and self._is_queued) or not self._client.confirm(outcome):
+            self.interrupt()
+            return None
+        return outcome
