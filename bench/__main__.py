@@ -31,6 +31,7 @@ from . import (
     loading,
     merging,
     proxies,
+    queues,
     redis,
     start,
     throughput,
@@ -55,6 +56,7 @@ MEASUREMENTS = {
     "loading": loading,
     "redis": redis,
     "merging": merging,
+    "queues": queues,
     "tls": tls,
     "clients": clients,
     "cluster": cluster,
@@ -96,6 +98,12 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         metavar="DIR",
         help="compare with a node of another checkout; nothing else without --only",
     )
+    parser.add_argument(
+        "--backlog",
+        type=int,
+        metavar="JOBS",
+        help="how many jobs of 1 kB wait in 'queues' [a million; --quick: 1000]",
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="all samples, too")
     parser.add_argument(
         "--directory",
@@ -116,14 +124,16 @@ def _checkout(given: str) -> Path:
 def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, object]]:
     """Return the measurements to run, each with its name and its plan."""
     if options.against:
-        plan = against.QUICK if options.quick else against.Plan()
-        yield "against", against, replace(plan, checkout=options.against)
+        turns = against.QUICK if options.quick else against.Plan()
+        yield "against", against, replace(turns, checkout=options.against)
     names = options.only or ([] if options.against else MEASUREMENTS)
     # Only on request: it needs root, and the packages of the tests.
     extra = {"sites": import_module("bench.sites")} if "sites" in names else {}
     for name, module in (MEASUREMENTS | extra).items():
         if name in names:
             plan = module.QUICK if options.quick else module.Plan()
+            if module is queues and options.backlog:
+                plan = replace(plan, backlog=options.backlog)
             yield (
                 name,
                 module,

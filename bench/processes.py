@@ -138,7 +138,8 @@ class Sandbox:
         """
         began = time.monotonic()
         if process.poll() is None:
-            process.send_signal(by)
+            # A killed process cannot end its children, which share its group.
+            (os.killpg if by == signal.SIGKILL else os.kill)(process.pid, by)
             try:
                 process.wait(STOP_S)
             except subprocess.TimeoutExpired:

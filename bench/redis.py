@@ -85,13 +85,18 @@ def _against_redis(node: Node, redis: Node, plan: Plan) -> Iterator[Row]:
             )
 
 
-def _hop(nodes: list[Node], plan: Plan) -> Iterator[Row]:
-    """Load a replica that forwards its commands, and the one that decides."""
+def primary_first(nodes: list[Node]) -> list[Node]:
+    """Return the nodes of a cluster, beginning with the primary."""
     with closing(RedisLine(nodes[0].redis)) as line:
         question = pipeline(["SENTINEL GET-MASTER-ADDR-BY-NAME kvs"])
         _, _, host, _, port = line.succeed(question, 5)
     primary = Address(host.decode(), int(port))
-    nodes.sort(key=lambda node: node.redis != primary)
+    return sorted(nodes, key=lambda node: node.redis != primary)
+
+
+def _hop(nodes: list[Node], plan: Plan) -> Iterator[Row]:
+    """Load a replica that forwards its commands, and the one that decides."""
+    nodes = primary_first(nodes)
     fill(nodes[0], 500)
     for name, command in COMMANDS.items():
         for connections in 32, 1:

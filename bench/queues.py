@@ -1,0 +1,147 @@
+"""Lists as job queues: the cost of a backlog, the delay of a blocked client, Celery."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from importlib.util import find_spec
+
+from .alternatives import start_redis
+from .observing import median
+from .pairs import spread
+from .processes import Node, NotInstalled, Sandbox, start_replicas
+from .redis import primary_first
+from .report import Row, row, shown
+from .wire import RedisLine, pipeline
+
+CPU_TARGET, DELAY_TARGET_MS = 1.5, 5.0
+JOB = "x" * 1000
+JOBS_PER_PUSH = 200
+SETTLE_S = 3.0
+"""Each run includes this time, in which nodes confirm its pops and compact."""
+BLOCK_S = 0.03
+"""The time that a blocking pop gets to reach the primary before the push."""
+CELERY_S = 600.0
+Commands = Sequence[tuple[bytes, int]]
+"""Encoded commands, each with the number of lines of its reply."""
+PUSH = pipeline([f"LPUSH jobs {JOB}"])
+PUSH_AND_POP = (PUSH, 1), (pipeline(["BRPOP jobs 10"]), 5)
+TWO_SETS = [(pipeline([f"SET {key} {JOB}"]), 1) for key in "ab"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """How many jobs wait, and how many pass through the queue in each turn."""
+
+    backlog: int = 1_000_000
+    turns: int = 5
+    jobs: int = 1000
+    wakeups: int = 200
+
+
+QUICK = Plan(backlog=1000, turns=1, jobs=50, wakeups=10)
+
+
+def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
+    """Measure three durable replicas."""
+    nodes = primary_first(start_replicas(sandbox, redis=True))
+    yield _delay("primary", nodes[0], nodes[0], plan)
+    yield _delay("replica", nodes[0], nodes[1], plan)
+    for backlog in sorted({10, plan.backlog}):
+        yield from _cost(nodes, backlog, plan)
+    if find_spec("celery") is None:
+        raise NotInstalled("celery")
+    yield _celery(nodes[0], start_redis(sandbox), plan)
+
+
+def _delay(role: str, producer: Node, worker: Node, plan: Plan) -> Row:
+    """Time a blocked client's reply from the push's answer; if it is earlier, 0."""
+    delays_ms = []
+    with (
+        closing(RedisLine(producer.redis)) as pushing,
+        closing(RedisLine(worker.redis)) as waiting,
+    ):
+        for _ in range(plan.wakeups):
+            waiting.send(pipeline(["BRPOP jobs 0"]))
+            time.sleep(BLOCK_S)
+            pushing.succeed(PUSH, 1)
+            answered_at = time.monotonic()
+            waiting.succeed(b"", 5)
+            delays_ms.append(1000 * (time.monotonic() - answered_at))
+    return row(
+        f"queues.delay_{role}",
+        f"from a push's answer to the reply of a client that waits at a {role}",
+        median(delays_ms),
+        unit=" ms",
+        at_most=DELAY_TARGET_MS,
+        besides=f"median of {len(delays_ms)}; longest {shown(max(delays_ms))} ms",
+        samples={"delays_ms": delays_ms},
+    )
+
+
+def _cost(nodes: list[Node], backlog: int, plan: Plan) -> Iterator[Row]:
+    """Fill the queue, and compare the CPU time of a job with that of two SETs."""
+    with closing(RedisLine(nodes[0].redis)) as line:
+        [length] = line.succeed(pipeline(["LLEN jobs"]), 1)
+        for left in range(backlog - int(length[1:]), 0, -JOBS_PER_PUSH):
+            jobs = f" {JOB}" * min(left, JOBS_PER_PUSH)
+            line.succeed(pipeline([f"LPUSH jobs{jobs}"]), 1)
+        while line.succeed(pipeline(["WAIT 2 1000"]), 1) != [b":2"]:
+            for node in nodes:
+                node.until_serving()
+    time.sleep(SETTLE_S)
+    queue_ms, sets_ms = [], []
+    for _ in range(plan.turns):
+        queue_ms.append(_cpu_ms(nodes, PUSH_AND_POP, plan.jobs))
+        sets_ms.append(_cpu_ms(nodes, TWO_SETS, plan.jobs))
+    ratios = [one / other for one, other in zip(queue_ms, sets_ms, strict=True)]
+    yield row(
+        f"queues.cpu_{backlog}",
+        f"CPU of LPUSH and BRPOP of 1 kB, one connection, {backlog} jobs waiting",
+        median(ratios),
+        unit=" x two SETs",
+        at_most=CPU_TARGET,
+        besides=f"{spread(ratios)}; {shown(median(queue_ms))} ms against "
+        f"{shown(median(sets_ms))} ms, three replicas together",
+        samples={"queue_ms": queue_ms, "sets_ms": sets_ms},
+    )
+    sizes = [node.rss_bytes() / 2**20 for node in nodes]
+    yield row(
+        f"queues.memory_{backlog}",
+        f"memory of the largest node, {backlog} jobs waiting",
+        max(sizes),
+        unit=" MiB",
+        besides=f"the primary first: {', '.join(map(shown, sizes))}",
+    )
+
+
+def _cpu_ms(nodes: list[Node], commands: Commands, times: int) -> float:
+    """Return the CPU time of all nodes for one round of commands at the first node."""
+    before = sum(node.cpu_s() for node in nodes)
+    with closing(RedisLine(nodes[0].redis)) as line:
+        for command, lines in list(commands) * times:
+            line.succeed(command, lines)
+    time.sleep(SETTLE_S)
+    return 1000 * (sum(node.cpu_s() for node in nodes) - before) / times
+
+
+def _celery(node: Node, redis: Node, plan: Plan) -> Row:
+    def jobs_per_s(server: Node) -> float:
+        assert server.redis is not None
+        arguments = ["-m", "bench.celery_jobs", server.redis.name, str(plan.jobs)]
+        process = server.sandbox.spawn(arguments, piped=True)
+        return float(server.sandbox.output(process, CELERY_S))
+
+    rates = [(jobs_per_s(node), jobs_per_s(redis)) for _ in range(plan.turns)]
+    ratios = [ours / theirs for ours, theirs in rates]
+    return row(
+        "queues.celery",
+        "Celery, one producer and one worker at the primary",
+        median([ours for ours, _ in rates]),
+        unit=" jobs/s",
+        besides=f"one Redis {shown(median([theirs for _, theirs in rates]))} jobs/s; "
+        f"ratio {spread(ratios)}",
+        samples={"rates": rates},
+    )
