@@ -257,6 +257,16 @@ class RepeatTests(FailoverCase):
         self.assertEqual(line.received(), [1, 1])
         self.assertEqual(line.ask("GET", "n"), b"1")
 
+    def test_a_long_reply_that_the_next_primary_has(self) -> None:
+        """A worker gets the job that its transaction has taken, as it is gone now."""
+        job = b"j" * 5000
+        self.lines[3].ask("HSET", "jobs", "1", job)
+        self.cluster.advance(0.1)
+        taking = "MULTI", "HGET jobs 1", "HDEL jobs 1", "LPOP ids", "EXEC"
+        line = self.die_with(*taking, is_pushed=True)
+        self.cluster.advance(0.5)
+        self.assertEqual(line.received()[-1], [job, 1, None])
+
     def test_a_restart_forgets_the_first_try(self) -> None:
         """The client must not hear that another one holds its own lock."""
         line = self.die_with("SETNX lock me")

@@ -1,4 +1,4 @@
-"""What a node remembers of a request that was executed twice (R22)."""
+"""What a node remembers of a request that was executed (R22)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.messages.requests import Executed
-from twisted_kvs.core.replica.executed import CLIENTS_S, ExecutedRequests
+from twisted_kvs.core.replica.executed import (
+    ALL_LONG_BYTES_MAX,
+    CLIENTS_S,
+    LONG_BYTES_MAX,
+    ExecutedRequests,
+    shortened,
+)
 
 A = make_actor(Name("10.0.0.1:8080"), 1)
 B = make_actor(Name("10.0.0.2:8080"), 1)
@@ -45,3 +51,23 @@ class ExecutedTwiceTests(SynchronousTestCase):
         self.requests.forget(CLIENTS_S + 10)
         self.assertEqual(self.requests.between({}, {B: 1}), [])
         self.assertEqual(len(self.requests), 0)
+
+
+class LongReplyTests(SynchronousTestCase):
+    """Long replies take a limited part of the memory, and of a message."""
+
+    def test_of_one_request(self) -> None:
+        """A reply that does not fit leaves room for later ones."""
+        replies = [b"a" * 600, b"b" * 600, b"c" * 400, b"short"]
+        self.assertEqual(shortened(replies, 1000), [replies[0], b"", *replies[2:]])
+
+    def test_the_newest_are_kept(self) -> None:
+        """Older requests are still known, with their short replies."""
+        requests, job = ExecutedRequests(), b"j" * (LONG_BYTES_MAX - 2)
+        for number in range(1, 11):
+            requests.add(Executed(f" {number}", b"", (A, number), 1, [], [b"ok", job]))
+        fit = ALL_LONG_BYTES_MAX // LONG_BYTES_MAX
+        self.assertEqual(
+            [one.replies for one in requests.between({}, {A: 10})],
+            [[b"ok", job]] * fit + [[b"ok", b""]] * (10 - fit),
+        )

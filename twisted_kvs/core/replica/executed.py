@@ -30,6 +30,25 @@ the oldest are forgotten."""
 SENT_MAX = 10_000
 """Limit for the records of executed requests that one delta carries, counted in writes;
 1 to 2 MB.  The newest requests are sent."""
+KEPT_BYTES_MAX = 256
+"""A reply of a Redis command or transaction up to this size is remembered as long as
+its request.  Any other is a *long reply*."""
+LONG_BYTES_MAX = 256 * 1024
+"""Limit for the long replies that are remembered of one request."""
+ALL_LONG_BYTES_MAX = 2**20
+"""Limit for the long replies that a node remembers, and so for those in one message.
+The newest are kept: a failover repeats only the last requests of the old primary."""
+
+
+def shortened(replies: list[bytes], long_bytes_max: int = 0) -> list[bytes]:
+    """Return replies, with empty ones for the long replies that exceed a total size."""
+    kept = []
+    for reply in replies:
+        if len(reply) > KEPT_BYTES_MAX:
+            reply = reply if len(reply) <= long_bytes_max else b""
+            long_bytes_max -= len(reply)
+        kept.append(reply)
+    return kept
 
 
 def forwarding_id(boot_id: int, number: int) -> str:
@@ -63,6 +82,10 @@ class ExecutedRequests:
         self._ends: tuple[deque[tuple[float, Executed]], ...] = deque(), deque()
         """Two queues of (time to forget, request): one for ids of clients, one for ids
         of forwarding nodes."""
+        self._long: deque[tuple[int, list[bytes]]] = deque()
+        """The replies of the requests that have long ones, with their size; the oldest
+        first."""
+        self._long_bytes = 0
         self.elsewhere: VersionVector = EMPTY
         """A version vector that covers the writes of the requests which this node has
         forwarded and other nodes have executed."""
@@ -106,6 +129,17 @@ class ExecutedRequests:
         forwarded = is_forwarding_id(request.id)
         keep_s = FORWARDED_S if forwarded else CLIENTS_S
         self._ends[forwarded].append((self._now + keep_s, request))
+        if request.replies and max(map(len, request.replies)) > KEPT_BYTES_MAX:
+            self._keep_long(request.replies)
+
+    def _keep_long(self, replies: list[bytes]) -> None:
+        size = sum(map(len, replies))
+        self._long.append((size, replies))
+        self._long_bytes += size
+        while self._long_bytes > ALL_LONG_BYTES_MAX:
+            size, oldest = self._long.popleft()
+            self._long_bytes -= size
+            oldest[:] = shortened(oldest)
 
     def add_known(self, requests: Iterable[Executed], vv: VersionVector) -> None:
         """

@@ -29,6 +29,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica.executed import LONG_BYTES_MAX, shortened
 from twisted_kvs.core.replica.hidden_siblings import put_hidden
 from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.core.versions import Antichain
@@ -42,9 +43,6 @@ from .acks import PendingAcks
 SHARED_BYTES_MAX = 256 * 1024
 """No further request joins a batch of writes that has this many bytes, because a push
 to a replica cannot split a batch."""
-KEPT_BYTES_MAX = 256
-"""The size limit for the reply of a Redis command or transaction that replicas
-remember, to answer a retry without executing it again (R22)."""
 
 NewValue: TypeAlias = tuple[str, bytes | None, int]
 """One value to write: the key, the value or None for a delete, and its expiry time (0:
@@ -236,7 +234,9 @@ def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Execut
     request, first = accepted.request, written[0].version
     name, dot = request.options.id, (first.actor, first.counter)
     if accepted.replies is not None:
-        kept = [one if len(one) <= KEPT_BYTES_MAX else b"" for one in accepted.replies]
+        # The reply of a script or a pop may be the only copy of a job.
+        may_be_job = request.waits and request.conditional
+        kept = shortened(accepted.replies, LONG_BYTES_MAX if may_be_job else 0)
         statuses = [DONE] * len(written)
         return Executed(name, accepted.digest, dot, wall_us, statuses, kept)
     # The versions are in the order of the writes.
