@@ -16,16 +16,20 @@ class CuttableCase(RedisServersCase):
 
     def start_cuttable(self, names: list[str], **settings: Any) -> list[Address]:
         """Start a cluster, and return its ports for Redis clients."""
+        ports = self.prepare_nodes(names, command=CUTTABLE, **settings)
+        self.start_prepared()
+        return ports
+
+    def start_prepared(self) -> None:
+        """Start the nodes that were prepared with the command ``CUTTABLE``."""
         self._orders: dict[NodeProcess, int] = {}
         self._alone: NodeProcess | None = None
-        ports = self.prepare_nodes(names, command=CUTTABLE, **settings)
         self.addCleanup(self._kill_all)
         for node in self.nodes:
             self.start(node)
         for node in self.nodes:
             node.ready()
             wait_serving(node.name)
-        return ports
 
     def start(self, node: NodeProcess) -> None:
         """Start a node, with its links as they are now."""
@@ -37,6 +41,11 @@ class CuttableCase(RedisServersCase):
     def kill(self, node: NodeProcess) -> None:
         """End a node as kill -9 does."""
         node.kill()
+        os.close(self._orders.pop(node))
+
+    def stop(self, node: NodeProcess) -> None:
+        """End a node in order."""
+        node.stop()
         os.close(self._orders.pop(node))
 
     def _kill_all(self) -> None:
