@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs import slots
 from twisted_kvs.commands import args, channel_names, globs, keyspace
 from twisted_kvs.commands.scripts import source
+from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core import databases, keys, values
 from twisted_kvs.core.crdt import draft
 from twisted_kvs.core.messages import requests
@@ -18,6 +19,7 @@ from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.limits import admission, outbox
 from twisted_kvs.lua import process, worker
 from twisted_kvs.requests import pubsub
+from twisted_kvs.requests.queues import blocked
 from twisted_kvs.resp import channels, input_memory, reader
 from twisted_kvs.resp import connection as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions
@@ -45,6 +47,10 @@ LIMITS: dict[str, float] = {
     "items of a value": draft.ITEMS_MAX,
     "names and contents of the items": draft.BYTES_MAX,
     "items that a command or transaction processes": args.VISITS_MAX,
+    "elements of a list or stream": sequence.LENGTH_MAX,
+    "element of a list, or entry of a stream": sequence.ELEMENT_BYTES_MAX,
+    "gaps in a list": sequence.GAPS_MAX,
+    "blocked clients of a node": blocked.BLOCKED_MAX,
     "request line and headers": readers.HEAD_BYTES_MAX,
     "request body": DEFAULTS.body_bytes_max,
     "fields in a body or query": parsing.FIELDS_MAX,

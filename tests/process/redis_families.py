@@ -107,9 +107,54 @@ _BY_NAME = (
     "ZRANGEBYLEX key name name range-option*",
     "ZREVRANGEBYLEX key name name range-option*",
 )
-FAMILIES = _COUNTERS, _FRACTIONS, _HASHES, _SETS, _SORTED_SETS, _COMBINED, _BY_NAME
+_LISTS = (
+    *["LPUSH key element element*", "RPUSH key element element*"] * 4,
+    *["LRANGE key place place", "LINSERT key beside element element"] * 2,
+    *[
+        "LPUSHX key element*",
+        "RPUSHX key element",
+        "LPOP key picks?",
+        "RPOP key picks?",
+    ],
+    *[
+        "LLEN key",
+        "LINDEX key place",
+        "LSET key place element",
+        "LTRIM key place place",
+    ],
+    *["LREM key place element", "LPOS key element position-option*"],
+    *["LMOVE key key side side", "RPOPLPUSH key key", "LMPOP sources side pop-option?"],
+    "blocking",
+)
+_STREAMS = (
+    *["XADD key NOMKSTREAM? trimming? entry member element"] * 6,
+    *["XRANGE key id id pop-option?", "XREVRANGE key id id pop-option?"],
+    *["XLEN key", "XTRIM key trimming", "XDEL key entry entry*"],
+    *["XREAD pop-option? STREAMS key id", "XREAD STREAMS key key 0 id"],
+)
+FAMILIES = (
+    _LISTS,
+    _LISTS,
+    _STREAMS,
+    _COUNTERS,
+    _FRACTIONS,
+    _HASHES,
+    _SETS,
+    _SORTED_SETS,
+    _COMBINED,
+    _BY_NAME,
+)
 
 CHOICES = {
+    "blocking": (
+        "BLPOP key key* wait|BRPOP key wait|BLMOVE key key side side wait|BRPOPLPUSH "
+        "key key wait|BLMPOP wait sources side pop-option?|BZPOPMIN key key? wait|"
+        "BZPOPMAX key wait|BZMPOP wait sources end pop-option?"
+    ),
+    "side": "LEFT|RIGHT|LEFT|RIGHT|LEFT|RIGHT|UP",
+    "beside": "BEFORE|AFTER|BEFORE|AFTER|UP",
+    "position-option": "RANK digits|RANK -1|RANK -2|COUNT picks|MAXLEN picks",
+    "trimming": "MAXLEN picks|MAXLEN = 3|MINID entry|MAXLEN 2 LIMIT 1",
     "field": "member value|member amount",
     "scored": "score member",
     "sources": "1 key|2 key key|2 key key|3 key key key|picks key key",
@@ -125,6 +170,11 @@ CHOICES = {
 _ODD = "inf|-inf|+Infinity|nan|x|| 1|1 |1e|."
 _SCORES = "0|1|1|2|3|-1|1.5|0.1|-2.7e-3|1e3|+2|.5|010|-0|1e15|1.7e308|5e-324"
 LITERALS = {
+    # Of all sizes that have rows of their own kind.
+    "element": "|".join(["a", "b", "", "c" * 100, "d" * 1000, "e" * 2100]),
+    "wait": "0.01|0.01|0.01|-1|x",
+    "entry": "1|1-1|1-*|1-*|2-*|2-*|2-5|3-*|3-*|3-1|0-0|0-*|x",
+    "id": "-|+|-|+|0|1|2|(1|(2-0|3-1|(0-0|(-|$|x",
     "member": MEMBERS,
     "digits": "0|1|2|3",
     "amount": "0|1|2|-3|10|4611686018427387904|-9223372036854775807",

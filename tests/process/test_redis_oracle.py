@@ -27,7 +27,15 @@ _PER_SECOND = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
 _NOT_IN_MULTI = b"WAIT", b"SUBSCRIBE", b"PSUBSCRIBE"
 _REWRITE = b"SADD", b"ZADD", b"ZINCRBY", b"SMOVE", b"SPOP"
 """They write a member that is there already, and WATCH notices that."""
-_LAST = "GET {}", "HGETALL {}", "SMEMBERS {}", "ZRANGE {} 0 -1 WITHSCORES", "TTL {}"
+_LAST = (
+    "GET {}",
+    "HGETALL {}",
+    "SMEMBERS {}",
+    "ZRANGE {} 0 -1 WITHSCORES",
+    "TTL {}",
+    "LRANGE {} 0 -1",
+    "XRANGE {} - +",
+)
 OK = "+", b"OK"
 
 

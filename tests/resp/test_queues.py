@@ -111,11 +111,10 @@ class ReceiptTests(QueueCase):
         """A transaction's pops are undone, and the emptied list keeps its TTL."""
         line = self.lines[self.first]
         self.pipeline(line, "RPUSH q a b", "EXPIRE q 100", "MULTI", "RPOP q", "RPOP q")
-        for at in {0, 1, 2} - {self.first}:
-            self.simulation.injector.slow(at, 20)
         line.send("EXEC")
-        self.cluster.advance(0.012)
-        self.simulation.injector.end(self.first)
+        while not internal_keys(self.node(self.first)):
+            self.cluster.advance(0.0001)
+        self.simulation.injector.restart(self.first)
         self.assertEqual(line.received(), [])
         self.assert_left([b"a", b"b"])
         self.assertIn(self.lines[3].ask("TTL", "q"), range(80, 100))
@@ -123,6 +122,7 @@ class ReceiptTests(QueueCase):
     def test_an_orderly_stop(self) -> None:
         """A node confirms its last pops, and disconnects its blocked clients."""
         for at in (3, self.first):
+            self.ports[self.node(at)] = self.process(at).ports.redis
             worker = self.block(at, "BLPOP none 0")
             self.lines[at].ask("RPUSH", "q", "a")
             self.assertEqual(self.lines[at].ask("LPOP", "q"), b"a")

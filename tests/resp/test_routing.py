@@ -110,8 +110,12 @@ class ForeignKeyTests(RoutingCase):
         for call, _ in foreign_calls(writes=True):
             # Some commands end early unless their first key is as they expect.
             adds = {"s": ["SADD", OWN, "1"], "z": ["ZADD", OWN, "1", "1"]}
+            if KEY_COMMANDS[call[0].upper().encode()].timeout:
+                continue  # Scripts do not block.
             self.ask("DEL", OWN)
-            if call[0] not in ("msetnx", "zmpop"):
+            if call[0] in ("lmove", "rpoplpush"):
+                self.ask("RPUSH", OWN, "1")
+            elif call[0] not in ("msetnx", "zmpop", "lmpop"):
                 self.ask(*adds.get(call[0][0], ["SET", OWN, "1"]))
             before = self.written()
             script = f"redis.call('set', '{NEIGHBOUR}', 1) {CALL}"

@@ -56,8 +56,8 @@ class ScriptTests(OneNodeCase):
 
     def test_refused_command(self) -> None:
         """A script that needs a list is told why there is none, and writes nothing."""
-        script = "redis.call('set', 'k', 1) redis.pcall('lpush', 'jobs', 1)"
-        self.assert_refused(self.ask("EVAL", script, 0), "LPUSH is not supported")
+        script = "redis.call('set', 'k', 1) redis.pcall('geoadd', 'jobs', 1)"
+        self.assert_refused(self.ask("EVAL", script, 0), "GEOADD is not supported")
         self.assertEqual(self.ask("GET", "k"), None)
 
     def test_limits_cannot_be_caught(self) -> None:

@@ -149,7 +149,7 @@ class StringTests(OneNodeCase):
             ("MSET a 1 b", "wrong number of arguments for 'mset'"),
             ("EXPIRE a 1 SOON", "Unsupported option"),
             ("APPEND a b", "APPEND is not supported: concurrent changes of parts"),
-            ("LPUSH a 1", "both sides would take the same item"),
+            ("XACK a g 1", "use a list as a queue"),
             ("NONSENSE a", "unknown command 'NONSENSE'"),
             ("GET " + "k" * 4097, "the limit is 4096"),
         ):

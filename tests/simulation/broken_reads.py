@@ -78,12 +78,7 @@ READS = (
     Mutation(
         "R26",
         "a dropped seal leaves no grave",
-        (
-            (
-                "self._new += [(seal.dot, seal.key) for seal in seals]",
-                "assert seals is not None",
-            ),
-        ),
+        (("for seal in seals if not is_internal(seal.key)", "for seal in seals[:0]"),),
     ),
     Mutation(
         "R26",

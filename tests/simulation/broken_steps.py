@@ -32,7 +32,7 @@ STEPS = (
     Mutation(
         "R30",
         "a step does not see the earlier ones of its request",
-        (("Keyspace(store_view, edits, ", "Keyspace(store_view, {}, "),),
+        (("store_view, edits, step.token", "store_view, {}, step.token"),),
     ),
     Mutation(
         "R30",

@@ -121,7 +121,7 @@ class CommandTests(test_kinds.KindCase):
             (["INCR n"], "Expected `array`"),
             ([["INCR", None]], "$.commands[0][1]"),
             ([["INCR", {"base64": "?"}]], "base64"),
-            ([INCR, ["LPUSH", "k", 1]], "commands[1]: unknown command 'LPUSH'"),
+            ([INCR, ["XACK", "k", 1]], "commands[1]: unknown command 'XACK'"),
             ([["EVAL", "return 1", 0]], "unknown command"),
             ([["INCR", {"base64": "/w=="}]], "not valid UTF-8"),
             ([["WATCH", "k"]], "unknown command"),

@@ -129,7 +129,7 @@ class RowSweeper:
                 stop = runs[bisect_right(runs, number) | 1]
                 if stop - number > SLICE_ROWS // 10 * len(numbers):
                     return unused, own + row_name(name, stop), count + len(runs) // 20
-            elif all(leq(version.upto, stable) for version in siblings):
+            elif all(leq(one.upto, stable) for one in siblings):
                 unused.append(key)
             else:
                 # A row that returns (R28) may arrive before the value that names it.

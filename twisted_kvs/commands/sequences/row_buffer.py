@@ -15,7 +15,7 @@ from twisted_kvs.core.rows import INTERNAL_VALUE
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX
 from twisted_kvs.core.versions import has_any_value
 
-READ_VISITS, WRITE_VISITS, BYTES_PER_VISIT = 30, 50, 1000
+READ_VISITS, WRITE_VISITS, BYTES_PER_VISIT = 30, 50, 80
 """What reading and writing a row cost of a command's work quota."""
 SEALS_MAX = 200
 """How many emptied rows a command removes itself; the sweeper removes the others."""
@@ -60,8 +60,8 @@ class RowBuffer:
         if self._quota.visits > VISITS_MAX:
             raise LongWalk(
                 "this goes through too many elements of a list or stream at once; the "
-                "limit is about 30,000 short ones, or 7,000 of 1 kB, and a third of "
-                "that for writes"
+                "limit is about 20,000 short ones or 3,000 of 1 kB, and a third of "
+                "that if they are changed"
             )
 
     def values(self, key: str) -> list[bytes]:
@@ -72,7 +72,9 @@ class RowBuffer:
             values = [one.value for one in self.store_view.siblings(key) if one.value]
         if DAMAGED in values:
             raise ValueDamaged("a value is damaged on the disk of this node")
-        self.charge(READ_VISITS + sum(map(len, values)) // BYTES_PER_VISIT)
+        # The largest elements must stay usable, also where several lanes are compared.
+        size = sum(map(len, values))
+        self.charge(READ_VISITS + min(size // BYTES_PER_VISIT, 100 + size // 2000))
         return [value[1:] for value in values]
 
     def read(self, key: str) -> Row:

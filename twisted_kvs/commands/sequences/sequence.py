@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import islice
+from itertools import islice, zip_longest
 from typing import TypeVar
 
 from twisted_kvs.core.crdt.cells import STAMP_BYTES
@@ -33,7 +33,15 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.rows import rows_of
 
 from .row_buffer import RowBuffer
-from .tracks import Element, ElementMissing, LaneTrack, Track, merged, split
+from .tracks import (
+    WALK_VISITS,
+    Element,
+    ElementMissing,
+    LaneTrack,
+    Track,
+    merged,
+    split,
+)
 
 INLINE_BYTES_MAX = 2048
 """A list keeps pushed elements in its own value up to this size, and needs no row."""
@@ -46,7 +54,7 @@ takes 18 bytes of the key's value, which every change rewrites."""
 _PROBED_MAX = 8
 """Of so many lanes one element is read before a list is counted.  That finds lanes
 whose rows are gone, as when an old disk has brought back a deleted list."""
-_WALK_VISITS, _PUSH_VISITS = 2, 6
+_PUSH_VISITS, _CUT_VISITS = 8, 10
 
 _T = TypeVar("_T")
 
@@ -67,7 +75,7 @@ class SequenceView:
         """The lane, start and stop of each range of numbers without rows."""
         self._known_tracks: list[Track] | None = None
         gaps = sum([len(lane.runs) for lane in self._lanes.values()])
-        rows.charge((len(items) + gaps) // 16)
+        rows.charge(len(items) // 4 + gaps // 16)
 
     @property
     def _tracks(self) -> list[Track]:
@@ -115,12 +123,13 @@ class SequenceView:
         if start is None:
             start = 2 * LENGTH_MAX if reverse else 0
         while True:
+            one = None
             try:
                 for one in merged(self._tracks, self._split(start), reverse=reverse):
-                    self._rows.charge(_WALK_VISITS)
-                    start = one.position if reverse else one.position + b"\0"
                     yield one
             except ElementMissing as missing:
+                if one is not None:
+                    start = one.position if reverse else one.position + b"\0"
                 self._leave_out(missing)
             else:
                 return
@@ -137,7 +146,7 @@ class SequenceView:
     def _split(self, start: int | bytes) -> list[int]:
         if isinstance(start, int):
             return split(self._tracks, start)
-        return [bisect_left(track, (start,)) for track in self._tracks]
+        return [bisect_left(track, Element(start, b"")) for track in self._tracks]
 
     def _present(self, read: Callable[[], _T]) -> _T:
         """Repeat a read until it meets no element whose row is missing."""
@@ -210,10 +219,10 @@ class SequenceDraft(SequenceView):
         name = lane_name(tag[STAMP_BYTES:], len(content), left=left)
         stamp = int.from_bytes(tag[:STAMP_BYTES])
         number = state.history.lanes.get(name, stamp)
-        if number in self._rows.read(self._row(name, number)):
+        if number in self._rows.read(key := self._row(name, number)):
             # A blind write has replaced the version that knew this number.  Numbers
             # never overtake stamps, so the stamp is an unused one.
-            number = stamp
+            number, key = stamp, self._row(name, stamp)
         lane = self._lanes.setdefault(name, Lane(position, []))
         if lane.runs[-1:] == [number]:
             lane.runs[-1] += 1
@@ -225,7 +234,7 @@ class SequenceDraft(SequenceView):
         else:
             lane.runs += number, number + 1
         lane.edge, state.history.lanes[name] = position, number + 1
-        self._rows.change(self._row(name, number))[number] = position, 0, content
+        self._rows.change(key)[number] = position, 0, content
 
     def insert(self, position: bytes, content: bytes) -> None:
         """Add an element to a list, just before the given position."""
@@ -249,15 +258,17 @@ class SequenceDraft(SequenceView):
             self.draft.put({INLINE + element.position: content})
         self._store()
 
-    def remove(self, elements: Iterable[Element]) -> None:
+    def remove(self, elements: list[Element]) -> None:
         """Remove elements that ``walk`` has listed."""
-        inline = []
-        for one in elements:
-            if one.lane:
-                self._cut(one.lane, one.number, one.number + 1)
-            else:
-                inline.append(INLINE + one.position)
-        self.draft.remove(inline)
+        self._rows.charge(WALK_VISITS * len(elements))
+        stored = sorted([(one.lane, one.number) for one in elements if one.lane])
+        start = None
+        for (name, number), following in zip_longest(stored, stored[1:]):
+            start = start or number
+            if following != (name, number + 1):
+                self._cut(name, start, number + 1)
+                start = None
+        self.draft.remove([INLINE + one.position for one in elements if not one.lane])
         self._store()
 
     def trim(self, start: int, stop: int) -> None:
@@ -277,7 +288,7 @@ class SequenceDraft(SequenceView):
         """Remove a range of numbers from a lane, and the rows that are empty then."""
         self.draft.new_tag()
         lane, first = self._lanes[name], row_numbers(name, start)
-        self._rows.charge(_WALK_VISITS + len(lane.runs) // 128)
+        self._rows.charge(_CUT_VISITS + len(lane.runs) // 128)
         before, lane.runs = lane.runs, without(lane.runs, start, stop)
         rows = range(first.start, stop, len(first))
         for number in islice(rows, max(self._rows.seals_left, 0)):

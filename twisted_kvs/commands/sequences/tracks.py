@@ -12,14 +12,19 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from operator import sub
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
-from twisted_kvs.core.crdt.lanes import Runs, grows_left, row_name
+from msgspec import Struct
+
+from twisted_kvs.core.crdt.lanes import Runs, grows_left, row_name, row_numbers
 
 from .row_buffer import Row, RowBuffer
 
+WALK_VISITS = 2
+"""What passing one element costs of a command's work quota."""
 
-class Element(NamedTuple):
+
+class Element(Struct, frozen=True, order=True, gc=False):
     """One element of a list, or one entry of a stream, and where it is stored."""
 
     position: bytes
@@ -68,6 +73,25 @@ class LaneTrack:
         position, _, content = self._row[number]
         return Element(position, content, self.name, number)
 
+    def walk(self, index: int, *, reverse: bool) -> Iterator[Element]:
+        """List the elements from an index on, or those before it backwards."""
+        name, runs, upwards = self.name, self.runs, reverse == self._descends
+        left = index if reverse else len(self) - index
+        while left:
+            first = self[left - 1 if reverse else len(self) - left].number
+            row, shared = self._row, row_numbers(name, first)
+            run = bisect_right(runs, first)
+            if upwards:
+                numbers = range(first, min(runs[run], shared.stop))
+            else:
+                numbers = range(first, max(runs[run - 1], shared.start) - 1, -1)
+            for number in numbers:
+                if (entry := row.get(number)) is None:
+                    raise ElementMissing(self, number)
+                yield Element(entry[0], entry[2], name, number)
+            left -= len(numbers)
+            self._rows.charge(WALK_VISITS * len(numbers))
+
 
 Track: TypeAlias = LaneTrack | list[Element]
 
@@ -106,7 +130,9 @@ def merged(
     List the elements after the first ``counts`` of each track, or these backwards.
     """
     parts = [
-        map(one.__getitem__, range(at - 1, -1, -1) if reverse else range(at, len(one)))
+        one.walk(at, reverse=reverse)
+        if isinstance(one, LaneTrack)
+        else iter(one[:at][::-1] if reverse else one[at:])
         for one, at in zip(tracks, counts, strict=True)
     ]
     return parts[0] if len(parts) == 1 else heapq.merge(*parts, reverse=reverse)

@@ -10,6 +10,7 @@ observed-remove set in which a million queued jobs take one range.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from functools import lru_cache
 from typing import TypeAlias
 
 import msgspec
@@ -46,6 +47,7 @@ pack_lane = msgspec.msgpack.Encoder().encode
 unpack_lane = msgspec.msgpack.Decoder(Lane).decode
 
 
+@lru_cache(maxsize=256)
 def lane_name(writer: bytes, size: int, *, left: bool) -> bytes:
     """Return the lane to which a process appends an element of ``size`` bytes."""
     count = next((count for most, count in _PER_ROW if size <= most), 1)
