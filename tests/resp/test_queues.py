@@ -4,6 +4,8 @@ Pops and blocked clients through closed connections, failovers and sites (R43, R
 
 from __future__ import annotations
 
+from twisted.python.monkey import MonkeyPatcher
+
 from tests.resp.test_failover import FailoverCase
 from tests.resp.test_lists import internal_keys, jobs
 from tests.resp.test_sites import LOCAL_S, SitesCase
@@ -106,6 +108,17 @@ class ReceiptTests(QueueCase):
         self.assertEqual(replies, [3, 1, 1, 0])
         self.assert_left([b"a", b"b", b"c"])
         self.assertEqual(self.pipeline(line, "LLEN busy", "ZSCORE z m"), [0, b"1.5"])
+
+    def test_a_busy_primary(self) -> None:
+        """It puts a job back even if commands use up the time of each turn."""
+        primary = self.node(self.first)
+        beat = primary.redelivery.beat
+        spent = MonkeyPatcher((primary.runtime.turn, "has_time", lambda: False))
+        self.patch(primary.redelivery, "beat", lambda: spent.runWithPatches(beat))
+        self.block(3)
+        self.simulation.injector.end(3)
+        self.lines[self.first].ask("RPUSH", "q", "a")
+        self.assert_left([b"a"])
 
     def test_the_primary_dies_before_it_answers(self) -> None:
         """A transaction's pops are undone, and the emptied list keeps its TTL."""

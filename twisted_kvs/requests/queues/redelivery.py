@@ -76,8 +76,10 @@ class Redelivery:
             return
         self._scan()
         now, by_origin = self.runtime.now(), dict[Name, dict[str, float]]()
+        # A budget of its own: at a busy primary, commands have spent that of the turn.
+        has_time = self.runtime.turn.piece()
         for key, since in list(islice(self._seen_at.items(), _ASKED_MAX)):
-            if now - since < ASK_AFTER_S or not self.runtime.turn.has_time():
+            if now - since < ASK_AFTER_S or not has_time():
                 break
             values = [one.value for one in self.replica.antichains.durable(key)]
             if value := next((v for v in values if v and v != DAMAGED), None):
