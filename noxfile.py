@@ -293,6 +293,25 @@ def run_applications(session: nox.Session, programs: str, *switches: str) -> Non
 def gate_apps(session: nox.Session) -> None:
     """Run Django, Flask and other Python software against three nodes."""
     run_applications(session, "python/*")
+    python = install_applications(session)
+    test = "tests.apps.test_queues.HealthyTests.test_each_job_once"
+    run_tests(session, "env", "KVS_QUEUE_TESTS=celery rq", python, *TRIAL, test)
+
+
+@with_tools
+def queues(session: nox.Session) -> None:
+    """Run job queues through restarts and faults and at two sites, and pretalx."""
+    python, uv = install_applications(session), TOOLS / "uv"
+    install = (uv, "pip", "install", "-q", "-p")
+    # Both ask for older releases of packages that the other programs use.
+    session.run(*install, python, "--no-deps", "arq==0.28.0")
+    venv = Path(".nox/pretalx").absolute()
+    session.run(uv, "venv", "-q", "--allow-existing", "--python", PYTHON, venv)
+    session.run(*install, venv, "pretalx==2025.2.2", "pretalx[redis]")
+    test = "tests.apps.test_queues"
+    run_tests(session, "env", "KVS_QUEUE_TESTS=*", python, *TRIAL, test)
+    programs = "queues/bullmq-ids.py queues/partition.py queues/pretalx.sh"
+    run_applications(session, programs, f"PRETALX={venv}/bin/python")
 
 
 @with_tools

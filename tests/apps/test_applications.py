@@ -4,10 +4,10 @@ Runs small programs that use other people's software, against three nodes.
 A program exits with 0 if all that it asserts is true.  It finds empty databases and
 the addresses of two nodes in ``REDIS`` and ``OTHER``; it may listen at ``SPARE``.  If
 it prints the line "cut" or "heal", the test does that between the two nodes and answers
-with a line.  A program whose name begins with "refused" must fail with the reason.
+with a line.
 
 ``KVS_APP_TESTS`` chooses programs, such as ``python/* php/laravel.php``.  With
-``KVS_APP_REDIS=1`` they run against a real Redis instead, where none is refused.
+``KVS_APP_REDIS=1`` they run against a real Redis instead.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class ApplicationTests(CuttableCase):
     skip = None if CHOSEN else "needs other software; KVS_APP_TESTS turns it on"
 
     def test_programs(self) -> None:
-        """Each program does with nodes what it does with Redis, or is told why not."""
+        """Each program does with nodes what it does with Redis."""
         programs = find_programs(*CHOSEN)
         self.assertTrue(programs, f"no program matches {CHOSEN}")
         *names, self.spare = free_names(4)
@@ -68,8 +68,6 @@ class ApplicationTests(CuttableCase):
             at = number % len(servers)
             code, printed = self.run_program(program, at, servers[at], servers[at - 1])
             is_good = code == 0
-            if program.stem.startswith("refused") and not WITH_REDIS:
-                is_good = code != 0 and "is not supported: " in printed
             print(program.relative_to(HERE), "passed" if is_good else "FAILED")
             if not is_good:
                 # Long reports get cut, and the last line has the cause.

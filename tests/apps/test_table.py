@@ -48,11 +48,11 @@ class TableTests(SynchronousTestCase):
     """A reader can trust each row."""
 
     def test_programs(self) -> None:
-        """Each row has a program, and each program a row that says how it ends."""
+        """Each row has a program, and each program a row that says that it works."""
         programs = [path for path in find_programs("*/*") if path.stem != "partition"]
         self.assertEqual(
             {(row.program, row.works) for row in read_table()},
-            {(path, not path.stem.startswith("refused")) for path in programs},
+            {(path, True) for path in programs},
         )
 
     def test_configuration(self) -> None:
@@ -69,5 +69,6 @@ class TableTests(SynchronousTestCase):
         text = "".join(path.read_text("utf-8") for path in lists).lower()
         pinned = dict(re.findall(r"([\w.-]+)==?([\d.]+)", text))
         for row in read_table():
-            if row.program.parent.name in ("python", "servers"):
+            is_debians = row.program.suffix in (".php", ".rb")
+            if not is_debians and row.program.parent.name != "tools":
                 self.assertEqual(pinned.get(row.name.lower()), row.version, row.name)

@@ -2,11 +2,11 @@
 
 import asyncio
 
-from arq import Worker, create_pool
-from arq.connections import RedisSettings
-from common import URL, main, note
+from arq import ArqRedis, Worker
+from common import PATIENT_URL as URL
+from common import main, note
 
-settings = RedisSettings.from_dsn(URL)
+pool = ArqRedis.from_url(URL)
 
 
 async def _job(context, name):
@@ -14,11 +14,10 @@ async def _job(context, name):
 
 
 async def _work():
-    await Worker([_job], redis_settings=settings).async_run()
+    await Worker([_job], redis_pool=pool).async_run()
 
 
 with asyncio.Runner() as runner:
-    pool = runner.run(create_pool(settings))
     main(
         lambda: runner.run(_work()),
         lambda name, s: runner.run(pool.enqueue_job("_job", name, _defer_by=s)),

@@ -4,10 +4,11 @@ import asyncio
 import os
 
 from channels_redis.core import RedisChannelLayer
-from common import URL, main, note
+from common import PATIENT_URL as URL
+from common import main, note
 
 # The default timeout of redis-py 8 ends an idle receiver, also with Redis.
-layer = RedisChannelLayer(hosts=[f"{URL}?socket_timeout=30"])
+layer = RedisChannelLayer(hosts=[URL])
 # One for each worker: two receivers of a channel get messages twice, also from Redis.
 CHANNEL = os.environ["REDIS"].replace(":", "-")
 

@@ -10,6 +10,8 @@ import sys
 import time
 
 URL = f"redis://{os.environ['REDIS']}"
+PATIENT_URL = f"{URL}?socket_timeout=30"
+"""The 5 s of redis-py 8 are too short for a failover on a busy machine."""
 OTHER_URL = f"redis://{os.environ.get('OTHER')}"
 PATIENCE_S = 60
 

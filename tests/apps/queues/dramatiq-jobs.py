@@ -3,7 +3,8 @@
 import signal
 
 import dramatiq
-from common import URL, main, note
+from common import PATIENT_URL as URL
+from common import main, note
 from dramatiq.brokers.redis import RedisBroker
 
 broker = RedisBroker(url=URL)

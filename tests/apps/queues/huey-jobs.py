@@ -1,6 +1,7 @@
 """Huey, with its schedule."""
 
-from common import URL, main, note
+from common import PATIENT_URL as URL
+from common import main, note
 from huey import RedisHuey
 
 huey = RedisHuey(url=URL)

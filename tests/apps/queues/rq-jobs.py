@@ -10,7 +10,8 @@ import signal
 from datetime import timedelta
 from pathlib import Path
 
-from common import URL, main, note
+from common import PATIENT_URL as URL
+from common import main, note
 from redis import Connection, Redis
 from rq import Queue, Retry, Worker
 

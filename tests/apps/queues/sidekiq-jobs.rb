@@ -3,7 +3,7 @@ exec("sidekiq", "--concurrency", "1", "--require", __FILE__) if ARGV == ["work"]
 require "sidekiq"
 
 URL = "redis://#{ENV.fetch("REDIS")}"
-Sidekiq.redis = { url: URL }
+Sidekiq.redis = { url: URL, network_timeout: 30 }
 Redis.silence_deprecations = true
 
 class Note
