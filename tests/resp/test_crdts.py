@@ -105,8 +105,8 @@ class LimitTests(OneNodeCase):
         self.assert_replies(("ZUNIONSTORE copy 3 k k k", ITEMS_MAX))
         three = self.ask("ZINTER", 3, *["k"] * 3, "WITHSCORES", "AGGREGATE", "MAX")
         self.assertEqual(three, shown)
-        four = self.ask("ZUNIONSTORE", "copy", 4, "copy", *["k"] * 3)
-        self.assert_refused(four, "is 80000")
+        five = self.ask("ZUNIONSTORE", "copy", 5, "copy", *["k"] * 4)
+        self.assert_refused(five, "is 80000")
 
 
 class SharingTests(OneNodeCase):

@@ -8,12 +8,12 @@ import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from twisted_kvs.core.crdt.contents import Content, Items
+from twisted_kvs.core.crdt.ranking import Ranking
 
 from .args import NO_INTEGER, SYNTAX, Args, integer
 from .floats import doubles, score
 from .items import listed
 from .keyspace import Keyspace
-from .ranges import in_order
 from .replies import RedisError, Reply, Shape, Shaped
 from .sets import SET, members
 from .zsets import ZSET, spelled
@@ -173,7 +173,7 @@ def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     """ZUNION, ZINTER, ZDIFF: return the result of a set operation on sorted sets."""
     scores, scored = _scored(keyspace, args, how, stores=False)
     args.quota.visit(len(scores) * (1 + scored))
-    names = in_order(list(scores), list(scores.values()))
+    names = Ranking(list(scores), list(scores.values())).names
     flat = listed(args, names)
     if not scored:
         return flat

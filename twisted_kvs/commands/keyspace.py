@@ -24,7 +24,9 @@ from twisted_kvs.core.crdt.contents import (
     kind_of,
     pack_content,
 )
+from twisted_kvs.core.crdt.decoded import Decoded, DecodedValues
 from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.databases import FIRST_PLAIN, in_words, is_marked
 from twisted_kvs.core.errors import (
@@ -38,10 +40,18 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.messages.requests import STEP_WRITES_MAX
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.values import DAMAGED, merges
-from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
+from twisted_kvs.core.versions import (
+    Antichain,
+    Version,
+    etag,
+    siblings_etag,
+    visible,
+    winner,
+)
 
 from .args import QUOTA_BYTES, Quota
 from .channel_names import check_speaker
+from .floats import doubles
 from .replies import RedisError, Reply
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -132,8 +142,8 @@ class StoreView:
     """For KEYS and SCAN in scripts: lists keys from a given one on, without values."""
     holds: Callable[[str], bool] | None = None
     """Whether a key belongs to this node's group (shard); None: every key does."""
-    unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
-    """A cache of decoded CRDT values by key, shared by the commands of a request."""
+    decoded: DecodedValues = field(default_factory=DecodedValues)
+    """The node's cache of decoded hashes, sets and sorted sets."""
     is_repeat: bool = False
     """Whether this is a retry of commands that another replica may have executed."""
 
@@ -195,11 +205,18 @@ class Keyspace:
         for key, draft in self._drafts.items():
             if draft.changed:
                 draft.check(value_bytes_max)
-                held = Held(draft.close(), draft.state.expires)
+                value = draft.close()
+                held = Held(value, draft.state.expires)
                 ts = self._kept_ts(key) if draft.only_renewed else None
                 self._edits[key] = Edit(held, renewed_ts=ts, merged=True)
-                self._store_view.unpacked[key] = held.value, draft.state
-                self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
+            elif draft.state.items:
+                # Opening may have dropped history, so the stored bytes may differ.
+                value = draft.state.pack()
+            else:
+                continue
+            decoded = Decoded(value, draft.state, draft.ranking)
+            self._store_view.decoded.keep(key, decoded)
+            self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
         return self._edits
 
     def check_first_run(self) -> None:
@@ -387,12 +404,27 @@ class Keyspace:
             raise RedisError(WRONG_TYPE)
         if draft := self._drafts.get(key):
             return draft.state.items
-        held, known = self._held(key), self._store_view.unpacked.get(key)
+        return self._decoded(key).content.items
+
+    def ranking(self, key: str) -> Ranking:
+        """Return the members of a sorted set in order; do not modify the result."""
+        items = self.items(key, ValueKind.ZSET)
+        if not items:
+            return Ranking([], [])
+        owner = self._drafts.get(key) or self._decoded(key)
+        if owner.ranking is None:
+            self.used.visit(len(items))
+            owner.ranking = Ranking(list(items), doubles(items.values()))
+        return owner.ranking
+
+    def _decoded(self, key: str) -> Decoded:
+        held, cache = self._held(key), self._store_view.decoded
         assert held is not None
-        if known is None or known[0] is not held.value:
-            known = self._store_view.unpacked[key] = held.value, content_of(held.value)
-            self.used.visit(len(known[1].items) // _UNPACKED_SHARE)
-        return known[1].items
+        found = cache.find(key, held.value)
+        if found is None:
+            cache.keep(key, found := Decoded(held.value, content_of(held.value)))
+            self.used.visit(len(found.content.items) // _UNPACKED_SHARE)
+        return found
 
     def draft(self, key: str, kind: ValueKind) -> Draft:
         """
@@ -434,18 +466,20 @@ class Keyspace:
         editor, edit = self._store_view.editor, self._edit(key)
         if editor is None:
             raise NotServing("a query cannot change a value")
-        # The cached state is taken out, so a step that fails leaves no changes in it:
-        # the next step decodes the value again.
-        value, state = self._store_view.unpacked.pop(key, (b"", None))
+        cache = self._store_view.decoded
         if edit is not None and edit.merged and edit.held is not None:
-            if value is not edit.held.value or not isinstance(state, State):
-                state = State.of(edit.held.value)
-            draft = editor.resume(state, self.wall_us)
+            state, ranking = cache.take(key, edit.held.value)
+            draft = editor.resume(state or State.of(edit.held.value), self.wall_us)
         else:
-            draft = editor.begin(self._siblings(key), self.wall_us)
+            won = winner(siblings := self._siblings(key))
+            state, ranking = cache.take(key, won.value) if won else (None, None)
+            draft = editor.begin(siblings, self.wall_us, state=state)
+        if state is None:
             self.used.visit(len(draft.state.items) // _UNPACKED_SHARE)
-            if edit is not None:
-                draft.redo(edit.held, renewed=edit.renewed_ts is not None)
+        elif draft.state.items:  # Else the value may have expired just now.
+            draft.ranking = ranking
+        if edit is not None and not edit.merged:
+            draft.redo(edit.held, renewed=edit.renewed_ts is not None)
         self._drafts[key] = draft
         return draft
 

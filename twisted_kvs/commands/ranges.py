@@ -3,28 +3,27 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress
 from operator import and_, ge, gt, le, lt
 from typing import Any, TypeAlias
 
 from twisted_kvs.core.crdt.contents import Content, Items
+from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.databases import database_and_name
 
 from .args import SYNTAX, Args, integer
-from .floats import double, doubles
+from .floats import double
 from .items import listed, with_contents
 from .keyspace import Keyspace
 from .replies import RedisError, Reply, Shape, Shaped
 from .zsets import ZSET
 
 _NO_BOUND = "ERR min or max is not a float"
-Chooser: TypeAlias = Callable[[Args, Items], list[bytes]]
-"""
-A function that returns the members in a range of a sorted set.  They are in order only
-if the range is given by rank.
-"""
+Chooser: TypeAlias = Callable[[Args, Ranking], Sequence[int]]
+"""A function that returns the ranks of the members in a range of a sorted set."""
 Test: TypeAlias = Callable[[Any], bool]
 """A predicate for one bound of a range: whether a score or a name is inside it."""
 
@@ -37,45 +36,35 @@ class By(enum.Enum):
     NAME = b"BYLEX"
 
 
-def ranked(args: Args, items: Items) -> list[bytes]:
-    """Return all members of a sorted set, ordered by score and then by name."""
-    args.quota.visit(len(items))
-    return in_order(list(items), doubles(items.values()))
-
-
-def in_order(names: list[bytes], scores: list[float]) -> list[bytes]:
-    """Sort members by their scores, and members with equal scores by name."""
-    # Two sorts with plain keys take half the time of one with pairs.
-    places = list(range(len(names)))
-    if len(set(scores)) < len(scores):
-        places.sort(key=names.__getitem__)
-    places.sort(key=scores.__getitem__)
-    return list(map(names.__getitem__, places))
-
-
 def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Chooser:
     """
     Parse the bounds of a range, and return a function that selects its members.
 
     A reversed range by score or name has its upper bound first.
     """
+    order = -1 if reverse else 1
     if by is By.PLACE:
         ends = integer(low), integer(high)
 
-        def by_place(args: Args, items: Items) -> list[bytes]:
-            first, last = [at + len(items) if at < 0 else at for at in ends]
-            names = ranked(args, items)[:: -1 if reverse else 1]
-            return names[max(first, 0) : max(last + 1, 0)]
+        def by_place(args: Args, ranking: Ranking) -> Sequence[int]:
+            size = len(ranking.names)
+            first, last = [at + size if at < 0 else at for at in ends]
+            return range(size)[::order][max(first, 0) : max(last + 1, 0)]
 
         return by_place
     low, high = (high, low) if reverse else (low, high)
     bound = _score_bound if by is By.SCORE else _name_bound
     above, below = bound(low, upper=False), bound(high, upper=True)
 
-    def between(args: Args, items: Items) -> list[bytes]:
-        args.quota.visit(len(items) // 4)
-        keys = doubles(items.values()) if by is By.SCORE else items
-        return list(compress(items, map(and_, map(above, keys), map(below, keys))))
+    def between(args: Args, ranking: Ranking) -> Sequence[int]:
+        keys: list[Any] = ranking.scores if by is By.SCORE else ranking.names
+        if by is By.NAME and ranking.scores[:1] != ranking.scores[-1:]:
+            # The names are sorted only if all scores are equal.
+            args.quota.visit(len(keys) // 4)
+            inside = map(and_, map(above, keys), map(below, keys))
+            return list(compress(range(len(keys)), inside))[::order]
+        end = bisect_left(keys, True, key=lambda key: not below(key))
+        return range(bisect_left(keys, True, key=above), end)[::order]
 
     return between
 
@@ -136,14 +125,11 @@ def _select(
             f"{SYNTAX}, WITHSCORES not supported in combination with BYLEX"
         )
     choose = _chooser(by, low, high, reverse=bool(reverse))
-    items = keyspace.items(key, ZSET)
-    names = choose(args, items)
+    ranking = keyspace.ranking(key)
+    ranks = choose(args, ranking)
     if by is not By.PLACE:
-        args.quota.visit(len(names) * 3 // 4)
-        names = in_order(names, doubles([items[name] for name in names]))
-        names = names[::-1] if reverse else names
-        names = [] if skip < 0 else names[skip:][: None if count < 0 else count]
-    return items, names, scored
+        ranks = [] if skip < 0 else ranks[skip:][: None if count < 0 else count]
+    return keyspace.items(key, ZSET), [ranking.names[at] for at in ranks], scored
 
 
 def zrange(
@@ -158,9 +144,7 @@ def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
     """ZRANGESTORE: store a range of a sorted set under another key."""
     target = args.key()
     items, names, _ = _select(keyspace, args, None, None, stores=True)
-    # In the stored order, which is faster to go through than that of the scores.
-    chosen = set(names)
-    kept = {name: text for name, text in items.items() if name in chosen}
+    kept = {name: items[name] for name in names}
     keyspace.replace(target, Content(ZSET, kept))
     return len(names)
 
@@ -168,14 +152,15 @@ def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
 def zcount(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     """ZCOUNT, ZLEXCOUNT: return how many members of a sorted set are in a range."""
     key, choose = args.key(), _chooser(by, args.take(), args.take())
-    return len(choose(args, keyspace.items(key, ZSET)))
+    return len(choose(args, keyspace.ranking(key)))
 
 
 def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     """ZREMRANGEBYRANK, -BYSCORE, -BYLEX: remove a range of a sorted set."""
     key, choose = args.key(), _chooser(by, args.take(), args.take())
     draft = keyspace.draft(key, ZSET)
-    names = choose(args, draft.state.items)
+    ranking = keyspace.ranking(key)
+    names = [ranking.names[at] for at in choose(args, ranking)]
     args.quota.visit(len(names))
     draft.remove(names)
     return len(names)
@@ -183,7 +168,8 @@ def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
 
 def _pop(keyspace: Keyspace, args: Args, key: str, count: int, order: int) -> Shaped:
     draft = keyspace.draft(key, ZSET)
-    names = ranked(args, draft.state.items)[::order][:count]
+    ranked = keyspace.ranking(key).names
+    names = [ranked[at] for at in range(len(ranked))[::order][:count]]
     reply = with_contents(args, draft.state.items, names, ZSET)
     args.quota.visit(len(names) // 2)
     draft.remove(names)

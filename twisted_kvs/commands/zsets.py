@@ -11,7 +11,7 @@ from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.numbers import spell_score
 
 from .args import SYNTAX, Args
-from .floats import doubles, score, scores, texts_of
+from .floats import score, scores, texts_of
 from .keyspace import Keyspace
 from .replies import RedisError, Reply
 
@@ -119,10 +119,9 @@ def zscore(keyspace: Keyspace, args: Args) -> Reply:
 
 def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     """ZRANK, ZREVRANK: return the rank of a member in a sorted set."""
-    items, name = keyspace.items(args.key(), ZSET), args.take()
+    key, name = args.key(), args.take()
+    items = keyspace.items(key, ZSET)
     if name not in items:
         return None
-    args.quota.visit(len(items) // 2)
-    own = float(items[name]), name
-    place = sum(map(own.__gt__, zip(doubles(items.values()), items, strict=True)))
+    place = keyspace.ranking(key).rank(name, float(items[name]))
     return len(items) - 1 - place if reverse else place

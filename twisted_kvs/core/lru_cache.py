@@ -41,14 +41,20 @@ class LruCache(Generic[K, V]):
             self.put(key, found[0])
         return found[0]
 
+    def pop(self, key: K) -> V | None:
+        """Remove a key from the cache, and return its value."""
+        found = self._old.pop(key, None)
+        if key in self._young:
+            found = self._young.pop(key)
+            self._bytes -= found[1]
+        return None if found is None else found[0]
+
     def put(self, key: K, value: V) -> None:
         """Cache the value of a key, unless it is larger than half the cache's limit."""
         size = self._size(key, value)
         if size > self._half:
             # An earlier value must not come back.
-            self._old.pop(key, None)
-            if key in self._young:
-                self._bytes -= self._young.pop(key)[1]
+            self.pop(key)
             return
         replaced = self._young.get(key)
         if replaced is not None:

@@ -125,6 +125,7 @@ class Lookups:
                 lua=self._lua,
                 listed=listed,
                 holds=self._holds,
+                decoded=replica.editor.decoded,
             )
             replies, _ = run_steps(
                 request.options.steps, store_view, self._runtime.turn.piece()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX
@@ -10,6 +10,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX
 from .cells import PLAIN, make_tag
 from .contents import ONLY, Content, Items, ValueKind, content_of
 from .numbers import Number, minus, plus
+from .ranking import Ranking
 from .state import Lifetime, State
 
 ITEMS_MAX = 10_000
@@ -22,6 +23,8 @@ history, and for growth by merges."""
 REMOVED_MAX = 50_000
 """Limit for the removed items whose increments a CRDT must still remember, because not
 every member has confirmed their removal."""
+_MOVES_MAX = 500
+"""If more members of a sorted set change at once, sorting them all again is faster."""
 
 
 class Draft:
@@ -39,6 +42,8 @@ class Draft:
         :param tick: returns a new, higher timestamp for each change.
         """
         self.state = state
+        self.ranking: Ranking | None = None
+        """The order of a sorted set, once a command has needed it."""
         self.changed = False
         self.only_renewed = True
         """Whether nothing but the time to live has changed."""
@@ -64,6 +69,14 @@ class Draft:
             history.born, history.lifetime = self._wall_us, Lifetime()
         return self._stamp()
 
+    def _rerank(self, scores: Mapping[bytes, bytes | None]) -> None:
+        """Update the order of a sorted set before its scores change; None removes."""
+        if len(scores) > _MOVES_MAX or self.state.kind is not ValueKind.ZSET:
+            self.ranking = None
+        if self.ranking is not None:
+            for name, score in scores.items():
+                self.ranking.move(name, self.state.items.get(name), score)
+
     def put(self, items: Items, with_cells: list[bytes] | None = None) -> None:
         """
         Set fields or members.  Unchanged ones are written, too, so that they survive a
@@ -76,6 +89,7 @@ class Draft:
         if with_cells is None:
             with_cells = state.with_cells(items)
         cells = list(map(state.cell, with_cells))
+        self._rerank(items)
         state.show_all(items, tag)
         for name, cell in zip(with_cells, cells, strict=True):
             cell.remove(stamp)
@@ -89,12 +103,15 @@ class Draft:
         assert base is not None, "only numbers are counted"
         amount = minus(target, plus(base, cell.amount() or 0))
         cell.add(amount, self._change(), self._writer)
+        if self.ranking is not None:
+            self._rerank({name: cell.shown(self.state.kind)[0]})
         self.state.store(name, cell)
         self._counted = True
 
     def remove(self, names: list[bytes]) -> None:
         """Remove fields or members; ``names`` must be distinct and present."""
         if names:
+            self._rerank(dict.fromkeys(names))
             self.state.remove(names, self._change())
 
     def expire(self, expires: int) -> None:
@@ -112,6 +129,7 @@ class Draft:
             # one microsecond later (R31).
             seen[PLAIN] += 1
         self.state.clear(self._change())
+        self.ranking = None
         if content is None:
             return
         is_counter = content.kind is ValueKind.COUNTER

@@ -19,6 +19,7 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.crdt.cells import TAG_BYTES
 from twisted_kvs.core.crdt.contents import content_of
+from twisted_kvs.core.crdt.decoded import DecodedValues
 from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.state import Lifetime, State, Sweep
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
@@ -67,6 +68,7 @@ class CrdtEditor:
             now.
         """
         self._actor = actor
+        self.decoded = DecodedValues()
         self._stamp = 2**32
         """The clock for CRDT changes, which never goes back.  Starts at 2**32: with
         lower stamps a packed cell could be as short as a tag, and the two are told
@@ -105,12 +107,18 @@ class CrdtEditor:
         return found
 
     def begin(
-        self, siblings: Antichain, wall_us: int, *, replaces: bool = False
+        self,
+        siblings: Antichain,
+        wall_us: int,
+        *,
+        replaces: bool = False,
+        state: State | None = None,
     ) -> Draft:
         """
         Return a changeable CRDT draft of the value that a key's siblings show.
 
         :param replaces: whether the caller will only replace the whole value.
+        :param state: the value, if the caller has it decoded; the draft changes it.
         :raises ValueDamaged: if this node cannot read the value.
         """
         won = winner(siblings)
@@ -119,7 +127,7 @@ class CrdtEditor:
         if won.value == DAMAGED:
             raise ValueDamaged("a value is damaged on the disk of this node")
         decode = State.to_clear if replaces else State.of
-        state = decode(won.value, won.ts, won.expires)
+        state = state or decode(won.value, won.ts, won.expires)
         history, kept = state.history, self._known.writers_kept
         if not (won.expires or merges(won.value)):
             # A plain value without an expiry most likely never had a TTL, so a

@@ -366,6 +366,7 @@ class WriteExecutor:
             editor,
             self._listed,
             self._runtime.holds,
+            decoded=editor.decoded,
             is_repeat=request.unanswered_at is not None,
         )
         goes_on = self._runtime.turn.piece()
