@@ -7,7 +7,7 @@ import re
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs import slots
-from twisted_kvs.commands import args, channel_names, globs, keyspace
+from twisted_kvs.commands import args, channel_names, globs, workload
 from twisted_kvs.commands.scripts import source
 from twisted_kvs.core import databases, keys, values
 from twisted_kvs.core.crdt import draft
@@ -44,7 +44,8 @@ LIMITS: dict[str, float] = {
     "hidden versions of a key in a backup": requests.HIDDEN_MAX,
     "items of a value": draft.ITEMS_MAX,
     "names and contents of the items": draft.BYTES_MAX,
-    "items that a command or transaction processes": args.VISITS_MAX,
+    "items that a command processes": args.VISITS_MAX,
+    "items that a transaction or script processes": args.STEP_VISITS_MAX,
     "request line and headers": readers.HEAD_BYTES_MAX,
     "request body": DEFAULTS.body_bytes_max,
     "fields in a body or query": parsing.FIELDS_MAX,
@@ -78,7 +79,9 @@ LIMITS: dict[str, float] = {
     "CPU time of a script": DEFAULTS.script_cpu_s,
     "memory of a script": worker.MEMORY_BYTES,
     "source of a script": source.SOURCE_BYTES_MAX,
-    "keys that `KEYS` and `SCAN` examine in a script": keyspace.EXAMINED_MAX,
+    "keys that `KEYS` and `SCAN` examine in a script": workload.EXAMINED_MAX,
+    "keys that `KEYS` and `SCAN` match in a script": workload.MATCHED_MAX,
+    "extra CPU time for the keys of a script": workload.EXTRA_S_MAX,
     "result of a script, or one of its commands": process.MESSAGE_BYTES_MAX,
     "message": DEFAULTS.value_bytes_max,
     "name of a channel": channel_names.NAME_BYTES_MAX,

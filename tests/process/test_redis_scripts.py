@@ -102,10 +102,10 @@ class HeavyScriptCase(RedisServersCase):
         self.assertIn(b"+OK", _ask(self.line))
 
     def test_many_keys(self) -> None:
-        """A script can list some keys of many, but not all."""
+        """A script can list some keys of many, or all."""
         for part in range(11):
             words = [f"many:{part}:{n // 2}" for n in range(1000)]
             _ask(self.line, ("MSET", *words))
         count = "EVAL", "return #redis.call('keys', ARGV[1])", "0"
-        self.assertRegex(_ask(self.line, (*count, "*")), b"5000 keys|250 ms")
+        self.assertIn(b":5500\r\n", _ask(self.line, (*count, "*")))
         self.assertIn(b":500\r\n", _ask(self.line, (*count, "many:3:*")))

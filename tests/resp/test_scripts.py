@@ -55,10 +55,12 @@ class ScriptTests(OneNodeCase):
             self.assert_refused(self.ask(*command), text)
 
     def test_refused_command(self) -> None:
-        """A script that needs a list is told why there is none, and writes nothing."""
-        script = "redis.call('set', 'k', 1) redis.pcall('lpush', 'jobs', 1)"
-        self.assert_refused(self.ask("EVAL", script, 0), "LPUSH is not supported")
+        """A script can catch the refusal of a command; else it writes nothing."""
+        script = "redis.call('set', 'k', 1) redis.%s('dump', 'k') return 7"
+        self.assert_refused(self.ask("EVAL", script % "call", 0), "DUMP is not supp")
         self.assertEqual(self.ask("GET", "k"), None)
+        self.assertEqual(self.ask("EVAL", script % "pcall", 0), 7)
+        self.assertEqual(self.ask("GET", "k"), b"1")
 
     def test_limits_cannot_be_caught(self) -> None:
         """An error that Redis would not give names its limit, and drops the writes."""

@@ -62,13 +62,17 @@ class ScriptLimitTests(OneNodeCase):
             f"coroutine.resume(coroutine.create(function() {at_once} end))",
         )
 
+    def test_garbage(self) -> None:
+        """A script that holds 1 MB may make 50 MB of garbage."""
+        script = "local s = '' for _ = 1, 100 do s = s .. ARGV[1] end return #s"
+        for _ in range(3):
+            self.assertEqual(self.ask("EVAL", script, 0, "x" * 10_000), 1_000_000)
+
     def test_recursion(self) -> None:
         """Neither calls nor results can be nested without end."""
-        self.assert_ended(
-            "stack overflow",
-            "local function f() return 1 + f() end f()",
-            "local function f() string.gsub('x', '.', f) end f()",
-        )
+        for body in "return 1 + f()", "string.gsub('x', '.', f)":
+            reply = self.ask("EVAL", f"local function f() {body} end f()", 0)
+            self.assert_refused(reply, "stack overflow")
         self.assert_ended("contains itself", "local t = {} t[1] = t return t")
         wide = "local t = {} for _ = 1, 60 do t = {t, t} end return t"
         self.assert_ended(f"{TIME}|{MEMORY}", wide)

@@ -26,6 +26,12 @@ class ListingsContract(StorageCase):
         self.assertEqual([key for key, _ in self.listed("a!")], found[2:])
         self.assertEqual([key for key, _ in self.listed("a!\0")], found[3:])
 
+    def test_names_alone(self) -> None:
+        """A page of names has each key once, also one with siblings."""
+        self.put(*[version(A, n, key) for n, key in enumerate("dcba", 1)])
+        self.put(version(B, 1, "b"))
+        self.assertEqual(self.storage.keys("a\0", 2), ["b", "c"])
+
     def test_list_shows_the_antichains(self) -> None:
         """A list has all siblings of a key, and no version that was replaced."""
         self.put(version(A, 1, "k"), version(B, 1, "k"), version(A, 2, "l"))

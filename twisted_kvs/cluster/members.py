@@ -68,6 +68,8 @@ class Peer:
     failed_since: float | None = None
     """When messages to the peer began to fail, after its last answer; None if none
     has."""
+    blocked_until: float = 0.0
+    """Until when a long step that the peer has announced may block it (R30)."""
     silent: bool = False
     """Whether a request has waited in vain for the peer as the primary, since the peer
     last answered (R30)."""
@@ -398,6 +400,17 @@ class Members:
         connection or messages have failed for ``dead_after_s``.
         """
         return not self.peer(name).unreachable
+
+    def expect_silence(self, name: Name) -> None:
+        """Record that a peer is about to run a long transaction or script (R30)."""
+        runtime = self._runtime
+        self.peer(name).blocked_until = runtime.now() + runtime.settings.dead_after_s
+
+    def is_blocked(self, name: Name) -> bool:
+        """Whether a long step that a peer has announced explains its silence."""
+        return self.peer(name).blocked_until > self._runtime.now() and self.reaches(
+            name
+        )
 
     def skipped(self, name: Name) -> bool:
         """Whether clients' requests avoid a peer, because it failed a moment ago."""

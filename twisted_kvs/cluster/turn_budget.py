@@ -34,12 +34,16 @@ class TurnBudget:
         """When the first work of this reactor turn began, from which the turn's time
         budget runs."""
         self._queue: deque[Callable[[], object]] = deque()
+        self._held: list[Callable[[], object]] | None = None
+        """The work that was enqueued since ``hold``; None if work may begin."""
 
     def has_time(self) -> bool:
         """
         Return whether this reactor turn has budget left for a piece of work; if not,
         call ``enqueue``.
         """
+        if self._held is not None:
+            return False
         if self._began is not None:
             return self._now() - self._began <= TURN_BUDGET_S
         self._began = self._now()
@@ -51,7 +55,18 @@ class TurnBudget:
         Call a function in a later reactor turn; use only after ``has_time`` has
         returned False.
         """
-        self._queue.append(work)
+        (self._queue if self._held is None else self._held).append(work)
+
+    def hold(self) -> None:
+        """Let no work begin until ``release``; work enqueued meanwhile is first."""
+        self._held = []
+
+    def release(self) -> None:
+        """Let work begin again after ``hold``."""
+        self._queue.extendleft(reversed(self._held or ()))
+        self._held = None
+        if self._began is None:
+            self._resume()
 
     def next_turn(self) -> Deferred[None]:
         """
@@ -84,6 +99,7 @@ class TurnBudget:
     def clear(self) -> None:
         """Drop the work that waits for a later reactor turn."""
         self._queue.clear()
+        self._held = None
 
     def _end_turn(self) -> None:
         assert self._began is not None

@@ -22,9 +22,11 @@ NO_INTEGER = "ERR value is not an integer or out of range"
 QUOTA_BYTES = 2 * VALUE_BYTES_MAX
 VISITS_MAX = 80_000
 """
-Limit for the CPU work of one command or transaction, in visits.  A visit is the work
-for one hash field or set member, about half a microsecond.
+Limit for the CPU work of one command, in visits.  A visit is the work for
+one hash field or set member, about half a microsecond.
 """
+STEP_VISITS_MAX = 1_000_000
+"""Limit for the visits of all commands of a transaction or script."""
 
 
 class Quota(Struct, gc=False):
@@ -37,14 +39,22 @@ class Quota(Struct, gc=False):
 
     spent: int = 0
     visits: int = 0
+    earlier: int = 0
+    """The visits of the commands that have ended."""
+
+    def end_command(self) -> int:
+        """Let the next command begin with a full quota; return this one's visits."""
+        before, self.earlier = self.earlier, self.visits
+        return self.visits - before
 
     def visit(self, count: int) -> None:
         """Count fields or members about to be used; raise ``TooLarge`` if too many."""
         self.visits += count
-        if self.visits > VISITS_MAX:
+        if self.visits - self.earlier > VISITS_MAX or self.visits > STEP_VISITS_MAX:
             raise TooLarge(
-                f"the limit for the fields and members that one command or transaction "
-                f"goes through is {VISITS_MAX}; ask for less at once"
+                "the limit for the fields and members that one command goes through "
+                f"is {VISITS_MAX}, and {STEP_VISITS_MAX} for a transaction or script; "
+                "ask for less at once"
             )
 
     def spend(self, length: int) -> None:

@@ -28,17 +28,17 @@ from twisted_kvs.core.crdt.decoded import Decoded, DecodedValues
 from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.databases import FIRST_PLAIN, in_words, is_marked
+from twisted_kvs.core.databases import in_words, is_marked
 from twisted_kvs.core.errors import (
     MAYBE_EXECUTED,
     BadRequest,
     NotServing,
-    TooLarge,
     Unanswered,
     ValueDamaged,
 )
 from twisted_kvs.core.messages.requests import STEP_WRITES_MAX
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import (
     Antichain,
@@ -53,10 +53,9 @@ from .args import QUOTA_BYTES, Quota
 from .channel_names import check_speaker
 from .floats import doubles
 from .replies import RedisError, Reply
+from .workload import KEY_S, VISIT_S, Workload
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
-EXAMINED_MAX = 5000
-"""Limit for the keys that one KEYS or SCAN in a Lua script may examine."""
 REPLACED_BYTES_MAX = 8 * 2**20
 """
 Limit for the stored bytes that one multi-key command replaces or deletes at once, if it
@@ -105,6 +104,9 @@ class Lua(Protocol):
     spent_s: float
     """The CPU time that scripts and their commands have taken so far."""
 
+    def extend(self, seconds: float) -> None:
+        """Give the running script more CPU time, by taking it off ``spent_s``."""
+
     def run(
         self,
         script: Sequence[object],
@@ -138,12 +140,14 @@ class StoreView:
     """
     editor: CrdtEditor | None = None
     """Opens CRDTs for changes; None if the commands are read-only."""
-    listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
-    """For KEYS and SCAN in scripts: lists keys from a given one on, without values."""
+    search: Callable[[str, KeyFilter], Iterable[tuple[str, Antichain]]] = lambda *_: ()
+    """For KEYS and SCAN in scripts: ``PendingSiblings.search``."""
     holds: Callable[[str], bool] | None = None
     """Whether a key belongs to this node's group (shard); None: every key does."""
     decoded: DecodedValues = field(default_factory=DecodedValues)
     """The node's cache of decoded hashes, sets and sorted sets."""
+    may_block: Callable[[], bool] = lambda: True
+    """Whether a long step may run now: ``KeepAlive.may_block``."""
     is_repeat: bool = False
     """Whether this is a retry of commands that another replica may have executed."""
 
@@ -182,6 +186,7 @@ class Keyspace:
         """The CRDTs that are open for changes; each overrides its key's ``Edit``."""
         self.used = Quota()
         """The work quota that the commands on this keyspace share."""
+        self.workload = Workload(store_view.may_block)
         self._read_quota = Quota()
         self._antichains: dict[str, Antichain] = {}
         """A cache of the stored siblings of each key that the commands have read or
@@ -218,6 +223,13 @@ class Keyspace:
             self._store_view.decoded.keep(key, decoded)
             self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
         return self._edits
+
+    def end_command(self) -> None:
+        """Count the work of a command that has run, also of one in a script."""
+        if self.used.visits:
+            self.workload.add(VISIT_S * self.used.end_command())
+        if self._scripts_s is not None:
+            self._store_view.lua.extend(self.workload.grant())
 
     def check_first_run(self) -> None:
         """
@@ -343,31 +355,16 @@ class Keyspace:
             self._scripts_s = self._store_view.scripts_s
         return self._store_view.lua.run(script, call, since_s=self._scripts_s)
 
-    def keys(self, prefix: str) -> list[str]:
-        """
-        Return the existing keys with a prefix, sorted, for a script's KEYS or SCAN.
-        """
+    def keys(self, prefix: str, choose: KeyFilter) -> list[str]:
+        """Return the chosen keys with a prefix, sorted, for a script's KEYS or SCAN."""
         if self._token is not None:
             self._token.check_right("read")
             self._token.check_key(prefix)
         edited = {*self._earlier, *self._edits, *self._drafts}
-        found = [
-            key
-            for key in edited
-            if key.startswith(prefix)
-            and is_marked(key) == is_marked(prefix)
-            and self._exists(key)
-        ]
-        for count, (key, siblings) in enumerate(
-            self._store_view.listed(prefix or FIRST_PLAIN)
-        ):
-            if not key.startswith(prefix):
-                break
-            if count == EXAMINED_MAX:
-                raise TooLarge(
-                    f"the limit for KEYS and SCAN in a script is {EXAMINED_MAX} keys "
-                    "that begin as the pattern does; nothing was written"
-                )
+        marked = is_marked(prefix)
+        begin = [k for k in edited if k.startswith(prefix) and is_marked(k) == marked]
+        found = list(filter(self._exists, choose(begin)))
+        for key, siblings in self._store_view.search(prefix, choose):
             if key not in edited and visible(siblings, wall_us=self.wall_us):
                 found.append(key)
         return sorted(found)
@@ -514,6 +511,7 @@ class Keyspace:
         """
         size = 0
         if key not in self._antichains:
+            self.workload.add(KEY_S)
             self._antichains[key] = siblings = self._store_view.siblings(key)
             for version in siblings:
                 size += len(version.value or b"")

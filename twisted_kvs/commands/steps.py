@@ -21,6 +21,7 @@ from .command import RedisCall
 from .keyspace import Edit, Keyspace, MustDivide, StoreView
 from .replies import RedisError, Reply, pack_reply
 from .table import KEY_COMMANDS, UNNAMED
+from .workload import COMMAND_S, LongStep
 
 WORK_BYTES_MAX = 4 * 2**20
 """
@@ -103,6 +104,7 @@ def run_steps(
         writes nothing.  ``DIVIDE`` is always the only outcome.
     :raises ValueDamaged: if the first step should run at another replica.
     :raises LongRead: if the store view raises it for the first step.
+    :raises LongStep: if the first step must run again in a later turn.
     """
     outcomes: list[bytes] = []
     edits: dict[str, Edit] = {}
@@ -118,7 +120,7 @@ def run_steps(
             if may_exceed and len(edits.keys() | more) > WRITES_MAX:
                 break  # Only after a script; the step runs again with the next request.
             edits.update(more)
-        except (LongRead, ValueDamaged):
+        except (LongRead, LongStep, ValueDamaged):
             if outcomes:
                 break
             raise
@@ -139,6 +141,7 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         if keyspace.has_changed(key, mark):
             return None
     replies: list[Reply] = []
+    keyspace.workload.add(COMMAND_S * len(step.commands))
     for name, words, database in step.commands:
         command = KEY_COMMANDS.get(name.upper())
         if command is None:
@@ -151,4 +154,5 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
             replies.append(error)
             if step.whole:
                 break
+        keyspace.end_command()
     return replies + keyspace.messages

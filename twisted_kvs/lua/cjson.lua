@@ -10,8 +10,10 @@ getmetatable(NULL).__metatable = false
 local DEFAULTS = {
   encode_max_depth = 1000, decode_max_depth = 1000, encode_number_precision = 14,
   encode_invalid_numbers = false, encode_keep_buffer = true, encode_sparse_array = false,
+  decode_invalid_numbers = true,
 }
-local settings
+-- An array is too sparse if it is longer than both `safe` and `ratio` times its items.
+local settings, ratio, safe
 
 local UNESCAPED = {['"'] = '"', ["\\"] = "\\", ["/"] = "/", b = "\b", f = "\f", n = "\n", r = "\r", t = "\t"}
 local ESCAPED = {["\127"] = "\\u007f"}
@@ -40,7 +42,7 @@ local function length(value)
     if type(key) ~= "number" or key < 1 or key % 1 ~= 0 then return 0 end
     count, last = count + 1, key > last and key or last
   end
-  if last <= 10 or last <= 2 * count then return last end
+  if ratio == 0 or last <= safe or last <= ratio * count then return last end
   return settings.encode_sparse_array and 0 or refuse(value, "excessively sparse array")
 end
 
@@ -126,6 +128,10 @@ local function token(text, at)
   if word == "true" or word == "false" then return "T_BOOLEAN", at, behind, word == "true" end
   if word == "null" then return "T_NULL", at, behind, NULL end
   local n = first ~= 46 and tonumber(word)
+  if n and not settings.decode_invalid_numbers then
+    if first == 43 then return "invalid token", at end
+    n = find(word, "^-?%d") and not find(word, "^-?0[%dxX]") and n
+  end
   if n then return "T_NUMBER", at, behind, n end
   return find(word, "^[%d+-]") and "invalid number" or "invalid token", at
 end
@@ -194,5 +200,12 @@ for name, default in pairs(DEFAULTS) do
   end
 end
 
+local converts_sparse = library.encode_sparse_array
+
+function library.encode_sparse_array(converts, new_ratio, new_safe)
+  ratio, safe = tonumber(new_ratio) or ratio, tonumber(new_safe) or safe
+  return converts_sparse(converts), ratio, safe
+end
+
 local INHERITS = {__index = DEFAULTS}
-return {library = library, reset = function() settings = setmetatable({}, INHERITS) end}
+return {library = library, reset = function() settings, ratio, safe = setmetatable({}, INHERITS), 2, 10 end}

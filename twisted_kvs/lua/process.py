@@ -142,6 +142,10 @@ class LuaProcess:
         if not self._enabled:
             raise BadRequest("scripts are turned off by the setting KVS_REDIS_SCRIPTS")
 
+    def extend(self, seconds: float) -> None:
+        """Give the running script more CPU time, by taking it off ``spent_s``."""
+        self.spent_s -= seconds
+
     def compile(self, source: bytes) -> bytes:
         """Check the syntax of a Lua script; return the error, or ``b""`` if none."""
         why = self._talk(["compile", source], lambda *_: None, self.spent_s)

@@ -11,6 +11,10 @@ local KEPT_KB = 4096
 -- The message by which the node aborts a script, in place of the answer to a call.
 local END = encode({})
 
+-- Collect all garbage at once whenever the memory has doubled.  The small steps of the
+-- default fall behind a script that makes long strings, until it runs out of memory.
+collectgarbage("setstepmul", 0)
+
 local receive, send, out_of_memory, main
 -- State of the running script: its globals and libraries, the current coroutine,
 -- whether the node has aborted it, and whether it has set the seed of `math.random`.
@@ -57,7 +61,10 @@ local function native(f)
     if why == "not enough memory" then os.exit(out_of_memory) end
     debug.sethook(thread, function()
       debug.sethook()
-      error(type(why) == "string" and where() .. why or why, 0)
+      -- As in Lua, an error has no line if the caller is a C function, such as `pcall`.
+      local caller = debug.getinfo(3, "S")
+      local has_line = type(why) == "string" and caller and caller.what ~= "C"
+      error(has_line and where() .. why or why, 0)
     end, "r")
     return serve(true)
   end
@@ -97,11 +104,6 @@ end
 function base.pcall(...) return with_text(passed(pcall(...))) end
 
 function base.xpcall(f, handler) return passed(xpcall(f, handler)) end
-
-function base.rawget(from, key)
-  if from == globals then return views[key] or base[key] end
-  return rawget(from, key)
-end
 
 for name, change in pairs({rawset = rawset, setmetatable = setmetatable}) do
   base[name] = function(value, ...)
@@ -191,14 +193,19 @@ for name, library in pairs({
   end)
 end
 
+local function global(name)
+  if GUARDS[name] and not views[name] then views[name] = setmetatable({}, GUARDS[name]) end
+  return views[name] or base[name]
+end
+
+function base.rawget(from, key)
+  if from == globals then return global(key) end
+  return rawget(from, key)
+end
+
 local GLOBALS = guard(function(_, name)
-  local value = views[name] or base[name]
-  if value then return value end
-  if not GUARDS[name] then
-    error(("Script attempted to access nonexistent global variable '%s'"):format(tostring(name)), 2)
-  end
-  views[name] = setmetatable({}, GUARDS[name])
-  return views[name]
+  return views[name] or base[name] or global(name)
+    or error(("Script attempted to access nonexistent global variable '%s'"):format(tostring(name)), 2)
 end)
 
 -- Running scripts.
@@ -238,7 +245,7 @@ local function run(source, name, keys, args)
     return {ok and "result" or "limit", result}
   end
   -- The error is a string if the stack had no room to call `with_place`.
-  if type(result) == "string" or result.text:find("stack overflow", 1, true) then
+  if type(result) == "string" then
     return {"limit", "the script calls functions too deeply (stack overflow)"}
   end
   local where = result.line and (" script: %s, on %s:%d."):format(name, SCRIPT, result.line)

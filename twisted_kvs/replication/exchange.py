@@ -335,8 +335,10 @@ class Exchanges:
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """
         Record that the sender of a ``Hello`` has the same data as this node, if their
-        state hashes are equal.
+        state hashes are equal, and whether it announces a long step.
         """
+        if request.blocks:
+            self.members.expect_silence(peer)
         mine = self.messenger.header()
         # Before any answer, the Hello may be older than this process and its disk, so
         # it cannot show that this node has caught up with a serving replica.  The Hello

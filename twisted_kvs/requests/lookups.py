@@ -6,7 +6,7 @@ key, and read-only Redis commands.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
@@ -32,6 +32,7 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.queries.listing import find_page, join_upto, read_keys
 from twisted_kvs.core.replica.hidden_siblings import hidden_versions
+from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import (
     Antichain,
@@ -59,8 +60,15 @@ class Lookups:
     """
 
     def __init__(
-        self, runtime: Runtime, members: Members, replica_set: ReplicaSet, lua: Lua
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        lua: Lua,
+        *,
+        may_block: Callable[[], bool],
     ) -> None:
+        self._may_block = may_block
         self._runtime, self._lua = runtime, lua
         self._wall_us, self._rng = runtime.wall_us, runtime.rng
         self._holds = runtime.holds
@@ -93,6 +101,7 @@ class Lookups:
 
         :raises ValueDamaged: if a value is damaged here; another replica should be
             asked.
+        :raises LongStep: if the commands must run again in a later turn.
         """
         replica, (vector, lamport) = self._replica_set.replica, request.payload
         looked: dict[str, Antichain] = {}
@@ -112,8 +121,8 @@ class Lookups:
                 raise LongRead
             return looked[key]
 
-        def listed(first: str) -> Iterator[tuple[str, Antichain]]:
-            for found in replica.antichains.lister(values=False)(first):
+        def search(prefix: str, choose: KeyFilter) -> Iterator[tuple[str, Antichain]]:
+            for found in replica.antichains.search(prefix, choose):
                 examined.append(found[1])
                 yield found
 
@@ -123,7 +132,8 @@ class Lookups:
                 self._wall_us(),
                 self._rng,
                 lua=self._lua,
-                listed=listed,
+                search=search,
+                may_block=self._may_block,
                 holds=self._holds,
                 decoded=replica.editor.decoded,
             )

@@ -15,6 +15,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.workload import LongStep
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import (
     Overloaded,
@@ -308,8 +309,11 @@ class ReadRequests:
         if request.operation is Operation.GET:
             return self.show(key, payload, request.options)
         await self._lookups.wait_for_turn(request)
-        if request.operation is Operation.QUERY:
-            return self._flagged(self._lookups.query(request))
+        while request.operation is Operation.QUERY:
+            try:
+                return self._flagged(self._lookups.query(request))
+            except LongStep:
+                await self._lookups.wait_for_turn(request)
         found = self._list(request)
         for _ in range(RELISTS_MAX):
             if (

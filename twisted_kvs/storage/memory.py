@@ -13,6 +13,7 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from operator import itemgetter
 
 import msgspec
@@ -24,7 +25,6 @@ from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.stage_changes import ValidateStage
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
-from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, maximal, version_hash
 
 from .api import (
@@ -37,7 +37,7 @@ from .api import (
     Storage,
     part_bytes,
 )
-from .memory_rows import ActorRows, Durable, Row, Rows
+from .memory_rows import ActorRows, Durable, Row, Rows, without_value
 from .tally import Tally
 
 EXAMINED_PER_REMOVED = 20
@@ -174,13 +174,16 @@ class MemoryStorage(Storage):
     def versions_of(self, keys: Sequence[str]) -> Mapping[str, Antichain]:
         return {key: self.versions(key) for key in keys}
 
+    def keys(self, first: str, count: int) -> list[str]:
+        return list(islice(self._keys.irange(first), count))
+
     def listed(
         self, first: str, *, values: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
         for key in self._keys.irange(first):
             siblings = self.versions(key)
             if not values:
-                siblings = tuple(map(_without_value, siblings))
+                siblings = tuple(map(without_value, siblings))
             yield key, siblings
 
     def changed(
@@ -588,11 +591,6 @@ class MemorySnapshot(Snapshot):
         went = sorted((x for x in gone.items() if x[0] > above), key=itemgetter(0))
         for counter, row in heapq.merge(there, went, key=itemgetter(0)):
             yield counter, row.version if self._sees(row) else None
-
-
-def _without_value(version: Version) -> Version:
-    value = None if version.value is None else UNREAD
-    return msgspec.structs.replace(version, value=value)
 
 
 def _size(version: Version) -> int:

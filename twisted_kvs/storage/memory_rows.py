@@ -13,9 +13,12 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.gc.compaction import loses_by_range
 from twisted_kvs.core.replica.state import Pasts, ReplicaState
+from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Version
 
 from .api import STORED_COUNTER_MAX, Cursor
@@ -181,3 +184,8 @@ class Rows:
         return [
             r.version.dot for r in rows if loses_by_range(r.version) and not r.stage
         ]
+
+
+def without_value(version: Version) -> Version:
+    """Return a version as a listing without values shows it."""
+    return replace(version, value=None if version.value is None else UNREAD)

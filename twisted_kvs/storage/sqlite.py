@@ -98,6 +98,10 @@ _OF_KEYS = (select_stored(f"{_COLUMNS}, key", "key IN (%s)") + " ORDER BY key").
 )
 KEYS_AT_ONCE = 500
 """Keys per query of a multi-key read: old versions of SQLite allow 999 parameters."""
+_KEYS = (
+    "SELECT key FROM version WHERE key >= ?1"
+    " UNION SELECT key FROM fresh WHERE key >= ?1 ORDER BY key LIMIT ?2"
+)
 _FROM_KEY = select_stored(f"{_COLUMNS}, key", "key >= ?1") + " ORDER BY key"
 # SQLite finds the length of a value without reading it.
 _WITHOUT_VALUES = _FROM_KEY.replace(
@@ -291,6 +295,10 @@ class SqliteStorage(Storage):
         if self._tally.active_fences:
             found = [x for x in found if not self._tally.dooms(x.dot)]
         return tuple(found) if len(found) < 2 else maximal(found)
+
+    @reads
+    def keys(self, first: str, count: int) -> list[str]:
+        return [key for (key,) in self._reader.execute(_KEYS, (first, count))]
 
     def listed(
         self, first: str, *, values: bool = True

@@ -38,6 +38,10 @@ class Disk:
         """Read several keys."""
         return {key: self.versions(key) for key in keys}
 
+    def keys(self, first: str, count: int) -> list[str]:
+        """Read the names of keys."""
+        return [key for key, _ in self.listed(first)][:count]
+
     def listed(
         self, first: str, *, values: bool = True
     ) -> Iterator[tuple[str, Antichain]]:

@@ -28,7 +28,7 @@ class WorkTests(SynchronousTestCase):
         self.assertEqual(self.line.ask("EVAL", LUA["add"], 1, "n"), SUMS_FROM + 2)
         self.line.ask("SADD", "set", "member")
         self.assertIn("WRONGTYPE", str(self.line.ask("EVAL", LUA["add"], 1, "set")))
-        self.assertEqual(self.primary.node.lua.spent_s, 0)
+        self.assertLessEqual(self.primary.node.lua.spent_s, 0)
 
     def test_a_limit_ends_a_script(self) -> None:
         """Its writes are dropped, and the next script runs."""

@@ -2,7 +2,8 @@
 EVAL: runs a Lua script atomically, with all its commands on one ``Keyspace`` (R30).
 
 The script can handle an error that Redis would raise too, and its earlier writes stay.
-Any other error aborts the script and its transaction, and nothing is written.
+It can also catch the refusal of a command that this store lacks.  Any other error, or a
+refusal that ends the script, aborts its transaction, and nothing is written.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Mapping
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.command import Command
 from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.refusals import REASONS
+from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import BadRequest
 
@@ -37,6 +38,7 @@ def evaluate(
     keys, rest = _split(args)
     script = parse_script(source)
     may_write = may_write and script.may_write
+    refusals: set[str] = set()
 
     def call(words: list[bytes], protocol: int) -> object:
         reply: Reply
@@ -47,10 +49,17 @@ def evaluate(
             args.database = inner.database  # SELECT has changed it.
         except RedisError as error:
             reply = error
+            if (name := words[0].upper()) in REASONS and name not in _NOT_IN_SCRIPTS:
+                refusals.add(str(error))
+        keyspace.end_command()
         return to_lua(reply, protocol)
 
     request = script.code, script_hash(source), keys, rest
-    return from_lua(keyspace.run_script(request, call), args.quota)
+    result = from_lua(keyspace.run_script(request, call), args.quota)
+    if isinstance(result, RedisError) and str(result).startswith(tuple(refusals)):
+        # The script was written for Redis, where it would not have stopped halfway.
+        raise BadRequest(str(result).removeprefix("ERR "))
+    return result
 
 
 def evaluate_unknown(keyspace: Keyspace, args: Args) -> Reply:
@@ -81,7 +90,7 @@ def _find(
         raise RedisError("ERR This Redis command is not allowed from script")
     command = commands.get(name) or EXTRAS.get(name)
     if command is None and name in REASONS:
-        raise BadRequest(f"{name.decode()} is not supported: {REASONS[name]}")
+        raise unknown(words)
     if command is None:
         raise RedisError("ERR Unknown Redis command called from script")
     try:

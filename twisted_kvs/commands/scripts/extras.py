@@ -13,13 +13,12 @@ from twisted_kvs.commands.keys import type_
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
 from twisted_kvs.core.databases import beginnings, database_and_name
-from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.messages.requests import Needs
 
-MATCHING_MAX = 20_000_000
+_COMPARED_PER_KEY = 4000
 """
-Limit for the matching work of KEYS or SCAN in a script, about 10 ms: the bytes of all
-keys times those of the pattern after its first star.
+So many byte comparisons count as one examined key.  At worst, each byte of a key
+is compared with each byte of the pattern after its first star.
 """
 
 
@@ -45,12 +44,17 @@ def _select(keyspace: Keyspace, args: Args) -> Reply:
 
 def _find(keyspace: Keyspace, database: int, pattern: bytes) -> list[bytes]:
     matches, prefixes = matcher(pattern), beginnings(database, fixed_bytes(pattern))
-    names = [
-        database_and_name(key)[1] for one in prefixes for key in keyspace.keys(one)
-    ]
-    if sum(map(len, names)) * len(pattern.partition(b"*")[2]) > MATCHING_MAX:
-        raise TooLarge("the pattern is too long for so many keys; nothing was written")
-    return [name for name in names if matches(name)]
+    tried = len(pattern.partition(b"*")[2])
+
+    def choose(keys: list[str]) -> list[str]:
+        compared = sum(map(len, keys)) * tried // _COMPARED_PER_KEY
+        keyspace.workload.search(examined=max(len(keys), compared))
+        chosen = [key for key in keys if matches(database_and_name(key)[1])]
+        keyspace.workload.search(matched=len(chosen))
+        return chosen
+
+    found = [key for prefix in prefixes for key in keyspace.keys(prefix, choose)]
+    return [database_and_name(key)[1] for key in found]
 
 
 def _keys(keyspace: Keyspace, args: Args) -> Reply:

@@ -22,7 +22,7 @@ _VALUE_BYTES, _ITEM_BYTES = 1500, 250
 """About how much memory a decoded value and each item take, beside their bytes."""
 
 
-class Decoded(Struct):
+class Decoded(Struct, gc=False):
     """A stored value with its decoded form."""
 
     value: bytes

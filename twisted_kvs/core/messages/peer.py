@@ -207,6 +207,8 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     """The site whose primary the sender wants to become; empty: the cluster (R39)."""
     fetches: bool = False
     """Whether the sender wants its site's turn to fetch from another site (R41)."""
+    blocks: bool = False
+    """Whether a long transaction or script is about to block the sender (R30)."""
 
 
 class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):

@@ -26,9 +26,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
+from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.lru_cache import LruCache
@@ -42,6 +43,9 @@ _VERSION_BYTES = 330
 _ACTOR_BYTES = 80
 """Approximate memory, for the cache's limit, of a key without its characters, of a
 version without its value, and of one entry in a causal past."""
+_SEARCHED_AT_ONCE = 500
+KeyFilter: TypeAlias = Callable[[list[str]], list[str]]
+"""A function that returns those of some keys that a search wants."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,34 +136,59 @@ class PendingSiblings:
 
         Large values are not loaded, because hundreds of them would block the node.
         """
-        if len(keys) > 1:
-            self.prepare(keys)
+        if len(keys) == 1:
+            yield from self.durable(keys[0])
+            return
+        self.prepare(keys)
         for key in keys:
-            is_loaded = key in self._steps or self._recent.get(key) is not None
-            if is_loaded or len(keys) == 1:
-                yield from self.durable(key)
-                continue
-            found, siblings = next(self._reader.listed(key, values=False), (key, ()))
-            yield from siblings if found == key else ()
+            yield from self._without_large_values(key)
 
-    def pending_keys(self) -> list[str]:
-        """Return the keys with changes that are not durable yet."""
-        return list(self._steps)
+    def _without_large_values(self, key: str) -> Antichain:
+        """Return the durable siblings of a prepared key; values may be ``UNREAD``."""
+        if key in self._steps or self._recent.get(key) is not None:
+            return self.durable(key)
+        found, siblings = next(self._reader.listed(key, values=False), (key, ()))
+        return siblings if found == key else ()
 
-    def lister(
-        self, *, values: bool = True, applied: bool = False
-    ) -> Callable[[str], Iterator[tuple[str, Antichain]]]:
+    def search(
+        self, prefix: str, choose: KeyFilter, *, applied: bool = False
+    ) -> Iterator[tuple[str, Antichain]]:
         """
-        Return a function that lists keys in the durable state, from a given one on.
+        Yield the chosen keys with a prefix and their siblings, in no order.
 
-        Use it within one turn of the reactor; see ``VersionReader.listed``.
+        Of the other keys only the names are read.  Values may be ``UNREAD``.
 
         :param applied: whether to include changes that are not durable yet.
         :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
         """
         if applied and (self._validations or self._forgotten is not None):
             raise Overloaded("this node is storing many writes of others; try again")
-        step = -1 if applied else 0
+        first, steps = prefix or FIRST_PLAIN, self._steps
+        for key in choose([k for k in steps if k >= first and k.startswith(prefix)]):
+            yield key, steps[key][-1 if applied else 0][1]
+        while first.startswith(prefix) and (
+            page := self._reader.keys(first, _SEARCHED_AT_ONCE)
+        ):
+            keys = choose([k for k in page if k.startswith(prefix) and k not in steps])
+            self.prepare(keys)
+            for key in keys:
+                siblings = self._without_large_values(key)
+                # Which of several siblings a read shows depends on their values.
+                yield key, siblings if len(siblings) < 2 else self.durable(key)
+            first = page[-1] + "\0"
+
+    def pending_keys(self) -> list[str]:
+        """Return the keys with changes that are not durable yet."""
+        return list(self._steps)
+
+    def lister(
+        self, *, values: bool = True
+    ) -> Callable[[str], Iterator[tuple[str, Antichain]]]:
+        """
+        Return a function that lists keys in the durable state, from a given one on.
+
+        Use it within one turn of the reactor; see ``VersionReader.listed``.
+        """
         if not self._steps:
             return partial(self._listed, values=values)
         # The store may already show commits that are not published.
@@ -169,7 +198,7 @@ class PendingSiblings:
             stored = self._listed(first, values=values)
             places = range(bisect_left(pending, first), len(pending))
             return heapq.merge(
-                ((pending[at], self._steps[pending[at]][step][1]) for at in places),
+                ((pending[at], self._steps[pending[at]][0][1]) for at in places),
                 (found for found in stored if found[0] not in self._steps),
                 key=itemgetter(0),
             )

@@ -33,6 +33,9 @@ class VersionReader(Protocol):
         Keys with a large value may be left out, to limit memory.
         """
 
+    def keys(self, first: str, count: int) -> list[str]:
+        """Return ``count`` sorted keys from ``first`` on; some may have no siblings."""
+
     def listed(
         self, first: str, *, values: bool = True
     ) -> Iterator[tuple[str, Antichain]]:

@@ -7,14 +7,23 @@ gives up when that is no longer confirmed (R30).
 
 Silence is counted in ticks of a timer.  The ticks of a node that is busy itself come
 late, so it does not blame the replica for answers that it has not read yet.
+
+A replica cannot confirm anything during a long transaction or script.  So it announces
+such a step first, and its peers then wait until they would believe it dead.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    DeferredList,
+    ensureDeferred,
+)
 from twisted.internet.interfaces import IDelayedCall
 
 from twisted_kvs.cluster.members import Members
@@ -27,6 +36,10 @@ from twisted_kvs.replication.probes import Probes
 
 _T = TypeVar("_T")
 TICK_S = 0.05
+NOTICE_S = 0.1
+"""How long a node waits for its peers to confirm the notice of a long step."""
+NOTICE_VALID_S = 0.5
+"""A step that becomes long later than this after a notice needs a new one."""
 
 
 @dataclass(slots=True, eq=False)
@@ -66,6 +79,42 @@ class KeepAlive:
         self._ticking: IDelayedCall | None = None
         """One keep-alive timer for all forwarded requests.  A timer for each would wake
         the process even after it was cancelled."""
+        self._may_block_until = -math.inf
+        self._noticing: IDelayedCall | None = None
+        """Ends the wait for the answers to the notice of a long step."""
+        self._finishing = False
+
+    def may_block(self) -> bool:
+        """
+        Return whether the peers expect a long step to block this node now.
+
+        If not, tell them.  The turn budget has no time until they have answered.
+        """
+        runtime, members = self._runtime, self._members
+        peers = sorted(set(members.alive()) - {members.me})
+        if not peers or self._finishing or runtime.now() < self._may_block_until:
+            return True
+        if self._noticing is None:
+            runtime.turn.hold()
+            self._noticing = runtime.clock.callLater(NOTICE_S, self._noticed)
+            hello = Hello(self._messenger.header(), blocks=True)
+            asked = [ensureDeferred(self._probes.ask(peer, hello)) for peer in peers]
+            DeferredList(asked).addCallback(self._confirmed, self._noticing)
+        return False
+
+    def _confirmed(self, _: object, timer: IDelayedCall) -> None:
+        if timer is self._noticing:
+            timer.cancel()
+            self._noticing = self._runtime.clock.callLater(0, self._noticed)
+
+    def _noticed(self) -> None:
+        self._noticing = None
+        self._may_block_until = self._runtime.now() + NOTICE_VALID_S
+        self._runtime.turn.release()
+
+    def finish(self) -> None:
+        """Let long steps run without a notice, because the node is stopping."""
+        self._finishing = True
 
     async def wait(
         self, asking: Deferred[_T], peer: Name, request_id: str, *, silence_s: float
@@ -95,8 +144,13 @@ class KeepAlive:
         If this node confirmed those to their sender, the timeouts of both would add up.
         """
         ticks_max = self._runtime.settings.write_try_s[0] / TICK_S
-        silent = {a.request_id for a in self._awaited if a.silent_ticks > ticks_max}
+        silent = {a.request_id for a in self._awaited if self._is_silent(a, ticks_max)}
         return [one for one in ids if one not in silent]
+
+    def _is_silent(self, awaited: _Awaited, ticks_max: float) -> bool:
+        if self._members.is_blocked(awaited.peer):
+            ticks_max += self._runtime.settings.dead_after_s / TICK_S
+        return awaited.silent_ticks > ticks_max
 
     def _tick(self) -> None:
         # A cancelled request may go on at once: wait again, or let the node stop.
@@ -110,7 +164,7 @@ class KeepAlive:
             # After its removal a node still answers the requests that it has.
             is_dead = peer in members.peers and peer not in members.alive()
             limit = 2 if is_dead else awaited.ticks_max
-            if awaited.silent_ticks > limit and awaited in self._awaited:
+            if self._is_silent(awaited, limit) and awaited in self._awaited:
                 awaited.asking.cancel()
         for peer in sorted(late - self._asked):
             self._asked.add(peer)
@@ -131,6 +185,7 @@ class KeepAlive:
                 awaited.silent_ticks = 0
 
     def stop(self) -> None:
-        if self._ticking is not None:
-            self._ticking.cancel()
-            self._ticking = None
+        for timer in self._ticking, self._noticing:
+            if timer is not None:
+                timer.cancel()
+        self._ticking = self._noticing = None

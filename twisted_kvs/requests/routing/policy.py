@@ -256,6 +256,7 @@ class RoutingPolicy:
             # The nodes disagree about who is the primary, until they exchange headers.
             self.probes.start(route.target)
             is_busy = now - route.tried_at > self._answer_s(route.target)
+            is_busy |= self.members.is_blocked(route.target)
         if is_busy and request.waits:
             # The time at a busy primary does not count as a wait for a failover.
             route.waits_since, route.ends_at = now, now + settings.failover_s
@@ -285,7 +286,7 @@ class RoutingPolicy:
             peer = self.members.peer(route.target)
             silent_s = now - max(route.waits_since, peer.answered_at)
             if silent_s >= self._answer_s(route.target):
-                peer.silent = True
+                peer.silent |= not self.members.is_blocked(route.target)
             if peer.silent and not request.conditional:
                 return False
         elif self.replica_set.committer.full and not self.primary_order.queue():

@@ -9,7 +9,8 @@ the new versions.  No other change of its keys can come in between.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TypeAlias
 
 import msgspec
@@ -20,6 +21,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.keyspace import Lua, StoreView
 from twisted_kvs.commands.steps import run_steps
+from twisted_kvs.commands.workload import LongStep
 from twisted_kvs.core.causality import (
     EMPTY,
     VersionVector,
@@ -54,7 +56,7 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
-from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -95,8 +97,9 @@ class WriteExecutor:
         pending_acks: PendingAcks,
         batch_writer: BatchWriter,
         lua: Lua,
+        may_block: Callable[[], bool],
     ) -> None:
-        self._lua = lua
+        self._lua, self._may_block = lua, may_block
         self._primary_order = primary_order
         self._began_at = runtime.now()
         self._runtime = runtime
@@ -138,7 +141,7 @@ class WriteExecutor:
         Execute write requests in their order; a retry of an executed one gets the
         earlier result.
 
-        :returns: the requests for which this reactor turn has no time; never the first.
+        :returns: the requests for which this reactor turn has no time.
         """
         keys = [w.key for request, _ in arrived for w in request.writes[:WRITES_MAX]]
         if len(keys) > 1:
@@ -150,6 +153,9 @@ class WriteExecutor:
             done += 1
             try:
                 self._execute(request, result)
+            except LongStep:
+                done -= 1
+                break
             except Exception:
                 result.errback()
         self._close()
@@ -364,9 +370,10 @@ class WriteExecutor:
             self._lua,
             self._may_renew,
             editor,
-            self._listed,
+            partial(replica.antichains.search, applied=True),
             self._runtime.holds,
             decoded=editor.decoded,
+            may_block=self._may_block,
             is_repeat=request.unanswered_at is not None,
         )
         goes_on = self._runtime.turn.piece()
@@ -382,11 +389,6 @@ class WriteExecutor:
         }
         batch.edited = {key for key, edit in edits.items() if edit.merged}
         return self._accept(batch, accepted)
-
-    def _listed(self, first: str) -> Iterator[tuple[str, Antichain]]:
-        return self._replica_set.replica.antichains.lister(values=False, applied=True)(
-            first
-        )
 
     def _may_renew(self, version: Version) -> bool:
         """

@@ -1,0 +1,103 @@
+"""Transactions and scripts with thousands of keys run, and keep the one order (R30)."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands import workload
+from twisted_kvs.commands.keyspace import Edit, Keyspace
+from twisted_kvs.simulation.world.redis_client import encode_command
+
+from .redis_case import OneNodeCase, RedisCase
+
+FIND = "return redis.call('keys', ARGV[1])"
+TOUCH = "for n = 1, 1100 do redis.call('exists', n) end return 1"
+
+
+class SizeTests(OneNodeCase):
+    """What one step can do."""
+
+    def test_search(self) -> None:
+        """A script finds a few keys among thousands; too many get a clear error."""
+        for group in range(12):
+            self.ask("MSET", *[f"wp:{group}:{n // 2}" for n in range(1000)])
+        self.patch(workload, "MATCHED_MAX", 100)
+        found = sorted(b"wp:%d:499" % group for group in range(12))
+        for command in "EVAL", "EVAL_RO":
+            self.assertEqual(self.ask(command, FIND, 0, "wp:*:499"), found)
+        self.assert_refused(self.ask("EVAL", FIND, 0, "wp:1:*"), "100 that match")
+        self.patch(workload, "EXAMINED_MAX", 5000)
+        self.assert_refused(self.ask("EVAL", FIND, 0, "*:none"), "5000 keys")
+
+    def test_time_for_keys(self) -> None:
+        """A script gets CPU time for each key that it uses."""
+        self.start(1, k=1, script_cpu_s=0.02)
+        self.patch(workload.Workload, "grant", lambda _: 0.01)
+        script = TOUCH.replace("1100", "5000")
+        self.assertEqual(self.connect().ask("EVAL", script, 0), 1)
+
+    def test_work_of_a_transaction(self) -> None:
+        """A transaction may go through more members than one command, up to a limit."""
+        self.ask("SADD", "k", *range(10_000))
+
+        def transaction(count: int) -> object:
+            self.ask("MULTI")
+            for _ in range(count):
+                self.ask("SINTERCARD", 2, "k", "k")
+            return self.ask("EXEC")
+
+        self.assertEqual(transaction(20), [10_000] * 20)
+        self.assert_refused(transaction(1000), "1000000 for a transaction")
+
+
+class NoticeTests(RedisCase):
+    """Three replicas and a proxy; a long step blocks the primary for 1.5 s."""
+
+    def setUp(self) -> None:
+        self.start(4)
+        self.cluster.advance(2)
+        self.lines = [self.connect(at) for at in range(4)]
+        for line in self.lines:
+            line.ask("SET", "k", "old")
+        finish = Keyspace.finish
+
+        def slowly(keyspace: Keyspace, limit: int) -> dict[str, Edit]:
+            if keyspace.workload.seconds > workload.LONG_S:
+                self.cluster.work(self.cluster.processes[0], 1.5)
+            return finish(keyspace, limit)
+
+        self.patch(Keyspace, "finish", slowly)
+
+    def test_peers_wait(self) -> None:
+        """Clients of other nodes wait for a long transaction, which runs once."""
+        writer, *readers = self.lines[1:]
+        commands = ["MULTI"], ["DEL", *range(1100)], ["SET", "k", "new"], ["INCR", "n"]
+        writer.write(b"".join([encode_command(*one) for one in (*commands, ["EXEC"])]))
+        self.cluster.advance(0.2)
+        for reader in readers:
+            reader.send("GETEX", "k")
+        self.cluster.advance(2)
+        self.assertEqual(writer.received()[-1], [0, "OK", 1])
+        self.assertEqual([reader.received() for reader in readers], [[b"new"]] * 2)
+
+    def test_script_that_only_reads(self) -> None:
+        """No command leaves the order during long read-only scripts in a row."""
+        for line in self.lines[:2]:
+            line.send("EVAL_RO", TOUCH, 0)
+        self.cluster.advance(0.2)
+        self.lines[2].send("GET", "k")
+        self.cluster.advance(1.2)
+        self.assertEqual(self.lines[2].received(), [])
+        self.cluster.advance(3)
+        replies = [line.received() for line in self.lines[:3]]
+        self.assertEqual(replies, [[1], [1], [b"old"]])
+
+    def test_partition_after_the_notice(self) -> None:
+        """Clients go on without a primary that stays silent."""
+        self.lines[0].send("EVAL", TOUCH, 0)
+        self.cluster.advance(0.2)
+        self.simulation.injector.partition(0b0001)
+        self.assertEqual(self.lines[3].ask("SET", "k", 1, limit_s=4), "OK")
+
+    def test_peer_does_not_answer(self) -> None:
+        """A long step runs although a peer misses the notice."""
+        self.simulation.injector.partition(0b0100)
+        self.assertEqual(self.lines[0].ask("EVAL", TOUCH, 0, limit_s=2), 1)
