@@ -63,7 +63,6 @@ class ReportTests(OneNodeCase):
         self.assertEqual(saved, [b"appendfsync", b"always", b"appendonly", b"yes"])
         self.assert_refused(self.ask("CONFIG", "SET", "maxmemory", "1"), "SET notify")
         for name, advice in (
-            ("MONITOR", "--log-requests"),
             ("BGSAVE", "kvs export"),
             ("ACL", "kvs token"),
         ):
@@ -164,7 +163,6 @@ class FigureTests(RedisCase):
         }
         self.assertEqual({name: found[name] for name in expected}, expected)
         self.assertGreater(int(found["used_memory"]), 2**20)
-        self.assertEqual(line.ask("SLOWLOG", "LEN"), 0)
         self.assertEqual(line.ask("LATENCY", "LATEST"), [])
 
 

@@ -27,7 +27,6 @@ _SAVING = "a node syncs each write to its disk; for a backup, use kvs export --o
 _STOPPING = "stop the node with SIGTERM"
 _REPLICATION = "nodes choose their roles; use kvs status, kvs add and kvs remove"
 _USERS = "there are no users; set KVS_AUTH_FILE, and issue passwords with kvs token"
-_MONITOR = "start the node with --log-requests, or follow changes with kvs watch"
 _DEBUG = "use kvs status, kvs why, or start the node with --log-level debug"
 _MOVING = (
     "use MOVE or COPY between databases, kvs export and kvs import between clusters"
@@ -61,7 +60,6 @@ _GROUPS = {
     _STOPPING: b"SHUTDOWN",
     _REPLICATION: b"REPLICAOF SLAVEOF FAILOVER PSYNC SYNC REPLCONF",
     _USERS: b"ACL",
-    _MONITOR: b"MONITOR",
     _DEBUG: b"DEBUG",
     _MOVING: b"SWAPDB MIGRATE",
 }

@@ -34,8 +34,8 @@ _MISSING = {
         "nodes do not track reads; turn off client-side caching, or use notifications",
     ),
     **dict.fromkeys(
-        (b"KILL", b"PAUSE", b"UNPAUSE", b"UNBLOCK"),
-        "no client controls the connection of another one",
+        (b"PAUSE", b"UNPAUSE", b"UNBLOCK"),
+        "no client holds up another one; CLIENT KILL closes a connection",
     ),
     b"REPLY": "every command gets a reply; use a pipeline",
 }
@@ -139,6 +139,7 @@ def quit_(client: RedisClient, args: Args) -> Reply:
 def reset(client: RedisClient, args: Args) -> Reply:
     """RESET: return the connection to the state of a new one."""
     leave_all(client)
+    client.shared.tracer.detach(client)
     client.forget_transaction()
     client.protocol, client.name, client.password = 2, b"", b""
     client.readonly, client.database = False, 0
@@ -146,7 +147,7 @@ def reset(client: RedisClient, args: Args) -> Reply:
 
 
 def client_(client: RedisClient, args: Args) -> Reply:
-    """CLIENT: list the connections, or get and set the name and details of this one."""
+    """CLIENT: list or close connections, or get and set the details of this one."""
     token = client.token()
     match args.take().upper(), args.rest():
         case b"SETNAME", [name]:
@@ -161,7 +162,7 @@ def client_(client: RedisClient, args: Args) -> Reply:
             return client.number
         case b"INFO", []:
             return _lines([client])
-        case b"LIST", _ if token is not None and "admin" not in token.rights:
+        case b"LIST" | b"KILL", _ if token is not None and "admin" not in token.rights:
             # CLIENT LIST shows the addresses of other clients.
             token.check_right("admin")
         case b"LIST", []:
@@ -171,11 +172,63 @@ def client_(client: RedisClient, args: Args) -> Reply:
             return _lines(known[one] for one in wanted if one in known)
         case b"LIST", [option, word] if option.upper() == b"TYPE":
             return _lines(_of_type(client.shared.clients.values(), word.lower()))
+        case b"KILL", [address]:
+            if not _kill(client, [b"ADDR", address, b"SKIPME", b"no"]):
+                raise RedisError("ERR No such client")
+            return OK
+        case b"KILL", [_, *_] as filters:
+            return _kill(client, filters)
         case ((b"NO-EVICT" | b"NO-TOUCH"), [_]):
             return OK
         case name, _ if why := _MISSING.get(name):
             raise RedisError(f"ERR CLIENT {name.decode()} is not supported: {why}")
     raise RedisError("ERR unknown subcommand or wrong number of arguments for 'client'")
+
+
+def _kill(client: RedisClient, words: list[bytes]) -> int:
+    """Close the connections that match all filters of CLIENT KILL; return how many."""
+    if len(words) % 2:
+        raise RedisError(SYNTAX)
+    filters = dict(zip(map(bytes.upper, words[::2]), words[1::2], strict=True))
+    skips = filters.pop(b"SKIPME", b"yes").lower()
+    if skips not in {b"yes", b"no"}:
+        raise RedisError(SYNTAX)
+    known = client.shared.clients
+    chosen = [one for one in known.values() if one is not client or skips == b"no"]
+    for option, word in filters.items():
+        chosen = _filtered(chosen, option, word)
+    for one in chosen:
+        if one is client:
+            client.leaves = True
+        else:
+            known.pop(one.number, None)
+            one.disconnect()
+    return len(chosen)
+
+
+def _filtered(
+    clients: list[RedisClient], option: bytes, word: bytes
+) -> list[RedisClient]:
+    """Return the clients that match one filter of CLIENT KILL."""
+    match option:
+        case b"ID":
+            error = "ERR client-id should be greater than 0"
+            if (number := integer(word, error)) < 1:
+                raise RedisError(error)
+            return [one for one in clients if one.number == number]
+        case b"ADDR":
+            return [one for one in clients if one.address.encode() == word]
+        case b"LADDR":
+            return [
+                c for c in clients if "{}:{}".format(*c.own_address).encode() == word
+            ]
+        case b"TYPE":
+            return _of_type(clients, word.lower())
+        case b"USER" if word == b"default":
+            return clients
+        case b"USER":
+            raise RedisError(f"ERR No such user '{quoted(word)}'")
+    raise RedisError(SYNTAX)
 
 
 def _of_type(clients: Iterable[RedisClient], wanted: bytes) -> list[RedisClient]:

@@ -176,9 +176,18 @@ async def dbsize(client: RedisClient, args: Args) -> Reply:
 
 
 async def randomkey(client: RedisClient, args: Args) -> Reply:
-    """RANDOMKEY: return a random one of the database's first 100 keys."""
-    entries, _ = await _page(client, _prefixes(client, args.database, b""), limit=100)
-    return client.shared.node.runtime.rng.choice(_names(entries)) if entries else None
+    """RANDOMKEY: return a random one of the next 100 keys, in a cycle over all."""
+    shared, prefixes = client.shared, _prefixes(client, args.database, b"")
+    for first in dict.fromkeys([shared.sampled.get(args.database, ""), ""]):
+        after: str | None = first
+        # A page may have only deleted or expired keys.
+        while after is not None:
+            await shared.turn.keep()
+            entries, after = await _page(client, prefixes, after, limit=100)
+            if entries:
+                shared.sampled[args.database] = after or ""
+                return shared.node.runtime.rng.choice(_names(entries))
+    return None
 
 
 async def flush(client: RedisClient, args: Args, *, everywhere: bool = False) -> Reply:

@@ -1,10 +1,10 @@
-"""TIME, CONFIG, SLOWLOG, LATENCY and COMMAND: how tools learn about the node."""
+"""TIME, CONFIG, LATENCY and COMMAND: how tools learn about the node."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.args import Args, integer
 from twisted_kvs.commands.command import Command
 from twisted_kvs.commands.globs import check_length, matcher
 from twisted_kvs.commands.replies import (
@@ -19,6 +19,8 @@ from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.notifications import read_flags, write_flags
 from twisted_kvs.resp.routing import declared_keys, key_places
 
+from .tracing import MAX_LEN, SLOWER_THAN, configure_slowlog
+
 _EVENTS = b"notify-keyspace-events"
 _CONFIG = {
     b"appendfsync": b"always",
@@ -29,7 +31,6 @@ _CONFIG = {
     b"maxmemory": b"0",
     b"maxmemory-policy": b"noeviction",
     b"save": b"",
-    b"slowlog-log-slower-than": b"-1",
     b"timeout": b"0",
 }
 
@@ -43,7 +44,7 @@ def time(client: RedisClient, args: Args) -> Reply:
 def config(client: RedisClient, args: Args) -> Reply:
     """
     CONFIG: show the settings of a Redis that would behave like this node; only
-    ``notify-keyspace-events`` can be set.
+    ``notify-keyspace-events`` and those of the slow log can be set.
     """
     match args.take().upper(), args.rest():
         case b"GET", [_, *_] as patterns:
@@ -54,11 +55,14 @@ def config(client: RedisClient, args: Args) -> Reply:
         case b"SET", [option, value] if option.lower() == _EVENTS:
             _choose_events(client, read_flags(value))
             return OK
+        case b"SET", [option, value] if option.lower() in {SLOWER_THAN, MAX_LEN}:
+            configure_slowlog(client, option.lower(), integer(value))
+            return OK
         case b"RESETSTAT", []:
             return OK
     raise RedisError(
-        "ERR only CONFIG GET, RESETSTAT and SET notify-keyspace-events are supported; "
-        "other settings are options of the node, see kvs serve --help"
+        "ERR only CONFIG GET, RESETSTAT and SET notify-keyspace-events or slowlog-* "
+        "are supported; other settings are options of the node, see kvs serve --help"
     )
 
 
@@ -70,6 +74,8 @@ def _options(client: RedisClient) -> dict[bytes, bytes]:
         b"port": b"%d" % client.own_address[1],
         b"proto-max-bulk-len": b"%d" % settings.value_bytes_max,
         _EVENTS: write_flags(client.shared.channels.notifications.flags),
+        SLOWER_THAN: b"%d" % client.shared.tracer.slow_us,
+        MAX_LEN: b"%d" % client.shared.tracer.length,
     }
 
 
@@ -79,18 +85,6 @@ def _choose_events(client: RedisClient, flags: frozenset[str]) -> None:
         # Applications send this when they start, and must not silence others.
         flags |= notifications.flags
     notifications.choose(flags)
-
-
-def slowlog(client: RedisClient, args: Args) -> Reply:
-    """SLOWLOG: answer as a Redis whose slow log is turned off."""
-    match args.take().upper(), args.rest():
-        case b"GET", [] | [_]:
-            return []
-        case b"LEN", []:
-            return 0
-        case b"RESET", []:
-            return OK
-    raise RedisError("ERR expected SLOWLOG GET, LEN or RESET")
 
 
 def latency(client: RedisClient, args: Args) -> Reply:

@@ -22,6 +22,7 @@ from . import (
     sentinel,
     server,
     sessions,
+    tracing,
 )
 from .subscriptions import subscribe, unsubscribe
 
@@ -57,7 +58,8 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("script", -2, scripts.script),
     Command("time", 1, server.time),
     Command("info", -1, report.info),
-    Command("slowlog", -2, server.slowlog),
+    Command("slowlog", -2, tracing.slowlog),
+    Command("monitor", 1, tracing.monitor, runs=Runs.WAITING),
     Command("latency", -2, server.latency),
     Command("config", -2, server.config),
     Command("command", -1, server.command),

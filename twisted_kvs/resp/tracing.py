@@ -1,0 +1,169 @@
+"""
+Records the commands of this node's Redis clients for SLOWLOG and MONITOR.
+
+Commands are recorded when they are answered, so pipelines and the fast path run as
+usual.  Without a monitor, a command that is not slow costs one comparison.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol, TypeAlias
+
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.replies import Reply, Status
+from twisted_kvs.core.errors import Unauthorized
+from twisted_kvs.metrics import Kind
+
+from .reader import CommandReader, split_commands
+
+SLOW_ENTRIES_MAX, MONITORS_MAX = 1024, 16
+_OF_SLOWLOG, _OF_MONITOR = (32, 128), (128, 1024)
+"""How many words of a command are shown, and how many bytes of each."""
+_UNPARSED_BYTES_MAX = 4096
+"""The slow log parses shorter input of the fast path only when it is asked."""
+_WITH_SECRETS = frozenset(b"AUTH HELLO CONFIG ACL MIGRATE".split())
+_ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127} | {
+    ord(raw): f"\\{shown}"
+    for raw, shown in zip('\\"\n\r\t\a\b', '\\"nrtab', strict=True)
+}
+
+Commands: TypeAlias = bytes | list[list[bytes]]
+"""Commands that run together: the input of the fast path, or the words of each."""
+Begun: TypeAlias = tuple[float, Commands, Sequence[RedisCall] | None]
+"""When some commands began, the commands, and the client's transaction at that time."""
+NOT_BEGUN: Begun = 0.0, b"", None
+
+
+class Traced(Protocol):
+    """What the slow log and monitors show of a client."""
+
+    address: str
+    name: bytes
+    database: int
+
+
+class SlowEntry(NamedTuple):
+    """An entry of the slow log: a command, or the first of some that ran together."""
+
+    number: int
+    wall_us: int
+    seconds: float
+    command: bytes | list[bytes]
+    others: int
+    address: str
+    name: bytes
+
+    def reply(self) -> Reply:
+        """Return the entry as SLOWLOG GET shows it."""
+        words = self.command
+        shown: list[Reply] = [*(_first(words) if isinstance(words, bytes) else words)]
+        if self.others:
+            shown.append(b"... (%d more commands)" % self.others)
+        times = self.wall_us // 1_000_000, round(self.seconds * 1e6)
+        return [self.number, *times, shown, self.address.encode(), self.name]
+
+
+class Tracer:
+    """The slow log and the monitors of the Redis port."""
+
+    def __init__(self, wall_us: Callable[[], int]) -> None:
+        self._wall_us = wall_us
+        self._logged = 0
+        self.entries: deque[SlowEntry] = deque()
+        """The slow log, the oldest entry first."""
+        self.monitors: dict[Traced, Callable[[Reply], None]] = {}
+        self.configure(slow_us=10_000, length=128)  # The defaults of Redis.
+
+    def configure(self, *, slow_us: int, length: int) -> None:
+        """Set the length of the slow log, and its threshold; negative turns it off."""
+        self.slow_us, self.length = slow_us, length
+        self._slow_s = slow_us / 1e6 if slow_us >= 0 else math.inf
+        self.entries = deque(self.entries, length)
+        self._update()
+
+    def attach(self, client: Traced, show: Callable[[Reply], None]) -> None:
+        """Let ``show`` send a line for each command to a client."""
+        self.monitors[client] = show
+        self._update()
+
+    def detach(self, client: Traced) -> None:
+        """End MONITOR for a client, if it has sent it."""
+        self.monitors.pop(client, None)
+        self._update()
+
+    def _update(self) -> None:
+        self.threshold_s = 0.0 if self.monitors else self._slow_s
+        """Faster commands need not be passed to ``record``."""
+
+    def record(
+        self,
+        client: Traced,
+        begun: Begun,
+        results: Sequence[tuple[Kind, int]],
+        now: float,
+    ) -> None:
+        """Record commands that were answered: as many as there are ``results``."""
+        began, commands, _ = begun
+        if not results or results[0][1] == Unauthorized.status:
+            return
+        # The wait of a blocking command is not slowness.
+        if now - began >= self._slow_s and results[0][0] is not Kind.WATCH:
+            self._log(client, begun, len(results), now - began)
+        if self.monitors and client not in self.monitors:
+            parsed = (
+                split_commands(commands) if isinstance(commands, bytes) else commands
+            )
+            head = f"{self._wall_us() / 1e6:.6f} [{client.database} {client.address}]"
+            for words in parsed[: len(results)]:
+                line = " ".join([head, *map(_quoted, _shortened(words, *_OF_MONITOR))])
+                for show in list(self.monitors.values()):
+                    show(Status(line))
+
+    def _log(self, client: Traced, begun: Begun, count: int, seconds: float) -> None:
+        _, commands, queue = begun
+        shown: bytes | list[bytes]
+        if isinstance(commands, bytes):
+            shown = (
+                commands if len(commands) < _UNPARSED_BYTES_MAX else _first(commands)
+            )
+        elif queue and commands[0][0].upper() == b"EXEC":
+            first = [queue[0].command.name.upper().encode(), *queue[0].words]
+            shown, count = [b"EXEC", *_shortened(first, *_OF_SLOWLOG)], len(queue)
+        else:
+            shown = _shortened(commands[0], *_OF_SLOWLOG)
+        sender = client.address, client.name
+        self.entries.append(
+            SlowEntry(self._logged, self._wall_us(), seconds, shown, count - 1, *sender)
+        )
+        self._logged += 1
+
+
+def _first(commands: bytes) -> list[bytes]:
+    """Return the first command in input of the fast path, as the slow log shows it."""
+    reader = CommandReader(len(commands))
+    reader.feed(commands)
+    words = reader.next()
+    assert words, "the fast path has run it"
+    return _shortened(words, *_OF_SLOWLOG)
+
+
+def _shortened(words: list[bytes], count: int, length: int) -> list[bytes]:
+    """Return a command without secrets, in ``count`` words of ``length`` bytes."""
+    if words[0].upper() in _WITH_SECRETS:
+        return [words[0], b"(redacted)"]
+    if len(words) > count:
+        rest = b"... (%d more arguments)" % (len(words) - count + 1)
+        words = [*words[: count - 1], rest]
+    return [
+        word[:length] + b"... (%d more bytes)" % (len(word) - length)
+        if len(word) > length
+        else word
+        for word in words
+    ]
+
+
+def _quoted(word: bytes) -> str:
+    return f'"{word.decode("latin-1").translate(_ESCAPES)}"'
