@@ -18,7 +18,7 @@ from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.limits import admission, outbox
 from twisted_kvs.lua import process, worker
 from twisted_kvs.requests import pubsub
-from twisted_kvs.resp import channels, input_memory, reader
+from twisted_kvs.resp import channels, input_memory, reader, tracing
 from twisted_kvs.resp import connection as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions
 from twisted_kvs.web import batches, bulk_lines, client_api, commands, parsing
@@ -72,6 +72,8 @@ LIMITS: dict[str, float] = {
     "values that a command or transaction reads": args.QUOTA_BYTES,
     "keys in a reply of `KEYS`": listings.LISTED_KEYS_MAX,
     "inline command": reader.LINE_BYTES_MAX,
+    "entries of the slow log": tracing.SLOW_ENTRIES_MAX,
+    "clients in `MONITOR`": tracing.MONITORS_MAX,
     "pattern": globs.PATTERN_BYTES_MAX,
     "pipeline whose replies are not read yet": (
         DEFAULTS.body_bytes_in_flight_max / input_memory.PIPELINE_SHARE

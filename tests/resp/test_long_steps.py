@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from twisted_kvs.commands import workload
-from twisted_kvs.commands.keyspace import Edit, Keyspace
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.store_view import Edit
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .redis_case import OneNodeCase, RedisCase
@@ -96,6 +97,16 @@ class NoticeTests(RedisCase):
         self.cluster.advance(0.2)
         self.simulation.injector.partition(0b0001)
         self.assertEqual(self.lines[3].ask("SET", "k", 1, limit_s=4), "OK")
+
+    def test_blocked_client(self) -> None:
+        """A waiting worker gets the job of a long script, which is pushed once."""
+        self.lines[3].send("BLPOP", "jobs", 0)
+        self.cluster.advance(0.1)
+        script = "redis.call('rpush', 'jobs', 1) " + TOUCH
+        self.assertEqual(self.lines[1].ask("EVAL", script, 0, limit_s=2), 1)
+        self.cluster.advance(15)
+        self.assertEqual(self.lines[3].received(), [[b"jobs", b"1"]])
+        self.assertEqual(self.lines[1].ask("LLEN", "jobs"), 0)
 
     def test_peer_does_not_answer(self) -> None:
         """A long step runs although a peer misses the notice."""

@@ -114,6 +114,18 @@ class KillTests(OneNodeCase):
             self.cluster.advance(0.1)
             self.assertEqual([one.closed for one in lines], [n <= at for n in range(3)])
 
+    def test_blocked_client(self) -> None:
+        """A killed worker takes no job, and its wait is not in the slow log."""
+        worker = self.connect()
+        worker.send("BLPOP", "jobs", 0)
+        self.cluster.advance(0.5)
+        self.assert_replies(("CLIENT KILL TYPE normal", 1))
+        self.cluster.advance(0.1)
+        self.assertEqual((worker.closed, worker.received()), (True, []))
+        self.assert_replies(
+            ("SLOWLOG LEN", 0), ("RPUSH jobs a", 1), ("LPOP jobs", b"a")
+        )
+
     def test_mistakes(self) -> None:
         """A wrong filter closes nothing."""
         other = self.connect()

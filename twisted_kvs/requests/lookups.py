@@ -14,8 +14,8 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
-from twisted_kvs.commands.keyspace import Lua, StoreView
 from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
+from twisted_kvs.commands.store_view import Lua, StoreView
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.crdt.contents import kind_of
 from twisted_kvs.core.databases import in_words
@@ -32,7 +32,6 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.queries.listing import find_page, join_upto, read_keys
 from twisted_kvs.core.replica.hidden_siblings import hidden_versions
-from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import (
     Antichain,
@@ -48,6 +47,7 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 
 from .request import TOO_BUSY, KeyRequest
 
+_Found = tuple[str, Antichain]
 _KEYS_AHEAD = 10
 """Read-only Redis commands prefetch this many of their keys with one query; few, since
 values may be large."""
@@ -121,22 +121,24 @@ class Lookups:
                 raise LongRead
             return looked[key]
 
-        def search(prefix: str, choose: KeyFilter) -> Iterator[tuple[str, Antichain]]:
-            for found in replica.antichains.search(prefix, choose):
+        def noted(keys: Iterator[_Found]) -> Iterator[_Found]:
+            for found in keys:
                 examined.append(found[1])
                 yield found
 
+        store_view = StoreView(
+            siblings,
+            self._wall_us(),
+            self._rng,
+            lua=self._lua,
+            listed=lambda first: noted(replica.antichains.lister(values=False)(first)),
+            search=lambda *query: noted(replica.antichains.search(*query)),
+            may_block=self._may_block,
+            decoded=replica.editor.decoded,
+            holds=self._holds,
+            is_stable=replica.is_stable,
+        )
         try:
-            store_view = StoreView(
-                siblings,
-                self._wall_us(),
-                self._rng,
-                lua=self._lua,
-                search=search,
-                may_block=self._may_block,
-                holds=self._holds,
-                decoded=replica.editor.decoded,
-            )
             replies, _ = run_steps(
                 request.options.steps, store_view, self._runtime.turn.piece()
             )
@@ -147,7 +149,7 @@ class Lookups:
             # The replica that then runs the commands shows at least this node's state.
             replies, upto = [], replica.durable.closed
         seen = replica.seen((), Payload(join(vector, upto), lamport))
-        fresh = not replica.lacks(request.key, vector)
+        fresh = not (replica.lacks(request.key, vector) or store_view.lacks_rows)
         return Replied(replies=replies, payload=seen, fresh=fresh)
 
     def list_keys(self, request: KeyRequest) -> Listed:

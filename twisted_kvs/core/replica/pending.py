@@ -33,6 +33,7 @@ from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.rows import AFTER_INTERNAL, ROWS, is_internal
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
 from .reader import Change, VersionReader
@@ -161,11 +162,10 @@ class PendingSiblings:
         :param applied: whether to include changes that are not durable yet.
         :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
         """
-        if applied and (self._validations or self._forgotten is not None):
-            raise Overloaded("this node is storing many writes of others; try again")
+        step = self._listed_step(applied=applied)
         first, steps = prefix or FIRST_PLAIN, self._steps
         for key in choose([k for k in steps if k >= first and k.startswith(prefix)]):
-            yield key, steps[key][-1 if applied else 0][1]
+            yield key, steps[key][step][1]
         while first.startswith(prefix) and (
             page := self._reader.keys(first, _SEARCHED_AT_ONCE)
         ):
@@ -182,15 +182,20 @@ class PendingSiblings:
         return list(self._steps)
 
     def lister(
-        self, *, values: bool = True
+        self, *, values: bool = True, applied: bool = False
     ) -> Callable[[str], Iterator[tuple[str, Antichain]]]:
         """
         Return a function that lists keys in the durable state, from a given one on.
 
-        Use it within one turn of the reactor; see ``VersionReader.listed``.
+        Use it within one turn of the reactor; see ``VersionReader.listed``.  Rows and
+        receipts (R42) are listed only if the given key is one of them.
+
+        :param applied: whether to include changes that are not durable yet.
+        :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
         """
+        step = self._listed_step(applied=applied)
         if not self._steps:
-            return partial(self._listed, values=values)
+            return partial(_around_rows, partial(self._listed, values=values))
         # The store may already show commits that are not published.
         pending = sorted(self._steps)
 
@@ -198,12 +203,18 @@ class PendingSiblings:
             stored = self._listed(first, values=values)
             places = range(bisect_left(pending, first), len(pending))
             return heapq.merge(
-                ((pending[at], self._steps[pending[at]][0][1]) for at in places),
+                ((pending[at], self._steps[pending[at]][step][1]) for at in places),
                 (found for found in stored if found[0] not in self._steps),
                 key=itemgetter(0),
             )
 
-        return listed
+        return partial(_around_rows, listed)
+
+    def _listed_step(self, *, applied: bool) -> int:
+        """Return which of the steps of a pending key a listing shows."""
+        if applied and (self._validations or self._forgotten is not None):
+            raise Overloaded("this node is storing many writes of others; try again")
+        return -1 if applied else 0
 
     def _listed(self, first: str, *, values: bool) -> Iterator[tuple[str, Antichain]]:
         for key, siblings in self._reader.listed(first, values=values):
@@ -389,6 +400,21 @@ class PendingSiblings:
         if not staged:
             return siblings
         return maximal((*siblings, *staged))
+
+
+def _around_rows(
+    listed: Callable[[str], Iterator[tuple[str, Antichain]]], first: str
+) -> Iterator[tuple[str, Antichain]]:
+    """List keys from ``first`` on, and jump over the internal ones that follow it."""
+
+    def jumping() -> Iterator[tuple[str, Antichain]]:
+        for found in listed(first):
+            if is_internal(found[0]):
+                yield from listed(AFTER_INTERNAL)
+                return
+            yield found
+
+    return jumping() if first < ROWS else listed(first)
 
 
 def _size(key: str, siblings: Antichain) -> int:

@@ -14,6 +14,7 @@ from twisted_kvs.commands.args import (
 )
 from twisted_kvs.commands.replies import (
     OK,
+    NoArray,
     RedisError,
     Reply,
     Status,
@@ -34,7 +35,7 @@ _MISSING = {
         "nodes do not track reads; turn off client-side caching, or use notifications",
     ),
     **dict.fromkeys(
-        (b"PAUSE", b"UNPAUSE", b"UNBLOCK"),
+        (b"PAUSE", b"UNPAUSE"),
         "no client holds up another one; CLIENT KILL closes a connection",
     ),
     b"REPLY": "every command gets a reply; use a pipeline",
@@ -178,6 +179,10 @@ def client_(client: RedisClient, args: Args) -> Reply:
             return OK
         case b"KILL", [_, *_] as filters:
             return _kill(client, filters)
+        case b"UNBLOCK", [number, *how] if len(how) < 2:
+            if token is not None:
+                token.check_right("admin")
+            return _unblock(client.shared.clients.get(integer(number)), *how)
         case ((b"NO-EVICT" | b"NO-TOUCH"), [_]):
             return OK
         case name, _ if why := _MISSING.get(name):
@@ -231,6 +236,16 @@ def _filtered(
     raise RedisError(SYNTAX)
 
 
+def _unblock(other: RedisClient | None, how: bytes = b"TIMEOUT") -> int:
+    if how.upper() not in {b"TIMEOUT", b"ERROR"}:
+        raise RedisError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    if other is None or other.interrupt is None:
+        return 0
+    error = RedisError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+    other.interrupt(error if how.upper() == b"ERROR" else NoArray())
+    return 1
+
+
 def _of_type(clients: Iterable[RedisClient], wanted: bytes) -> list[RedisClient]:
     if wanted not in _CLIENT_TYPES:
         raise RedisError(f"ERR Unknown client type '{quoted(wanted)}'")
@@ -251,7 +266,7 @@ def _line(client: RedisClient) -> bytes:
         "name": client.name.decode(),
         "age": int(client.shared.node.runtime.now() - client.began),
         "idle": 0,
-        "flags": "P" if client.subscribed else "N",
+        "flags": "P" if client.subscribed else "b" if client.interrupt else "N",
         "db": client.database,
         "sub": len(client.channels),
         "psub": len(client.patterns),
