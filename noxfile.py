@@ -282,6 +282,15 @@ def install_applications(session: nox.Session) -> str:
     return python
 
 
+def install_synapse(session: nox.Session) -> None:
+    """Put Synapse on the path; in the shared venv its hiredis would change redis-py."""
+    venv, uv = Path(".nox/synapse").absolute(), TOOLS / "uv"
+    session.run(uv, "venv", "-q", "--allow-existing", "--python", PYTHON, venv)
+    packages = "matrix-synapse==1.163.2", "matrix-synapse[redis]"
+    session.run(uv, "pip", "install", "-q", "-p", venv / "bin/python", *packages)
+    session.env["PATH"] = f"{session.env.get('PATH') or os.environ['PATH']}:{venv}/bin"
+
+
 def run_applications(session: nox.Session, programs: str, *switches: str) -> None:
     """Run some of the programs in tests/apps."""
     python = install_applications(session)
@@ -311,6 +320,7 @@ def apps(session: nox.Session) -> None:
     programs = "php/* ruby/* tools/*"
     if which("micromamba"):
         install_programs(session, "servers", *SERVERS)
+        install_synapse(session)
         programs += " servers/*"
         switch = ("KVS_APP_TESTS=1", "KVS_PROCESS_TESTS=1")
         moving = ("tests.apps.test_exports", "tests.process.test_moving")

@@ -56,7 +56,7 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
-from twisted_kvs.core.versions import Version, visible
+from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding

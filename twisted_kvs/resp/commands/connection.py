@@ -208,6 +208,7 @@ def _kill(client: RedisClient, words: list[bytes]) -> int:
         else:
             known.pop(one.number, None)
             one.disconnect()
+            one.unblock()
     return len(chosen)
 
 
