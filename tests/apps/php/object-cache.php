@@ -48,5 +48,7 @@ same(flush_group($here, 'comments'), 0);
 same(flush_group($there, 'options'), 500);
 same(flush_group($here, 'terms'), 5_500);
 same($there->mget(['wp:1:terms:1', 'wp:1:posts:1']), [false, serialize(['id' => 1])]);
+// FLUSHDB takes time for each key, on a busy machine more than the default timeout.
+$here->setOption(Redis::OPT_READ_TIMEOUT, -1);
 same($here->flushDB(), true);
 same($there->dbSize(), 0);
