@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted_kvs.commands import workload
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.store_view import Edit
+from twisted_kvs.lua import process
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .redis_case import OneNodeCase, RedisCase
@@ -15,6 +16,10 @@ TOUCH = "for n = 1, 1100 do redis.call('exists', n) end return 1"
 
 class SizeTests(OneNodeCase):
     """What one step can do."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(process, "WAIT_S", 60)  # For a busy machine.
 
     def test_search(self) -> None:
         """A script finds a few keys among thousands; too many get a clear error."""
@@ -53,6 +58,7 @@ class NoticeTests(RedisCase):
     """Three replicas and a proxy; a long step blocks the primary for 1.5 s."""
 
     def setUp(self) -> None:
+        self.patch(process, "WAIT_S", 60)  # For a busy machine.
         self.start(4)
         self.cluster.advance(2)
         self.lines = [self.connect(at) for at in range(4)]

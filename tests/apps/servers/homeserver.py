@@ -34,7 +34,7 @@ channel = worker.pubsub(ignore_subscribe_messages=True)
 channel.subscribe(NAME)
 
 
-def hear(beginning, part=""):
+def hear(beginning: str, part: str = "") -> None:
     """Wait until Synapse publishes such a message."""
     until = time.monotonic() + PATIENCE_S
     while time.monotonic() < until and server.poll() is None:
