@@ -35,6 +35,7 @@ from twisted_kvs.simulation.world.cluster import Died
 
 MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES, *SITE_LINKS)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
+MODES = "merging", "groups", "sites", "queues"
 NOT_PATCHED = "simulation"
 PROGRAM = """
 import json, sys, twisted_kvs
@@ -111,7 +112,7 @@ def check(mutation: Mutation, *, seed: int, limit: int, drawn: bool = False) -> 
             str(copy),
             str(seed),
             str(limit),
-            json.dumps([history, mutation.merging, mutation.groups, mutation.sites]),
+            json.dumps([history, [mode for mode in MODES if getattr(mutation, mode)]]),
         )
         output = subprocess.run(
             [sys.executable, "-c", PROGRAM, *given],

@@ -21,6 +21,8 @@ from .replies import Shape, Shaped, pack_reply
 STILL_WAITING = pack_reply(Shaped(Shape.WAITING, []))
 SERVED_S = 10.0
 """For so long a late try of a client that was served is not taken for a new command."""
+_JITTER_S = 0.02
+"""A blocked command moves up only if a try shows that it is older by this much."""
 
 
 class WouldBlock(Exception):
@@ -64,9 +66,12 @@ class WaitingRoom:
         """Queue a blocked command, or renew its place; return its packed outcome."""
         wait, now = step.wait, self._now()
         assert wait is not None
-        if known := self._waiters.get(wait.ticket):
+        known = self._waiters.get(wait.ticket)
+        if known and known.since < now - wait.waited_s + _JITTER_S:
             known.until = now + wait.lease_s
         else:
+            # A try that was long on its way has made the command seem younger.
+            self.leave(wait.ticket)
             [(name, words, database)] = step.commands
             commands = [(name, blocked.words or words, database)]
             step = replace(step, commands=commands, wait=replace(wait, again=True))

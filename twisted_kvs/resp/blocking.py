@@ -14,7 +14,14 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.command import RedisCall
-from twisted_kvs.commands.replies import Encoded, NoArray, Reply, Shaped, unpack_reply
+from twisted_kvs.commands.replies import (
+    Encoded,
+    NoArray,
+    Popped,
+    Reply,
+    Shaped,
+    unpack_reply,
+)
 from twisted_kvs.commands.steps import plan
 from twisted_kvs.core.errors import (
     KVSError,
@@ -99,7 +106,7 @@ class BlockingCommand:
             except KVSError as error:
                 if type(error) not in _PASSING:
                     raise
-            if self._client.has_left():
+            if self._client.input_ended or self._client.has_left():
                 self.interrupt()
             if self._served is None and now() < self._deadline:
                 pause_s = min(pause_s, self._deadline - now())
@@ -163,7 +170,9 @@ class BlockingCommand:
     def _accept(self, outcome: Reply) -> Reply:
         """Confirm an outcome and return it; None if the client is gone."""
         self._client.token()  # It may have expired meanwhile.
-        if (self._hangs_up and self._is_queued) or not self._client.confirm(outcome):
+        # A worker that has died looks like a client that has closed one direction.
+        may_be_dead = self._client.input_ended and isinstance(outcome, Popped)
+        if may_be_dead or not self._client.confirm(outcome):
             self.interrupt()
             return None
         return outcome

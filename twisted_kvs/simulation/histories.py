@@ -23,6 +23,7 @@ from twisted_kvs.core.settings import Settings
 
 from .draw_order import in_draw_order
 from .fault_kinds import DRAW, EXTRA_FAULTS, FAULTS, KEY, NODE, YES_NO, Op, Ops
+from .queue_simulation import QueueSimulation
 from .simulation import Simulation
 from .testbed import OPERATIONS, spell
 from .violation import Violation
@@ -151,6 +152,13 @@ class Plan:
     """Whether the run leaves out the extra reads and writes of plain values after the
     faults."""
     sites: Sites | None = None
+    queues: bool = False
+    """Whether the clients are the producers and consumers of job queues."""
+
+    @property
+    def kind(self) -> type[Simulation]:
+        """The class that runs this plan."""
+        return QueueSimulation if self.queues else Simulation
 
     @property
     def afterwards(self) -> list[Op]:
@@ -159,6 +167,9 @@ class Plan:
 
         So a checker gets at least about as many cases without an excuse as with one.
         """
+        if self.queues:
+            draw = self.seed % len(DRAW)
+            return [("work_queue", draw), ("line_up", draw), ("produce", draw, draw)]
         again = [op for op in self.history if op[0] in AGAIN]
         if not self.sites and all(op[0] in CLIENTS for op in self.history):
             return []
@@ -183,7 +194,7 @@ class Plan:
     def code(self) -> str:
         """Return the plan as code that runs it again."""
         return (
-            f"Simulation(SETTINGS[{self.settings!r}], seed={self.seed}, "
+            f"{self.kind.__name__}(SETTINGS[{self.settings!r}], seed={self.seed}, "
             f"nodes={self.nodes}, k={self.k}, keys={self.keys}, older={self.older}"
             f"{f', sites={self.sites!r}' if self.sites else ''})"
             f".run({list(self.history)!r}{', brief=True' * self.brief}, "
@@ -247,12 +258,12 @@ def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     names = [
         name
         for name in in_draw_order(able)
-        if _is_of(name, "FaultInjector", "CrdtScenarios", "Overload")
+        if is_of(name, "FaultInjector", "CrdtScenarios", "Overload")
         or name in {"readd_on_both_sides", "downgrade"}
     ]
     # The first operation of a fault causes it.
     chosen = [next(n for n in FAULTS[fault].ops if n in names) for fault in faults]
-    weights = [5 if _is_of(name, "CrdtScenarios") else 1 for name in names]
+    weights = [5 if is_of(name, "CrdtScenarios") else 1 for name in names]
     chosen += rng.choices(names, weights, k=rng.randint(1, 3)) if names else ()
     usual = {**MERGING, "list_crdts": (NODE, DRAW), "advance": ((1, 3, 50, 700, 2500),)}
     chosen += rng.choices([*usual, "change_crdts_at_all"], k=rng.randint(4, 9))
@@ -275,7 +286,8 @@ def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
     )
 
 
-def _is_of(operation: str, *parts: str) -> bool:
+def is_of(operation: str, *parts: str) -> bool:
+    """Return whether an operation is a method of one of the named classes."""
     return OPERATIONS[operation].__qualname__.partition(".")[0] in parts
 
 
@@ -342,7 +354,7 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
     :raises FaultMissing: if a planned fault did not happen.
     """
     with _no_failures():
-        simulation = Simulation(
+        simulation = plan.kind(
             SETTINGS[plan.settings],
             seed=plan.seed,
             nodes=plan.nodes,

@@ -96,7 +96,8 @@ def verdict_lines(totals: Totals) -> list[str]:
 def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
     """Return the report of a broken promise, with the commands that show it again."""
     left_out = len(trace) - TRACE_SHOWN
-    kind = f"VIOLATION of {broken.checker}" if broken.checker in CHECKERS else "ERROR"
+    is_checker = broken.checker in (*CHECKERS, "lists")
+    kind = f"VIOLATION of {broken.checker}" if is_checker else "ERROR"
     return [
         f"{kind}, seed {broken.plan.seed}",
         broken.what,
@@ -109,7 +110,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
         "",
         "to run this history again:",
         "from twisted_kvs.simulation.histories import SETTINGS",
-        "from twisted_kvs.simulation.simulation import Simulation",
+        f"from {broken.plan.kind.__module__} import {broken.plan.kind.__name__}",
         *["from twisted_kvs.simulation.world.sites import Sites"] * order.sites,
         broken.plan.code(),
         f"to run the original history again: {command(order, broken.plan.seed)}",
@@ -120,7 +121,7 @@ def command(order: Order, seed: int) -> str:
     """Return the command that runs one seed again."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
     words += ["--merging"] * order.merging + ["--groups"] * order.groups
-    words += ["--sites"] * order.sites
+    words += ["--sites"] * order.sites + ["--queues"] * order.queues
     missing = [name for name in FAULTS if name not in order.faults]
     if not order.faults:
         words.append("--no-faults")

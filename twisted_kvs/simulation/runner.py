@@ -16,7 +16,7 @@ import time
 import traceback
 import zlib
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -30,6 +30,7 @@ from .excuses.events import Event
 from .fault_kinds import EXTRA_FAULTS, FAULTS, Op
 from .group_histories import draw_groups, draw_plain
 from .histories import Plan, checker_of, draw, draw_merging, run, shrink
+from .queue_histories import draw_queues
 from .simulation import Simulation
 from .site_histories import at_sites
 from .violation import Violation
@@ -131,9 +132,13 @@ class Order:
     """Whether the histories have splits into groups (shards) and moves of replicas."""
     sites: bool = False
     """Whether the histories are short ones of clusters at distant sites."""
+    queues: bool = False
+    """Whether the histories are short ones of producers and consumers."""
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of the run with this seed, under these options."""
+        if self.queues:
+            return draw_queues(seed, self.faults, groups=self.groups, sites=self.sites)
         if self.groups:
             plan = draw_groups(seed, self.faults, merging=self.merging)
         elif self.merging:
@@ -315,9 +320,7 @@ def explain(broken: Broken) -> tuple[Broken, list[str]]:
 def first_caught(
     seeds: Iterable[int],
     history: Sequence[Op] = (),
-    merging: bool = False,
-    groups: bool = False,
-    sites: bool = False,
+    modes: Collection[str] = (),
 ) -> tuple[int, str] | tuple[int]:
     """
     Return the number of runs up to the first violation, and the checker that found it.
@@ -325,13 +328,18 @@ def first_caught(
     Without a violation, the result has only the number of runs.
 
     :param history: what every run does, instead of a drawn history.
-    :param merging: draw short histories of CRDTs.
-    :param groups: draw histories with splits and moves.
-    :param sites: draw histories at distant sites.
+    :param modes: the flags of ``Order`` that are set, such as ``merging``.
     """
     _settle()
     number = 0
-    order = Order(seed=0, runs=None, merging=merging, groups=groups, sites=sites)
+    order = Order(
+        seed=0,
+        runs=None,
+        merging="merging" in modes,
+        groups="groups" in modes,
+        sites="sites" in modes,
+        queues="queues" in modes,
+    )
     for number, seed in enumerate(seeds, 1):
         plan = order.plan(seed)
         if history:

@@ -143,9 +143,14 @@ class Simulation:
         """Time until the cluster had converged after the end of all faults."""
         if older:
             self.cluster.speaks = dict.fromkeys(self.names, PROTOCOL_MIN)
+        self._more_parts: tuple[object, ...] = ()
+        """The objects with the operations that a subclass adds."""
+        self._start(SITES_START_S if sites else START_S)
+
+    def _start(self, seconds: float) -> None:
         self.cluster.after_step = self._look
         self.cluster.start(self.names)
-        self.cluster.advance(SITES_START_S if sites else START_S)
+        self.cluster.advance(seconds)
 
     def run(
         self,
@@ -209,6 +214,7 @@ class Simulation:
             self.primary_changes,
             self.site_faults,
             *scenarios,
+            *self._more_parts,
         )
         part = next(one for one in parts if method in vars(type(one)).values())
         if self.clients.observe is not None:
@@ -269,8 +275,8 @@ class Simulation:
 
     # After the faults.
 
-    def end_faults(self) -> None:
-        """End all faults, and check that the cluster converges within ten seconds."""
+    def _repair(self) -> float:
+        """End all faults, and return the time from which the cluster can converge."""
         self.redis_races.finish()
         self.crdt_clients.finish()
         self.group_splits.finish()
@@ -282,6 +288,11 @@ class Simulation:
         if self.injector.readd_removed():
             # The last member was added just now.
             began = self.cluster.clock.seconds()
+        return began
+
+    def end_faults(self) -> None:
+        """End all faults, and check that the cluster converges within ten seconds."""
+        began = self._repair()
         # Requests that were lost before fail only now, and their peer is then skipped.
         self.cluster.advance(self.cluster.settings.read_try_s)
         left = CONVERGE_S

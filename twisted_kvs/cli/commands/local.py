@@ -146,6 +146,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Run short histories of clusters at distant sites.",
 )
 @click.option(
+    "--queues",
+    is_flag=True,
+    help="Run short histories of job queues: producers and waiting consumers.",
+)
+@click.option(
     "--min-judged",
     type=click.IntRange(0, 100),
     default=0,
@@ -176,6 +181,8 @@ def simulate(
     """
     if minutes is not None and math.isnan(minutes):
         raise click.BadParameter("nan is no number", param_hint="--minutes")
+    if chosen["queues"] and chosen["merging"]:
+        raise click.UsageError("--queues and --merging cannot be combined")
     from twisted_kvs.simulation.report import (
         fault_lines,
         summary,
@@ -197,6 +204,7 @@ def simulate(
         merging=bool(chosen["merging"]),
         groups=bool(chosen["groups"]),
         sites=bool(chosen["sites"]),
+        queues=bool(chosen["queues"]),
     )
     if trace_file is not None:
         # Find out now whether the file is writable, not after hours of simulation.

@@ -221,6 +221,11 @@ class Timeline:
         """
         return [name for name, at in self._last[cause].items() if name and at >= since]
 
+    def all_since(self, since: float) -> list[tuple[Cause, Name | None]]:
+        """Return each fault that was recorded since a time, with the affected node."""
+        last = self._last.items()
+        return [(c, n) for c, ats in last if ats for n in ats if ats[n] >= since]
+
     def awake_since(self, node: Name, since: float) -> float:
         """
         Return the time ``since``, moved back by the length of the node's last pause if

@@ -117,3 +117,13 @@ BELIEVED_DEAD = (
 NO_DELIVERY = (*BELIEVED_DEAD, Cause.KILL, Cause.NOT_ADDED, Cause.DUPLICATE)
 """The faults after which a subscriber may miss a pub/sub message, and PUBLISH may
 neither count that subscriber nor wait for it."""
+
+CONFIRMED_S = 0.5
+"""Seconds after its reply by which a healthy cluster has confirmed a pop (R43)."""
+
+POPPED_TWICE = TWO_WINNERS
+"""The faults around a pop after which its elements may be handed out again.  A kill of
+the client's node counts, too."""
+
+NO_TURN = (*NO_ORDER, *HANDOVER, Cause.SLOW_DISK, Cause.BUSY)
+"""The events after which blocked clients may be served late, or out of their order."""

@@ -36,7 +36,9 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
 }
 """Named tests for the states of a machine in which a split into groups is risky, such
 as during a commit."""
-UNDISTURBED = frozenset({"reconnect_and_read", "race", "script", "stop"})
+UNDISTURBED = frozenset(
+    {"reconnect_and_read", "race", "script", "stop", "restart_at_work"}
+)
 """The operations whose clients do not expect a node to restart; splits wait for their
 end."""
 UNDIVIDED = frozenset(

@@ -1,0 +1,213 @@
+"""
+Checks the promise for job queues on the calls of their clients (R42 to R44).
+
+Every element is unique, and a run ends by popping all that is left.  A fault excuses
+only the elements whose push or pop was near it in time, or that its disk had.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import combinations, pairwise
+
+from twisted_kvs.simulation.excuses.events import Cause, Verdicts
+from twisted_kvs.simulation.excuses.fault_log import FaultLog
+from twisted_kvs.simulation.excuses.promises import (
+    CONFIRMED_S,
+    NO_ANSWER,
+    NO_ORDER,
+    NO_TURN,
+    POPPED_TWICE,
+    SETTLED_S,
+)
+from twisted_kvs.simulation.excuses.stored_jobs import StoredJobs
+from twisted_kvs.simulation.model.jobs import MOVED, Act, QueueCall
+from twisted_kvs.simulation.violation import Violation
+
+QUEUED_S, QUEUED_TRIPS = 0.1, 3
+"""A blocking command has its place after this time and so many round trips."""
+SERVED_S, SERVED_TRIPS = 0.3, 5
+"""The same for its reply, once an element is there or its time is up."""
+_REPEATS = (*NO_ANSWER, *POPPED_TWICE, Cause.DUPLICATE)
+_OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
+
+
+class ListChecks:
+    """Judges all calls of producers and consumers at the end of a run."""
+
+    def __init__(
+        self,
+        calls: Sequence[QueueCall],
+        verdicts: Verdicts,
+        *,
+        faults: FaultLog,
+        stored: StoredJobs,
+        round_trip_s: float,
+    ) -> None:
+        self._calls, self._verdicts = calls, verdicts
+        self._faults, self._stored = faults, stored
+        self._queued_s = QUEUED_S + QUEUED_TRIPS * round_trip_s
+        self._served_s = SERVED_S + SERVED_TRIPS * round_trip_s
+        self._confirmed_s = CONFIRMED_S + SERVED_TRIPS * round_trip_s
+        self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
+        self._pops: dict[int, list[QueueCall]] = {}
+        """The calls that have got each element, by the time of their replies."""
+        finished = {c.jobs[0] for c in self._of(Act.FINISH) if c.answered}
+        for call in sorted(self._of(Act.POP, Act.TAKE), key=lambda one: one.ended):
+            for number in call.jobs:
+                # A moved element rightly stays until its client has removed it.
+                if call.key != MOVED or number in finished:
+                    self._pops.setdefault(number, []).append(call)
+
+    def check(self) -> None:
+        """Raise ``Violation`` for the first broken promise without an excuse."""
+        self._check_kept()
+        self._check_once()
+        self._check_put_back()
+        self._check_listed_order()
+        self._check_popped_order()
+        blocking = [call for call in self._calls if call.timeout_s]
+        self._check_turns(blocking)
+        for call in blocking:
+            self._check_not_stuck(call)
+        for call in self._calls:
+            self._check_reply(call)
+
+    def _of(self, *acts: Act) -> list[QueueCall]:
+        return [call for call in self._calls if call.act in acts]
+
+    def _demand(
+        self, part: str, holds: object, excuse: Cause | None, *told: object
+    ) -> None:
+        if self._verdicts.judges(f"lists: {part}", excuse) and not holds:
+            raise Violation("lists", f"{part}: " + "\n  ".join(map(str, told)))
+
+    def _repeated(self, call: QueueCall) -> Cause | None:
+        """Return the fault by which a call may have run twice, or late."""
+        return self._faults.find(_REPEATS, call.sent - SETTLED_S, call.ended)
+
+    def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
+        """Return the event by which calls may be slow, or lose their turn."""
+        find, start = self._faults.find, start - SETTLED_S
+        outside = (find(_OUTSIDE, start, end, call.node) for call in calls)
+        return find(NO_TURN, start, end) or next(filter(None, outside), None)
+
+    def _check_kept(self) -> None:
+        """Check that each acknowledged element was handed out, unless it was deleted."""
+        cleared: dict[str, float] = {}
+        for call in self._of(Act.CLEAR, Act.TAKE):
+            unsure = not call.answered or self._repeated(call)
+            if unsure or call.act is Act.CLEAR:
+                until = call.ended + (SETTLED_S if unsure else 0)
+                cleared[call.key] = max(until, cleared.get(call.key, 0))
+        for number, push in self._pushes.items():
+            if push.answered and push.sent > cleared.get(push.key, 0):
+                excuse = Cause.LOST_DISK if number in self._stored.lost else None
+                told = f"element {number} is lost", push
+                self._demand("none lost", number in self._pops, excuse, *told)
+
+    def _check_once(self) -> None:
+        """Check that no element was handed out twice, or after a refused push."""
+        for number, pops in self._pops.items():
+            push = self._pushes[number]
+            is_refused = push.error and not push.error.startswith("UNKNOWN")
+            holds = len(pops) == 1 and not is_refused
+            told = f"element {number} was handed out too often", push, *pops
+            self._demand("once", holds, self._doubled(number), *told)
+
+    def _doubled(self, number: int) -> Cause | None:
+        """Return the fault by which an element may be handed out twice."""
+        return next(filter(None, self._faults_of(number)), None)
+
+    def _faults_of(self, number: int) -> Iterator[Cause | None]:
+        find, pops = self._faults.find, self._pops.get(number, [])
+        yield Cause.OLD_DISK if number in self._stored.copied else None
+        yield self._repeated(self._pushes[number])
+        for pop in pops[:1]:
+            until = pop.ended + self._confirmed_s
+            yield find(POPPED_TWICE, pop.ended - SETTLED_S, until)
+            yield find((Cause.KILL,), pop.ended, until, pop.node)
+        # Both sides of a partition may undo a pop that no client has got.
+        for at in self._stored.put_back.get(number, ()):
+            if not pops or at < pops[0].ended:
+                yield find(POPPED_TWICE, at - SETTLED_S, at + self._confirmed_s)
+
+    def _check_put_back(self) -> None:
+        """Check that a pop is undone, and so out of order, only if it had no reply."""
+        unanswered = [call for call in self._of(Act.POP) if not call.answered]
+        for number, (at, *_) in self._stored.put_back.items():
+            push = self._pushes[number]
+            holds = any(
+                one.key == push.key
+                and one.sent < at
+                and push.sent < one.ended + self._served_s
+                for one in unanswered
+            )
+            excuse = self._faults.find((*NO_TURN, *_REPEATS), push.sent - SETTLED_S, at)
+            told = f"element {number} was put back at {at:.3f} s", push
+            self._demand("order", holds, excuse, *told)
+
+    def _by_producer(self, jobs: Sequence[int]) -> list[list[int]]:
+        """Group the acknowledged elements that were never put back, by connection."""
+        groups: dict[int, list[int]] = {}
+        for number in jobs:
+            push = self._pushes[number]
+            if push.answered and number not in self._stored.put_back:
+                groups.setdefault(push.connection, []).append(number)
+        return list(groups.values())
+
+    def _check_listed_order(self) -> None:
+        """Check that each reply has a producer's elements as they were pushed."""
+        for call in self._of(Act.READ, Act.POP, Act.TAKE):
+            listed = call.jobs if call.left else call.jobs[::-1]
+            for own in self._by_producer(listed if call.key != MOVED else ()):
+                for one, other in pairwise(own):
+                    first, last = (self._pushes[n] for n in sorted((one, other)))
+                    excuse = self._repeated(first) or self._repeated(last)
+                    holds = one > other if last.left else one < other
+                    told = f"element {one} is left of {other}", first, last, call
+                    self._demand("order", holds, excuse, *told)
+
+    def _check_popped_order(self) -> None:
+        """Check that no element overtakes the previous one of its producer."""
+        for own in self._by_producer(sorted(self._pops)):
+            for one, other in pairwise(own):
+                first, last = self._pushes[one], self._pushes[other]
+                early, late = self._pops[one][0], self._pops[other][0]
+                if late.left != last.left:
+                    since = first.sent - SETTLED_S
+                    excuse = self._faults.find(NO_ORDER, since, last.ended)
+                    excuse = excuse or self._doubled(one)
+                    told = f"element {other} overtook {one}", first, last, late, early
+                    self._demand("order", early.sent <= late.ended, excuse, *told)
+
+    def _check_turns(self, blocking: list[QueueCall]) -> None:
+        """Check that no client is served while one that blocked earlier waits on."""
+        for one, other in combinations(blocking, 2):
+            is_behind = one.sent + self._queued_s < other.sent < one.ended
+            if is_behind and one.key == other.key and other.jobs:
+                until = other.ended + self._served_s
+                excuse = self._disturbed(other.ended, until, one)
+                told = "a blocked client was overtaken", one, other
+                self._demand("waiting", one.ended <= until, excuse, *told)
+
+    def _check_not_stuck(self, call: QueueCall) -> None:
+        """Check that a client did not go on waiting beside an element."""
+        for number, (pop, *_) in self._pops.items():
+            push = self._pushes[number]
+            start = max(call.sent, push.ended, *self._stored.put_back.get(number, ()))
+            end = min(call.ended, pop.ended)
+            if push.answered and push.key == call.key and (start < end or pop is call):
+                since = end - self._served_s
+                excuse = self._disturbed(since, end, call, push, pop)
+                told = f"a client waited beside element {number}", call, push, pop
+                self._demand("waiting", start >= since, excuse, *told)
+
+    def _check_reply(self, call: QueueCall) -> None:
+        """Check that a call got no error, and that a timeout came at its time."""
+        due = call.sent + (call.timeout_s or 0)
+        if call.answered and not call.jobs and call.ended < due - 1e-3:
+            raise Violation("lists", f"replies: the timeout came early: {call}")
+        holds = not call.error and call.ended < due + 2 * self._served_s
+        excuse = self._disturbed(min(due, call.ended), call.ended, call)
+        self._demand("replies", holds, excuse, "an error or a late reply", call)

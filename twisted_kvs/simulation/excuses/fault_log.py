@@ -1,0 +1,47 @@
+"""The past faults of a simulation, for checkers that judge at the end of a run."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Container
+
+from twisted_kvs.core.causality import Name
+
+from .events import Cause, Timeline
+
+PERIOD_S = 0.05
+"""The shortest period that the log tells apart."""
+
+
+class FaultLog:
+    """Keeps the faults of each short period; a ``Timeline`` has only the latest."""
+
+    def __init__(self, timeline: Timeline) -> None:
+        self._timeline = timeline
+        self._ends = [0.0]
+        self._causes: list[list[tuple[Cause, Name | None]]] = [[]]
+
+    def look(self) -> None:
+        """Record the faults since the last period; call this after every step."""
+        if (now := self._timeline.now) >= self._ends[-1] + PERIOD_S:
+            self._causes.append(self._timeline.all_since(self._ends[-1]))
+            self._ends.append(now)
+
+    def find(
+        self,
+        causes: Container[Cause],
+        start: float,
+        end: float,
+        node: Name | None = None,
+    ) -> Cause | None:
+        """
+        Return one of ``causes`` that has held between two times; None if none has.
+
+        :param node: count only causes that have affected this node; None: any node.
+        """
+        first, last = bisect_left(self._ends, start), bisect_left(self._ends, end)
+        for period in self._causes[first : last + 1]:
+            for cause, name in period:
+                if cause in causes and (node is None or name in (None, node)):
+                    return cause
+        return None

@@ -1,0 +1,52 @@
+"""Narrows the excuses for job queues to the elements that a fault has touched."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from twisted_kvs.commands.table import RESTORE
+from twisted_kvs.core.versions import Antichain
+from twisted_kvs.requests.write.batch import OpenBatch
+from twisted_kvs.simulation.model.jobs import jobs_in
+from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
+from twisted_kvs.simulation.world.disk import SimulatedDisk
+
+
+class StoredJobs:
+    """Records which elements were on lost and on old disks, and which were put back."""
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        self._cluster = cluster
+        self._disks: set[SimulatedDisk] = set()
+        self.lost: set[int] = set()
+        """The elements that were on a disk that is gone, and on no other one."""
+        self.copied: set[int] = set()
+        """The elements on the copies of disks from which processes were started."""
+        self.put_back: dict[int, list[float]] = {}
+        """When a pop of each element was undone (R43)."""
+
+    def look(self) -> None:
+        """Notice the disks that have come or gone; call this after every step."""
+        cluster = self._cluster
+        disks = {*cluster.disks.values(), *[p.disk for p in cluster.twins.values()]}
+        if gone := self._disks - disks:
+            self.lost |= _jobs_on(gone) - _jobs_on(disks & self._disks)
+        if new := disks - self._disks:
+            self.copied |= _jobs_on(new)
+        self._disks = disks
+
+    def minted(
+        self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
+    ) -> None:
+        """Note the pops that a batch undoes; ``before`` has the replaced versions."""
+        steps = [s for one in batch.accepted for s in one.request.options.steps]
+        for name, words, _ in [command for one in steps for command in one.commands]:
+            if name.decode() == RESTORE.name:
+                receipt = [one.value for one in before.get(words[0].decode(), ())]
+                for number in jobs_in(receipt):
+                    times = self.put_back.setdefault(number, [])
+                    times.append(self._cluster.clock.seconds())
+
+
+def _jobs_on(disks: set[SimulatedDisk]) -> set[int]:
+    return {*jobs_in([row.version.value for one in disks for row in one.content.rows])}

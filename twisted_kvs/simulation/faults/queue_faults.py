@@ -1,0 +1,72 @@
+"""Faults and orderly acts that hit a node while producers and consumers are at work."""
+
+from __future__ import annotations
+
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.workloads.queue_clients import QueueClients
+
+from .injector import FaultInjector
+
+
+class QueueFaults:
+    """The faults that only histories of job queues have."""
+
+    def __init__(
+        self, testbed: Testbed, injector: FaultInjector, clients: QueueClients
+    ) -> None:
+        self._testbed, self._injector, self._clients = testbed, injector, clients
+        self._cluster = testbed.cluster
+
+    @operation
+    def restart_at_work(self, after_primary: int, draw: int, drains: bool) -> None:
+        """The primary or a later node is stopped in order, and started again."""
+        node = self._primary() + after_primary
+        self._clients.work_queue(draw)
+        self._injector.stop_during(
+            node, lambda: self._clients.produce(node + 1, draw), drains=drains
+        )
+        self._injector.start(node)
+        self._clients.work_queue(draw + 1)
+
+    @operation
+    def remove_at_work(self, after_primary: int, at: int, draw: int) -> None:
+        """An operator removes the primary or a later node, and time passes."""
+        node = self._primary() + after_primary
+        self._clients.work_queue(draw)
+        self._injector.view(at, node)
+        self._clients.work_queue(draw + 1)
+        self._cluster.advance(draw % 4)
+
+    @operation
+    def restore_at_work(self, node: int, draw: int) -> None:
+        """A node restarts from a backup that was made before some pushes and pops."""
+        self._injector.backup(node)
+        self._clients.work_queue(draw)
+        self._cluster.advance(draw % 5)
+        self._injector.restore(node)
+
+    @operation
+    def hold_primary(self, milliseconds: int) -> None:
+        """CPU work, such as a slow script, holds the primary."""
+        process = self._testbed.main(self._testbed.at(self._primary()))
+        if process is not None and process.paused_at is None:
+            self._testbed.timeline.note(Cause.BUSY)
+            self._testbed.events["held by work"] += 1
+            self._cluster.work(process, milliseconds / 1000)
+            self._cluster.advance(milliseconds / 1000 + 0.002)
+
+    @operation
+    def shift_clock(self, node: int, seconds: int) -> None:
+        """A wall clock jumps ahead or back, and a client pushes at its node."""
+        name, events = self._testbed.at(node), self._testbed.events
+        skew_us = self._cluster.skew_us.get(name, 0) + seconds * 1_000_000
+        self._cluster.set_skew(name, skew_us)
+        self._clients.produce(node, seconds)
+        events["written with a wrong clock"] += 1
+        events["written before the last write"] += seconds < 0
+
+    def _primary(self) -> int:
+        nodes, names = self._cluster.nodes, self._testbed.names
+        leading = [n for n in names if n in nodes and nodes[n].primary_order.is_primary]
+        return names.index(leading[0]) if leading else 0

@@ -1,0 +1,141 @@
+"""
+One simulation run with job queues (R42 to R44).
+
+The oracle and its checkers are off.  They examine every key after every step, and each
+row and receipt is a key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from twisted_kvs.core.rows import RECEIPTS, ROWS
+
+from .checks.lists import SERVED_S, SERVED_TRIPS, ListChecks
+from .excuses.fault_log import FaultLog
+from .excuses.promises import NO_TURN, SETTLED_S
+from .excuses.stored_jobs import StoredJobs
+from .fault_kinds import Op
+from .faults.queue_faults import QueueFaults
+from .model.jobs import LINE, MOVED, QUEUE, SCORED, Act
+from .simulation import LOOK_S, Simulation
+from .violation import Violation, checking
+from .workloads.queue_clients import QueueClients, Script, call_of
+from .world.cluster import Process
+
+TIDY_S = 40.0
+"""Seconds within which a healed cluster must undo pops, or remove unused rows."""
+_LISTS = QUEUE, LINE, MOVED
+
+
+class QueueSimulation(Simulation):
+    """Runs producers, consumers and faults, and checks the promise for job queues."""
+
+    def _start(self, seconds: float) -> None:
+        cluster, timeline = self.cluster, self.testbed.timeline
+        self.workers = QueueClients(self.testbed, self.clients)
+        self.queue_faults = QueueFaults(self.testbed, self.injector, self.workers)
+        self._faults, self._stored = FaultLog(timeline), StoredJobs(cluster)
+        self._more_parts = self.workers, self.queue_faults
+        cluster.committing = lambda name, commit: None
+        cluster.started, cluster.ends = timeline.started, self._ends
+        cluster.minted = self._stored.minted
+        super()._start(seconds)
+
+    def _ends(self, process: Process, keep_disk: bool) -> None:
+        self.testbed.timeline.ends(process, keep_disk)
+        self.workers.lost_with(process)
+
+    def _look(self) -> None:
+        self.testbed.timeline.stepped()
+        self._faults.look()
+        self._stored.look()
+        self.workers.look()
+        self.group_splits.look()
+
+    def run(
+        self,
+        history: Iterable[Op],
+        planned: Iterable[str] = (),
+        *,
+        brief: bool = False,
+        afterwards: Sequence[Op] = (),
+    ) -> Simulation:
+        """
+        Run a history, end all faults, empty the queues, and judge what clients saw.
+
+        :param afterwards: what clients do at the end, if the history had faults.
+        :raises Violation: if a promise was broken.
+        """
+        timeline, trip_s = self.testbed.timeline, self.cluster.network.round_trip_s
+        for op in history:
+            self.step(op)
+        self._repair()
+        if timeline.find(NO_TURN, since=0.0):
+            settled_s = SETTLED_S + 2 * LOOK_S
+            self._await(lambda: timeline.find(NO_TURN, since=timeline.now - settled_s))
+            for op in afterwards:
+                self.step(op)
+        self.workers.finish(linger_s=LOOK_S + SERVED_S + SERVED_TRIPS * trip_s)
+        self.cluster.advance(LOOK_S + trip_s)
+        self._await(lambda: self._unsettled() or self._left(RECEIPTS, seals=False))
+        self._compare_replicas()
+        self.workers.connect(0, self._drain())
+        self.workers.finish()
+        ListChecks(
+            self.workers.calls,
+            self.testbed.verdicts,
+            faults=self._faults,
+            stored=self._stored,
+            round_trip_s=trip_s,
+        ).check()
+        self.testbed.verdicts.judges("lists: nothing left")
+        self._await(lambda: self._left(ROWS + RECEIPTS, seals=True))
+        return self
+
+    def _await(self, obstacle: Callable[[], object]) -> None:
+        """Let time pass until a function returns nothing; else report its result."""
+        for _ in range(round(TIDY_S / LOOK_S)):
+            if not obstacle():
+                return
+            self.cluster.advance(LOOK_S)
+        raise Violation("lists", f"after {TIDY_S:g} s without faults: {obstacle()}")
+
+    def _replicas(self) -> list[Process]:
+        return [p for p in self.cluster.processes if p.node.members.is_replica]
+
+    def _unsettled(self) -> str | None:
+        known = self.testbed.known()
+        behind = [p.name for p in self._replicas() if not self._has_all(p.node, known)]
+        return f"{behind} lack writes" if behind else None
+
+    def _left(self, kinds: str, *, seals: bool) -> str | None:
+        """Name a replica's internal key that begins with one of some characters."""
+        for process in self._replicas():
+            for row in process.disk.content.rows:
+                if row.version.key[0] in kinds and (seals or row.version.value):
+                    return f"{process.name} keeps {row.version.key!r}"
+        return None
+
+    def _compare_replicas(self) -> None:
+        """Check that all replicas show the same lists, and count them right."""
+        shown: dict[str, object] = {}
+
+        def read() -> Script:
+            yield call_of(Act.READ, QUEUE, "READONLY")
+            for key in _LISTS:
+                length = yield call_of(Act.READ, key, f"LLEN {key}")
+                listed = yield (call := call_of(Act.READ, key, f"LRANGE {key} 0 -1"))
+                self.testbed.verdicts.judges("lists: replicas")
+                with checking("lists"):
+                    assert length == len(call.jobs), f"LLEN is {length}: {call}"
+                    assert shown.setdefault(key, listed) == listed, f"differs: {call}"
+
+        for process in self._replicas():
+            self.workers.connect(self.names.index(process.name), read())
+        self.workers.finish()
+
+    def _drain(self) -> Script:
+        for key in _LISTS:
+            yield call_of(Act.POP, key, f"LPOP {key} 1000")
+        yield call_of(Act.POP, SCORED, f"ZPOPMIN {SCORED} 1000")

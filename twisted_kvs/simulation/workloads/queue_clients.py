@@ -1,0 +1,244 @@
+"""
+Producers and consumers of job queues, at the Redis ports of simulated nodes.
+
+Each client is a generator with a connection of its own, and runs beside the later
+operations of the history.  ``checks/lists.py`` judges the record of their calls.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Generator
+from dataclasses import dataclass, field
+from itertools import count
+from random import Random
+from typing import TypeAlias
+
+from twisted_kvs.simulation.model.jobs import (
+    LINE,
+    MOVED,
+    QUEUE,
+    SCORED,
+    Act,
+    QueueCall,
+    job,
+    jobs_in,
+)
+from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+    encode_command,
+)
+
+from .clients import Clients
+
+Script: TypeAlias = Generator[QueueCall | float, object, None]
+"""A client: it yields a call and gets the reply, or yields the seconds of a pause."""
+SIZES = (0, 0, 200, 200, 900, 900, 2100)
+"""Bytes of elements, from each size class of lanes.  The largest fits no head (R42)."""
+PAUSES_S = (0, 0, 0.002, 0.02, 0.15, 0.6)
+TIMEOUTS_S = (0, 0, 0.01, 0.2, 1.5)
+FINISH_S = 70.0
+"""Seconds within which a client must end in a healed cluster, unless it blocks."""
+
+
+def call_of(act: Act, key: str, *commands: str, left: bool = True) -> QueueCall:
+    """Return a call of commands with short arguments; several make a transaction."""
+    lines = commands if len(commands) == 1 else ("MULTI", *commands, "EXEC")
+    return QueueCall(act, key, [line.encode().split() for line in lines], left)
+
+
+@dataclass(eq=False, slots=True)
+class _Client:
+    number: int
+    script: Script
+    process: Process
+    line: SimulatedRedisClient
+    patience_s: float
+    """The client closes its connection if a reply takes longer."""
+    due: float = 0.0
+    """When the pause or the patience of the client ends."""
+    call: QueueCall | None = None
+    replies: list[object] = field(default_factory=list)
+
+
+class QueueClients:
+    """The operations that start producers and consumers; it records all their calls."""
+
+    def __init__(self, testbed: Testbed, clients: Clients) -> None:
+        self._testbed, self._cluster, self._http = testbed, testbed.cluster, clients
+        self.calls: list[QueueCall] = []
+        self._clients: list[_Client] = []
+        self._jobs, self._numbers = count(1), count(1)
+
+    @operation
+    def produce(self, node: int, draw: int) -> None:
+        """A client pushes a backlog, and reads the list."""
+        self.connect(node, self._producer(Random(draw), QUEUE, (2, 5, 9)))
+        self._cluster.advance(0.02)
+
+    @operation
+    def work_queue(self, draw: int) -> None:
+        """Producers and consumers begin at several nodes; some consumers hang up."""
+        rng, nodes = Random(draw), len(self._testbed.names)
+        key, first = rng.choice((*[QUEUE] * 5, SCORED)), rng.randrange(nodes)
+        for node in range(first, first + min(nodes, 3)):
+            patience_s = rng.choice((*[math.inf] * 9, 0.002, 0.005, 0.1))
+            self.connect(node, self._consumer(Random(rng.random()), key), patience_s)
+        for node in rng.sample(range(nodes), rng.randint(1, 2)):
+            self.connect(node, self._producer(Random(rng.random()), key, (1, 2, 5)))
+        trips_s = rng.randrange(4) * self._cluster.network.round_trip_s
+        self._cluster.advance(rng.choice((0.003, 0.01, 0.02, 0.05, 0.2)) + trips_s)
+
+    @operation
+    def line_up(self, draw: int) -> None:
+        """Three clients block one after the other; later, two elements are pushed."""
+        rng, trip_s = Random(draw), self._cluster.network.round_trip_s
+
+        def trickle() -> Script:
+            for _ in range(2):
+                yield rng.choice((0.01, 0.4, 1.2))
+                yield self._push(rng, LINE, 1, left=True)
+
+        for _ in range(3):
+            self.connect(rng.randrange(60), self._block(rng, LINE, 0))
+            self._cluster.advance(0.11 + 3 * trip_s)
+        self.connect(rng.randrange(60), trickle())
+
+    @operation
+    def clear_queue(self, node: int, draw: int) -> None:
+        """A client deletes or trims the list, with or without reading it."""
+        calls = (
+            call_of(Act.CLEAR, QUEUE, f"DEL {QUEUE}"),
+            call_of(Act.CLEAR, QUEUE, f"LTRIM {QUEUE} 1 -3"),
+            call_of(Act.TAKE, QUEUE, f"LRANGE {QUEUE} 0 -1", f"DEL {QUEUE}"),
+            call_of(Act.TAKE, QUEUE, f"LRANGE {QUEUE} 0 2", f"LTRIM {QUEUE} 3 -1"),
+        )
+        self.connect(node, _once(calls[draw % len(calls)]))
+
+    def _producer(self, rng: Random, key: str, counts: tuple[int, ...]) -> Script:
+        for _ in range(rng.randint(1, 3)):
+            yield self._push(rng, key, rng.choice(counts), left=rng.random() < 0.5)
+            yield rng.choice(PAUSES_S)
+        if key != SCORED:
+            yield call_of(Act.READ, key, f"LRANGE {key} 0 -1")
+
+    def _push(self, rng: Random, key: str, size: int, *, left: bool) -> QueueCall:
+        name = "ZADD" if key == SCORED else "LPUSH" if left else "RPUSH"
+        call = call_of(Act.PUSH, key, f"{name} {key}", left=name == "LPUSH")
+        sizes = rng.sample(SIZES, 2)
+        call.jobs = [next(self._jobs) for _ in range(size)]
+        for number in call.jobs:
+            score = [b"%d" % number] if key == SCORED else []
+            call.commands[0] += *score, job(number, rng.choice(sizes))
+        return call
+
+    def _consumer(self, rng: Random, key: str) -> Script:
+        for _ in range(rng.randint(1, 3)):
+            if key == SCORED or rng.random() < 0.55:
+                yield from self._block(rng, key, rng.choice(TIMEOUTS_S))
+            else:
+                pop = f"{rng.choice('LR')}POP {key}"
+                pops = rng.choice(([pop], [pop], [f"{pop} 3"], [pop, pop]))
+                yield call_of(Act.POP, key, *pops, left=pop[0] == "L")
+            yield rng.choice(PAUSES_S)
+
+    def _block(self, rng: Random, key: str, timeout_s: float) -> Script:
+        end = "LEFT" if key == SCORED else rng.choice(("LEFT", "RIGHT"))
+        pop, move = f"B{end[0]}POP {key}", f"BLMOVE {key} {MOVED} {end} LEFT"
+        chosen = f"BZPOPMIN {key}" if key == SCORED else rng.choice((pop, pop, move))
+        call = call_of(Act.POP, key, f"{chosen} {timeout_s}", left=end == "LEFT")
+        call.timeout_s = timeout_s or math.inf
+        moved = yield call
+        if isinstance(moved, bytes):
+            words = [b"LREM", MOVED.encode(), b"1", moved]
+            yield QueueCall(Act.FINISH, MOVED, [words], jobs=call.jobs)
+
+    def connect(self, node: int, script: Script, patience_s: float = math.inf) -> None:
+        """Start a client at a node, or at its twin, unless it does not run."""
+        name, number = self._testbed.at(node), next(self._numbers)
+        running = [p for p in self._cluster.processes if p.name == name]
+        if running and (process := running[number % len(running)]).paused_at is None:
+            line = SimulatedRedisClient(self._cluster, process.ports.redis)
+            self._clients.append(_Client(number, script, process, line, patience_s))
+            self.look()
+
+    def look(self) -> None:
+        """Take replies and send the next calls; call this after every step."""
+        now = self._cluster.clock.seconds()
+        for client in tuple(self._clients):
+            self._receive(client)
+            if client.process.paused_at is not None or client.process.busy_until:
+                continue
+            if client.line.closed or (client.call and client.due <= now):
+                self._close(client)
+            elif client.due <= now:
+                self._go_on(client, now)
+
+    def _receive(self, client: _Client) -> None:
+        if (call := client.call) is None:
+            return
+        client.replies += client.line.received()
+        if len(client.replies) == len(call.commands):
+            errors = [one for one in client.replies if isinstance(one, RefusedCommand)]
+            call.answered, call.error = not errors, str(errors[0]) if errors else ""
+            call.jobs = call.jobs or jobs_in(client.replies)
+            self._end_call(client)
+
+    def _end_call(self, client: _Client) -> None:
+        if client.call is not None:
+            client.due = client.call.ended = self._cluster.clock.seconds()
+            if self._http.observe is not None:
+                self._http.observe(str(client.call))
+            client.call = None
+
+    def _go_on(self, client: _Client, now: float) -> None:
+        replies, client.replies = client.replies, []
+        try:
+            step = client.script.send(replies[-1] if replies else None)
+        except StopIteration:
+            self._close(client)
+            return
+        wait_s = client.patience_s if isinstance(step, QueueCall) else step
+        client.due = now + wait_s
+        if wait_s < math.inf:
+            # Virtual time jumps from timer to timer.
+            self._cluster.clock.callLater(wait_s, lambda: None)
+        if isinstance(step, QueueCall):
+            step.connection, step.node = client.number, client.process.name
+            step.sent, client.call = now, step
+            self.calls.append(step)
+            client.line.write(b"".join([encode_command(*c) for c in step.commands]))
+
+    def _close(self, client: _Client) -> None:
+        self._end_call(client)
+        self._clients.remove(client)
+        client.line.hang_up()
+
+    def lost_with(self, process: Process) -> None:
+        """End the clients of a process that is about to end; they keep what it sent."""
+        for client in [one for one in self._clients if one.process is process]:
+            self._receive(client)
+            self._end_call(client)
+            self._clients.remove(client)
+
+    def finish(self, linger_s: float = 0.0) -> None:
+        """Let all clients end; those that block for ever hang up after ``linger_s``."""
+
+        def all_block() -> bool:
+            return all(c.call and c.call.timeout_s == math.inf for c in self._clients)
+
+        if not self._cluster.advance(FINISH_S, until=all_block):
+            calls = [str(one.call) for one in self._clients]
+            raise Violation("lists", f"no reply in a healed cluster: {calls}")
+        self._cluster.advance(linger_s, until=lambda: not self._clients)
+        for client in tuple(self._clients):
+            self._receive(client)
+            self._close(client)
+
+
+def _once(call: QueueCall) -> Script:
+    yield call
