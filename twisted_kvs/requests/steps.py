@@ -21,7 +21,7 @@ from twisted_kvs.commands.replies import Popped, Reply, pack_reply, unpack_reply
 from twisted_kvs.commands.steps import LEAVE_SITE, StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
 from twisted_kvs.commands.table import CONFIRM
-from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.errors import KVSError, NotServing, Removed
 from twisted_kvs.core.messages.requests import Needs, Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
@@ -30,6 +30,7 @@ from twisted_kvs.replication.primary import PrimaryOrder
 
 from .queues.confirmations import Confirmations
 from .reads import ReadRequests
+from .request import KeyRequest
 from .routing.forwarding import Forwarder
 from .write.writes import WriteRequests
 
@@ -72,9 +73,7 @@ class StepRequests:
         self._sites = sites
         self._reads = reads
         self._writes = writes
-        self.confirmations = Confirmations(
-            runtime, lambda keys, past: self.run_own(CONFIRM, [keys], past)
-        )
+        self.confirmations = Confirmations(runtime, self._confirm)
 
     def travel(self, routing: Routing) -> bool:
         """
@@ -151,13 +150,34 @@ class StepRequests:
         Run calls of one of the ``NODE_COMMANDS`` at the cluster's primary, each as a
         step; return the outcomes of those that have run.
         """
-        limit = self._runtime.settings.value_bytes_max
-        words = [[word.encode() for word in call] for call in calls]
-        plans = [
-            plan_step([RedisCall(command, one, limit, 0)], {}, None) for one in words
-        ]
+        plans = [self._plan_own(command, call) for call in calls]
         result = await self.run(plans, Routing(plans[0].needs, True, recent), past)
         return list(map(unpack_reply, result.replies))
+
+    def _plan_own(self, command: Command[Any, Any], call: list[str]) -> StepPlan:
+        limit = self._runtime.settings.value_bytes_max
+        words = [word.encode() for word in call]
+        return plan_step([RedisCall(command, words, limit, 0)], {}, None)
+
+    async def _confirm(self, receipts: list[str], past: Payload) -> None:
+        """Remove the receipts of answered pops, also after this node's removal (R43)."""
+        with suppress(Removed):
+            await self.run_own(CONFIRM, [receipts], past)
+            return
+        limit_s = self._runtime.settings.request_s
+        request = KeyRequest(
+            operation=Operation.STEPS,
+            writes=(),
+            options=RequestOptions(steps=(self._plan_own(CONFIRM, receipts).step,)),
+            payload=past,
+            deadline=self._runtime.now() + limit_s,
+        )
+        for name in self._forwarder.targets():
+            with suppress(KVSError):
+                with_id = self._forwarder.with_id(request)
+                if (await self._forwarder.ask(name, with_id, limit_s)).fresh:
+                    return
+        raise NotServing("no replica has taken the confirmation of pops")
 
     async def barrier(self, past: Payload) -> Payload | None:
         """

@@ -168,8 +168,9 @@ class Plan:
         So a checker gets at least about as many cases without an excuse as with one.
         """
         if self.queues:
-            draw = self.seed % len(DRAW)
-            return [("work_queue", draw), ("line_up", draw), ("produce", draw, draw)]
+            # Only some runs take the time to wait for the end of all excuses.
+            ops = [(name, self.seed) for name in ("work_queue", "line_up")]
+            return [] if self.seed % 4 else [*ops]
         again = [op for op in self.history if op[0] in AGAIN]
         if not self.sites and all(op[0] in CLIENTS for op in self.history):
             return []

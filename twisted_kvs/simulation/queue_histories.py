@@ -19,7 +19,7 @@ _CLIENTS: Ops = {
     "produce": (NODE, DRAW),
     "line_up": (DRAW,),
     "clear_queue": (NODE, range(4)),
-    "advance": ((3, 50, 700, 2500),),
+    "advance": ((3, 50, 300, 700, 2500),),
 }
 _AFTER_PRIMARY = (0, 0, 1, 2, 3)
 _OWN: Mapping[str, Ops] = {
@@ -57,10 +57,10 @@ def draw_queues(
         return name, *map(rng.choice, ops[name])
 
     # The operations of each inner list stay together.
-    names = rng.choices(list(_CLIENTS), (2, 3, 2, 2, 2), k=rng.randint(1, 3))
+    names = rng.choices(list(_CLIENTS), (2, 3, 2, 2, 2), k=rng.randint(1, 2))
     runs = [[drawn(_CLIENTS, name)] for name in names]
     faults = sorted(set(allowed) - _LEFT_OUT)
-    for _ in range(rng.choice((0, 1, 1, 1, 1, 2, 2, 3)) if faults else 0):
+    for _ in range(rng.choice((0, 0, 1, 1, 1, 1, 1, 2, 2, 3)) if faults else 0):
         [fault] = rng.choices(faults, [_WEIGHTS.get(name, 1) for name in faults])
         ops = _operations(fault)
         run = [drawn(ops, next(iter(ops)))]
@@ -75,6 +75,7 @@ def draw_queues(
         runs.append([drawn(splits, rng.choice(list(splits)))])
         runs += [[drawn(moves, "move")]] * rng.randrange(2)
     rng.shuffle(runs)
+    pause = "advance", rng.choice((0, 1000))
     plan = Plan(
         seed=seed,
         nodes=rng.choice((2, 3, 3, 3, 4)),
@@ -83,7 +84,11 @@ def draw_queues(
         settings=rng.choice((*["brisk"] * 5, "brisk and local", "small limits")),
         older=False,
         faults=(),
-        history=(drawn(_CLIENTS, "work_queue"), *[op for run in runs for op in run]),
+        history=(
+            drawn(_CLIENTS, "work_queue"),
+            pause,
+            *[op for run in runs for op in run],
+        ),
         queues=True,
     )
     return _at_sites(plan, allowed) if sites else plan

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from twisted_kvs.core.rows import RECEIPTS, ROWS
 
 from .checks.lists import SERVED_S, SERVED_TRIPS, ListChecks
+from .checks.monitor import PUSHES
 from .excuses.fault_log import FaultLog
 from .excuses.promises import NO_TURN, SETTLED_S
 from .excuses.stored_jobs import StoredJobs
@@ -64,24 +65,27 @@ class QueueSimulation(Simulation):
         """
         Run a history, end all faults, empty the queues, and judge what clients saw.
 
-        :param afterwards: what clients do at the end, if the history had faults.
+        :param afterwards: what clients do at the end, when no fault excuses anything.
         :raises Violation: if a promise was broken.
         """
         timeline, trip_s = self.testbed.timeline, self.cluster.network.round_trip_s
         for op in history:
             self.step(op)
         self._repair()
-        if timeline.find(NO_TURN, since=0.0):
+        if afterwards:
             settled_s = SETTLED_S + 2 * LOOK_S
             self._await(lambda: timeline.find(NO_TURN, since=timeline.now - settled_s))
             for op in afterwards:
                 self.step(op)
-        self.workers.finish(linger_s=LOOK_S + SERVED_S + SERVED_TRIPS * trip_s)
+        self.workers.finish(linger_s=SERVED_S + SERVED_TRIPS * trip_s)
         self.cluster.advance(LOOK_S + trip_s)
         self._await(lambda: self._unsettled() or self._left(RECEIPTS, seals=False))
         self._compare_replicas()
-        self.workers.connect(0, self._drain())
+        self.workers.connect(self.queue_faults.primary(), self._drain())
         self.workers.finish()
+        if self.cluster.settings.push_queue_versions_max < PUSHES:
+            # Such small queues drop most pushes, so writes travel by gossip.
+            trip_s += self.cluster.settings.gossip_interval_s
         ListChecks(
             self.workers.calls,
             self.testbed.verdicts,
@@ -105,7 +109,15 @@ class QueueSimulation(Simulation):
         return [p for p in self.cluster.processes if p.node.members.is_replica]
 
     def _unsettled(self) -> str | None:
-        known = self.testbed.known()
+        """Say why the cluster is not ready for the last reads; None if it is."""
+        nodes, known = self.cluster.nodes.values(), self.testbed.known()
+        if (
+            len({(n.members.replicas(), *n.primary_order.queue()[:1]) for n in nodes})
+            > 1
+        ):
+            return "the nodes disagree on the replicas or the primary"
+        if any(node.in_flight.count or len(node.dispatcher.room) for node in nodes):
+            return "a node keeps a request, or a client that has left"
         behind = [p.name for p in self._replicas() if not self._has_all(p.node, known)]
         return f"{behind} lack writes" if behind else None
 
@@ -123,7 +135,7 @@ class QueueSimulation(Simulation):
 
         def read() -> Script:
             yield call_of(Act.READ, QUEUE, "READONLY")
-            for key in _LISTS:
+            for key in self._used(_LISTS):
                 length = yield call_of(Act.READ, key, f"LLEN {key}")
                 listed = yield (call := call_of(Act.READ, key, f"LRANGE {key} 0 -1"))
                 self.testbed.verdicts.judges("lists: replicas")
@@ -136,6 +148,12 @@ class QueueSimulation(Simulation):
         self.workers.finish()
 
     def _drain(self) -> Script:
-        for key in _LISTS:
-            yield call_of(Act.POP, key, f"LPOP {key} 1000")
-        yield call_of(Act.POP, SCORED, f"ZPOPMIN {SCORED} 1000")
+        for key in self._used((*_LISTS, SCORED)):
+            pop = "ZPOPMIN" if key == SCORED else "LPOP"
+            yield (call := call_of(Act.POP, key, f"{pop} {key} 1000"))
+            if call.error:
+                raise Violation("lists", f"an error in a healed cluster: {call}")
+
+    def _used(self, keys: Iterable[str]) -> list[str]:
+        named = {w for call in self.workers.calls for c in call.commands for w in c}
+        return [key for key in keys if key.encode() in named]

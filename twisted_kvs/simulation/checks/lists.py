@@ -14,10 +14,12 @@ from twisted_kvs.simulation.excuses.events import Cause, Verdicts
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.excuses.promises import (
     CONFIRMED_S,
+    HANDOVER,
     NO_ANSWER,
     NO_ORDER,
     NO_TURN,
     POPPED_TWICE,
+    REQUEUED_S,
     SETTLED_S,
 )
 from twisted_kvs.simulation.excuses.stored_jobs import StoredJobs
@@ -29,6 +31,7 @@ QUEUED_S, QUEUED_TRIPS = 0.1, 3
 SERVED_S, SERVED_TRIPS = 0.3, 5
 """The same for its reply, once an element is there or its time is up."""
 _REPEATS = (*NO_ANSWER, *POPPED_TWICE, Cause.DUPLICATE)
+_UNDOES = (*NO_TURN, *HANDOVER, *_REPEATS)
 _OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
 
 
@@ -49,6 +52,7 @@ class ListChecks:
         self._queued_s = QUEUED_S + QUEUED_TRIPS * round_trip_s
         self._served_s = SERVED_S + SERVED_TRIPS * round_trip_s
         self._confirmed_s = CONFIRMED_S + SERVED_TRIPS * round_trip_s
+        self._handover_s = REQUEUED_S + 2 * SERVED_TRIPS * round_trip_s
         self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
         self._pops: dict[int, list[QueueCall]] = {}
         """The calls that have got each element, by the time of their replies."""
@@ -88,12 +92,13 @@ class ListChecks:
 
     def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
         """Return the event by which calls may be slow, or lose their turn."""
-        find, start = self._faults.find, start - SETTLED_S
-        outside = (find(_OUTSIDE, start, end, call.node) for call in calls)
-        return find(NO_TURN, start, end) or next(filter(None, outside), None)
+        find, lately = self._faults.find, start - self._handover_s
+        found = [find(NO_TURN, start - SETTLED_S, end), find(HANDOVER, lately, end)]
+        found += [find(_OUTSIDE, lately, end, call.node) for call in calls]
+        return next(filter(None, found), None)
 
     def _check_kept(self) -> None:
-        """Check that each acknowledged element was handed out, unless it was deleted."""
+        """Check that each acknowledged element was handed out, or deleted."""
         cleared: dict[str, float] = {}
         for call in self._of(Act.CLEAR, Act.TAKE):
             unsure = not call.answered or self._repeated(call)
@@ -122,7 +127,8 @@ class ListChecks:
     def _faults_of(self, number: int) -> Iterator[Cause | None]:
         find, pops = self._faults.find, self._pops.get(number, [])
         yield Cause.OLD_DISK if number in self._stored.copied else None
-        yield self._repeated(self._pushes[number])
+        if self._stored.pushed[number] > 1:
+            yield self._repeated(self._pushes[number])
         for pop in pops[:1]:
             until = pop.ended + self._confirmed_s
             yield find(POPPED_TWICE, pop.ended - SETTLED_S, until)
@@ -143,7 +149,7 @@ class ListChecks:
                 and push.sent < one.ended + self._served_s
                 for one in unanswered
             )
-            excuse = self._faults.find((*NO_TURN, *_REPEATS), push.sent - SETTLED_S, at)
+            excuse = self._faults.find(_UNDOES, push.sent - SETTLED_S, at)
             told = f"element {number} was put back at {at:.3f} s", push
             self._demand("order", holds, excuse, *told)
 
@@ -163,10 +169,16 @@ class ListChecks:
             for own in self._by_producer(listed if call.key != MOVED else ()):
                 for one, other in pairwise(own):
                     first, last = (self._pushes[n] for n in sorted((one, other)))
-                    excuse = self._repeated(first) or self._repeated(last)
+                    excuse = self._misplaced(first) or self._misplaced(last)
                     holds = one > other if last.left else one < other
                     told = f"element {one} is left of {other}", first, last, call
                     self._demand("order", holds, excuse, *told)
+
+    def _misplaced(self, push: QueueCall) -> Cause | None:
+        """Return the fault by which a push has run twice, or went by a wrong clock."""
+        has_skew = self._faults.find((Cause.WRONG_CLOCK,), 0, push.ended)
+        ran_again = self._stored.pushed[push.jobs[0]] > 1
+        return self._repeated(push) if has_skew or ran_again else None
 
     def _check_popped_order(self) -> None:
         """Check that no element overtakes the previous one of its producer."""
@@ -193,15 +205,17 @@ class ListChecks:
 
     def _check_not_stuck(self, call: QueueCall) -> None:
         """Check that a client did not go on waiting beside an element."""
+        excuse = self._disturbed(call.ended, call.ended, call)
+        self._verdicts.judges("lists: waiting", excuse)
         for number, (pop, *_) in self._pops.items():
             push = self._pushes[number]
             start = max(call.sent, push.ended, *self._stored.put_back.get(number, ()))
             end = min(call.ended, pop.ended)
-            if push.answered and push.key == call.key and (start < end or pop is call):
-                since = end - self._served_s
-                excuse = self._disturbed(since, end, call, push, pop)
+            since = end - self._served_s
+            waited = push.answered and push.key == call.key and start < since
+            if waited and not self._disturbed(since, end, call, push, pop):
                 told = f"a client waited beside element {number}", call, push, pop
-                self._demand("waiting", start >= since, excuse, *told)
+                self._demand("waiting", False, None, *told)
 
     def _check_reply(self, call: QueueCall) -> None:
         """Check that a call got no error, and that a timeout came at its time."""

@@ -120,10 +120,13 @@ neither count that subscriber nor wait for it."""
 
 CONFIRMED_S = 0.5
 """Seconds after its reply by which a healthy cluster has confirmed a pop (R43)."""
+REQUEUED_S = 2.0
+"""Seconds after an orderly change of the primary by which the new one has all blocked
+clients in their order (R44)."""
 
 POPPED_TWICE = TWO_WINNERS
 """The faults around a pop after which its elements may be handed out again.  A kill of
 the client's node counts, too."""
 
-NO_TURN = (*NO_ORDER, *HANDOVER, Cause.SLOW_DISK, Cause.BUSY)
-"""The events after which blocked clients may be served late, or out of their order."""
+NO_TURN = (*NO_ORDER, Cause.SLOW_DISK, Cause.BUSY)
+"""The faults after which blocked clients may be served late, or out of their order."""

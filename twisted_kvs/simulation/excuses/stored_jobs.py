@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 
 from twisted_kvs.commands.table import RESTORE
@@ -22,6 +23,8 @@ class StoredJobs:
         """The elements that were on a disk that is gone, and on no other one."""
         self.copied: set[int] = set()
         """The elements on the copies of disks from which processes were started."""
+        self.pushed: Counter[int] = Counter()
+        """How often the push of each element was executed."""
         self.put_back: dict[int, list[float]] = {}
         """When a pop of each element was undone (R43)."""
 
@@ -38,10 +41,12 @@ class StoredJobs:
     def minted(
         self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
     ) -> None:
-        """Note the pops that a batch undoes; ``before`` has the replaced versions."""
+        """Note what a batch pushes and puts back; ``before`` has its old versions."""
         steps = [s for one in batch.accepted for s in one.request.options.steps]
         for name, words, _ in [command for one in steps for command in one.commands]:
-            if name.decode() == RESTORE.name:
+            if name in (b"lpush", b"rpush", b"zadd"):
+                self.pushed.update(jobs_in(words))
+            elif name.decode() == RESTORE.name:
                 receipt = [one.value for one in before.get(words[0].decode(), ())]
                 for number in jobs_in(receipt):
                     times = self.put_back.setdefault(number, [])

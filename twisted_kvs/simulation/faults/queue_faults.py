@@ -21,7 +21,7 @@ class QueueFaults:
     @operation
     def restart_at_work(self, after_primary: int, draw: int, drains: bool) -> None:
         """The primary or a later node is stopped in order, and started again."""
-        node = self._primary() + after_primary
+        node = self.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.stop_during(
             node, lambda: self._clients.produce(node + 1, draw), drains=drains
@@ -32,7 +32,7 @@ class QueueFaults:
     @operation
     def remove_at_work(self, after_primary: int, at: int, draw: int) -> None:
         """An operator removes the primary or a later node, and time passes."""
-        node = self._primary() + after_primary
+        node = self.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.view(at, node)
         self._clients.work_queue(draw + 1)
@@ -49,7 +49,7 @@ class QueueFaults:
     @operation
     def hold_primary(self, milliseconds: int) -> None:
         """CPU work, such as a slow script, holds the primary."""
-        process = self._testbed.main(self._testbed.at(self._primary()))
+        process = self._testbed.main(self._testbed.at(self.primary()))
         if process is not None and process.paused_at is None:
             self._testbed.timeline.note(Cause.BUSY)
             self._testbed.events["held by work"] += 1
@@ -66,7 +66,8 @@ class QueueFaults:
         events["written with a wrong clock"] += 1
         events["written before the last write"] += seconds < 0
 
-    def _primary(self) -> int:
+    def primary(self) -> int:
+        """Return the number of a node that acts as the primary; 0 if none does."""
         nodes, names = self._cluster.nodes, self._testbed.names
         leading = [n for n in names if n in nodes and nodes[n].primary_order.is_primary]
         return names.index(leading[0]) if leading else 0

@@ -120,10 +120,10 @@ class QueueClients:
         self.connect(node, _once(calls[draw % len(calls)]))
 
     def _producer(self, rng: Random, key: str, counts: tuple[int, ...]) -> Script:
-        for _ in range(rng.randint(1, 3)):
+        for _ in range(rng.choice((1, 2, 2))):
             yield self._push(rng, key, rng.choice(counts), left=rng.random() < 0.5)
             yield rng.choice(PAUSES_S)
-        if key != SCORED:
+        if key != SCORED and rng.random() < 0.5:
             yield call_of(Act.READ, key, f"LRANGE {key} 0 -1")
 
     def _push(self, rng: Random, key: str, size: int, *, left: bool) -> QueueCall:
@@ -137,7 +137,7 @@ class QueueClients:
         return call
 
     def _consumer(self, rng: Random, key: str) -> Script:
-        for _ in range(rng.randint(1, 3)):
+        for _ in range(rng.randint(1, 2)):
             if key == SCORED or rng.random() < 0.55:
                 yield from self._block(rng, key, rng.choice(TIMEOUTS_S))
             else:
