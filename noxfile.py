@@ -209,21 +209,27 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same histories at every run: plain, CRDTs, splits and sites."""
+    """Simulate the same histories at every run: plain, and of each mode."""
     session.run(*SIMULATE, "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--merging", "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--groups", "--runs=40", "--seed=11")
     session.run(*SIMULATE, "--sites", "--runs=30", "--seed=1")
+    session.run(*SIMULATE, "--queues", "--runs=40", "--seed=1")
+    session.run(*SIMULATE, "--queues", "--sites", "--runs=20", "--seed=1")
 
 
 @with_tools
 def seeds(session: nox.Session) -> None:
-    """Simulate 2,000 new histories, as many of CRDTs, 500 of splits, 500 of sites."""
+    """Simulate new histories: plain, and of CRDTs, splits, sites and job queues."""
     session.run(*SIMULATE, "--runs=2000")
     session.run(*SIMULATE, "--merging", "--runs=2000")
     session.run(*SIMULATE, "--groups", "--runs=500")
     session.run(*SIMULATE, "--sites", "--runs=300")
     session.run(*SIMULATE, "--sites", "--groups", "--runs=200")
+    session.run(*SIMULATE, "--queues", "--runs=500")
+    session.run(*SIMULATE, "--queues", "--sites", "--runs=400")
+    # Each of these histories has a split, which excuses most cases near it.
+    session.run(*SIMULATE, "--queues", "--groups", "--runs=100", "--min-judged=25")
 
 
 @with_tools

@@ -4,10 +4,12 @@ Pops and blocked clients through closed connections, failovers and sites (R43, R
 
 from __future__ import annotations
 
+from tests.resp.redis_case import RedisCase
 from tests.resp.test_failover import FailoverCase
 from tests.resp.test_lists import internal_keys, jobs
 from tests.resp.test_sites import LOCAL_S, SitesCase
 from twisted_kvs.requests.queues import blocked
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 
@@ -119,6 +121,23 @@ class ReceiptTests(QueueCase):
         self.assert_left([b"a", b"b"])
         self.assertIn(self.lines[3].ask("TTL", "q"), range(80, 100))
 
+    def test_a_connection_breaks_during_a_pop(self) -> None:
+        """The element returns, also if a blocking pop had no need to wait."""
+        self.lines[3].ask("RPUSH", "q", "a", "b")
+        reset, closed = self.connect(3), self.connect(3)
+        reset.send("LPOP", "q")
+        closed.send("BRPOP", "q", 0)
+        reset.hang_up()
+        closed.protocol.readConnectionLost()
+        self.assert_left([b"a", b"b"])
+
+    def test_a_removed_node(self) -> None:
+        """A node confirms its last pops after its removal, so it can be stopped."""
+        self.assertEqual(self.pipeline(self.lines[3], "RPUSH q a", "LPOP q"), [1, b"a"])
+        self.simulation.injector.view(3, 3)
+        self.simulation.injector.stop(3)
+        self.assert_left([])
+
     def test_an_orderly_stop(self) -> None:
         """A node confirms its last pops, and disconnects its blocked clients."""
         for at in (3, self.first):
@@ -129,6 +148,27 @@ class ReceiptTests(QueueCase):
             self.simulation.injector.stop(at)
             self.assertEqual((worker.closed, worker.received()), (True, []))
             self.assert_left([])
+
+
+class UpgradeTests(RedisCase):
+    """Release 0.3.0 cannot read lists, streams or receipts (R29)."""
+
+    def test_refused_until_the_last_update(self) -> None:
+        """Lists are refused while an old node is a member, also while it is down."""
+        simulation = Simulation(nodes=3, older=True)
+        cluster, injector = simulation.cluster, simulation.injector
+        injector.update(0)
+        injector.update(1)
+        cluster.advance(5)
+        line = SimulatedRedisClient(cluster, cluster.processes[-1].ports.redis)
+        for _ in ("running", "down"):
+            for command in ("RPUSH q a", "XADD s * f v", "BLPOP q 0", "BZPOPMIN z 0"):
+                self.assert_refused(line.ask(*command.split()), "release 0.4.0")
+            injector.end(2)
+            cluster.advance(5)
+        injector.update(2)
+        cluster.advance(5)
+        self.assertEqual(line.ask("RPUSH", "q", "a"), 1)
 
 
 class SitesTests(SitesCase):

@@ -24,6 +24,7 @@ from pathlib import Path
 
 from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_groups import GROUPS
+from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
 from tests.simulation.broken_site_links import SITE_LINKS
@@ -33,7 +34,7 @@ from tests.simulation.mutation import Mutation
 from tests.simulation.rare import history_for
 from twisted_kvs.simulation.world.cluster import Died
 
-MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES, *SITE_LINKS)
+MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES, *SITE_LINKS, *QUEUES)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
 MODES = "merging", "groups", "sites", "queues"
 NOT_PATCHED = "simulation"

@@ -160,7 +160,7 @@ class StepRequests:
         return plan_step([RedisCall(command, words, limit, 0)], {}, None)
 
     async def _confirm(self, receipts: list[str], past: Payload) -> None:
-        """Remove the receipts of answered pops, also after this node's removal (R43)."""
+        """Remove the receipts of answered pops, even at a removed node (R43)."""
         with suppress(Removed):
             await self.run_own(CONFIRM, [receipts], past)
             return

@@ -57,7 +57,7 @@ def draw_queues(
         return name, *map(rng.choice, ops[name])
 
     # The operations of each inner list stay together.
-    names = rng.choices(list(_CLIENTS), (2, 3, 2, 2, 2), k=rng.randint(1, 2))
+    names = rng.choices(list(_CLIENTS), (1, 4, 1, 3, 2), k=rng.randint(1, 2))
     runs = [[drawn(_CLIENTS, name)] for name in names]
     faults = sorted(set(allowed) - _LEFT_OUT)
     for _ in range(rng.choice((0, 0, 1, 1, 1, 1, 1, 2, 2, 3)) if faults else 0):
@@ -75,7 +75,9 @@ def draw_queues(
         runs.append([drawn(splits, rng.choice(list(splits)))])
         runs += [[drawn(moves, "move")]] * rng.randrange(2)
     rng.shuffle(runs)
-    pause = "advance", rng.choice((0, 1000))
+    if rng.random() < 0.6:
+        # The first pops are confirmed before any fault, and a client waits through it.
+        runs.insert(0, [drawn(_CLIENTS, "line_up"), ("advance", 1200)])
     plan = Plan(
         seed=seed,
         nodes=rng.choice((2, 3, 3, 3, 4)),
@@ -86,7 +88,6 @@ def draw_queues(
         faults=(),
         history=(
             drawn(_CLIENTS, "work_queue"),
-            pause,
             *[op for run in runs for op in run],
         ),
         queues=True,

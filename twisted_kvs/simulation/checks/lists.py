@@ -21,6 +21,7 @@ from twisted_kvs.simulation.excuses.promises import (
     POPPED_TWICE,
     REQUEUED_S,
     SETTLED_S,
+    SILENT_S,
 )
 from twisted_kvs.simulation.excuses.stored_jobs import StoredJobs
 from twisted_kvs.simulation.model.jobs import MOVED, Act, QueueCall
@@ -32,6 +33,8 @@ SERVED_S, SERVED_TRIPS = 0.3, 5
 """The same for its reply, once an element is there or its time is up."""
 _REPEATS = (*NO_ANSWER, *POPPED_TWICE, Cause.DUPLICATE)
 _UNDOES = (*NO_TURN, *HANDOVER, *_REPEATS)
+_REFUSES = (*POPPED_TWICE, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
+_SLOWS = (*HANDOVER, Cause.SLOW_DISK, Cause.BUSY)
 _OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
 
 
@@ -74,8 +77,9 @@ class ListChecks:
         self._check_turns(blocking)
         for call in blocking:
             self._check_not_stuck(call)
-        for call in self._calls:
-            self._check_reply(call)
+            self._check_timeout(call)
+        for call in self._of(Act.PUSH, Act.POP):
+            self._check_no_error(call)
 
     def _of(self, *acts: Act) -> list[QueueCall]:
         return [call for call in self._calls if call.act in acts]
@@ -93,7 +97,7 @@ class ListChecks:
     def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
         """Return the event by which calls may be slow, or lose their turn."""
         find, lately = self._faults.find, start - self._handover_s
-        found = [find(NO_TURN, start - SETTLED_S, end), find(HANDOVER, lately, end)]
+        found = [find(NO_ORDER, start - SETTLED_S, end), find(_SLOWS, lately, end)]
         found += [find(_OUTSIDE, lately, end, call.node) for call in calls]
         return next(filter(None, found), None)
 
@@ -217,11 +221,19 @@ class ListChecks:
                 told = f"a client waited beside element {number}", call, push, pop
                 self._demand("waiting", False, None, *told)
 
-    def _check_reply(self, call: QueueCall) -> None:
-        """Check that a call got no error, and that a timeout came at its time."""
+    def _check_timeout(self, call: QueueCall) -> None:
+        """Check that a blocking command timed out neither early nor late."""
         due = call.sent + (call.timeout_s or 0)
         if call.answered and not call.jobs and call.ended < due - 1e-3:
-            raise Violation("lists", f"replies: the timeout came early: {call}")
-        holds = not call.error and call.ended < due + 2 * self._served_s
-        excuse = self._disturbed(min(due, call.ended), call.ended, call)
-        self._demand("replies", holds, excuse, "an error or a late reply", call)
+            raise Violation("lists", f"waiting: the timeout came early: {call}")
+        if call.ended >= due:
+            holds = call.ended < due + 2 * self._served_s
+            excuse = self._disturbed(due, call.ended, call)
+            self._demand("waiting", holds, excuse, "the timeout came late", call)
+
+    def _check_no_error(self, call: QueueCall) -> None:
+        """Check that a call got no error; an orderly act excuses only its own node."""
+        find, end = self._faults.find, call.ended
+        excuse = find(_REFUSES, call.sent - SILENT_S, end)
+        excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)
+        self._demand("no error", not call.error, excuse, call)

@@ -1,0 +1,115 @@
+"""Ways to break the rules for lists, pops and blocked clients (R42 to R44)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+
+def _broken(
+    rule: str, says: str, old: str, new: str, *, sites: bool = False
+) -> Mutation:
+    return Mutation(rule, says, ((old, new),), sites=sites, queues=True)
+
+
+QUEUES = (
+    _broken(
+        "R42",
+        "a join drops the elements that a sibling has not seen",
+        "one.history.unseen(name)]",
+        "max([s.history.unseen(name) for s in states])]",
+    ),
+    _broken(
+        "R42",
+        "a join forgets that a sibling has emptied a lane",
+        "one.history.unseen(name)]",
+        "one.history.unseen(name) * (name in lanes)]",
+        sites=True,
+    ),
+    _broken(
+        "R42",
+        "lanes follow each other, whatever the positions of their elements",
+        "heapq.merge(*parts, reverse=reverse)",
+        "(one for part in parts for one in part)",
+    ),
+    _broken(
+        "R42",
+        "a pop seals a row that has further elements",
+        "overlaps(before, numbers) and not overlaps(lane.runs, numbers)",
+        "overlaps(before, numbers)",
+    ),
+    _broken(
+        "R42",
+        "the sweeper seals rows that are in use",
+        "if overlaps(runs, numbers):",
+        "if False:",
+    ),
+    _broken(
+        "R42",
+        "the sweeper does not visit a deleted list",
+        "self._note(rows_of(version.key), vv)",
+        "pass",
+    ),
+    _broken(
+        "R43",
+        "the primary of each site pops",
+        "if self._store_view.room is None:",
+        "if False:",
+        sites=True,
+    ),
+    _broken(
+        "R43",
+        "a pop writes no receipt",
+        "keyspace.keep_receipt(key, Receipt([*contents], left))",
+        "pass",
+    ),
+    _broken(
+        "R43",
+        "a pop is confirmed although its connection is gone",
+        "self.is_lost or self.has_left()",
+        "self.has_left()",
+    ),
+    _broken(
+        "R43",
+        "a node stops without confirming its last pops",
+        "await self.steps.confirmations.finish()",
+        "self.steps.confirmations.stop()",
+    ),
+    _broken(
+        "R43",
+        "a node holds no receipt when the primary asks",
+        "if k in self._answered or age < open_s",
+        "if False",
+        sites=True,
+    ),
+    _broken(
+        "R43",
+        "an undone move leaves its element in both lists",
+        "sequence.remove(found)\n    return bool(found)",
+        "return bool(found)",
+    ),
+    _broken(
+        "R44",
+        "the client that blocked last is served first",
+        "return list(self._queues.get(key, ()))",
+        "return list(self._queues.get(key, ()))[::-1]",
+    ),
+    _broken(
+        "R44",
+        "a push at another site wakes no blocked client",
+        "self.room.written(keys if commit.validate is None else None)",
+        "pass",
+        sites=True,
+    ),
+    _broken(
+        "R44",
+        "a new primary does not learn how long clients have waited",
+        "Wait(self._ticket, waited_s,",
+        "Wait(self._ticket, 0.0,",
+    ),
+    _broken(
+        "R44",
+        "a command stays in the queue after its timeout",
+        "(outcome := await self._try(last=True))",
+        "(outcome := None)",
+    ),
+)
