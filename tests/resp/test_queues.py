@@ -114,8 +114,8 @@ class ReceiptTests(QueueCase):
         line = self.lines[self.first]
         self.pipeline(line, "RPUSH q a b", "EXPIRE q 100", "MULTI", "RPOP q", "RPOP q")
         line.send("EXEC")
-        while not internal_keys(self.node(self.first)):
-            self.cluster.advance(0.0001)
+        primary = self.node(self.first)
+        self.cluster.advance(1, until=lambda: bool(internal_keys(primary)))
         self.simulation.injector.restart(self.first)
         self.assertEqual(line.received(), [])
         self.assert_left([b"a", b"b"])
