@@ -238,3 +238,11 @@ class FoundTests(SynchronousTestCase):
     def test_renewal_beside_a_sibling_from_the_future(self) -> None:
         """A CRDT may be gone if its new TTL is over by the clock of another node."""
         run(draw_merging(719100079, tuple(FAULTS)))
+
+    def test_restart_long_after_the_only_copy_was_lost(self) -> None:
+        """No replica must catch up with writes whose only disk is gone (R15)."""
+        history = (
+            "partition 1; kill 1; put 0 0 0; advance 1000; wipe 0; start 0; start 1; "
+            "advance 6000; restart 0; restart 1"
+        )
+        self.assert_passes(history, seed=0, nodes=2, k=2, brief=True)

@@ -39,7 +39,8 @@ from .lost_writes import LostWriteChecks
 _APART = (Cause.REMOVED, Cause.NOT_ADDED)
 """The faults in which a new replica is no member, so that the others do not wait for
 it."""
-_GONE = (Cause.LOST_DISK, Cause.OLD_DISK, Cause.DOWN, Cause.REMOVED)
+_LOSSES = (Cause.LOST_DISK, Cause.OLD_DISK)
+_GONE = (*_LOSSES, Cause.DOWN, Cause.REMOVED)
 """The faults after which the replicas that had a write may be gone."""
 _UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.PAUSE, Cause.SPLIT)
 """The faults in which a new replica may not reach the remaining replicas."""
@@ -91,6 +92,8 @@ class StabilityChecks:
         """For the disk of each replica, its version vector when it last served."""
         self._promoted_at: dict[int, float] = {}
         self._serving: set[int] = set()
+        self._last_served_at = 0.0
+        """The last time at which any member served as a replica."""
         self._views: dict[int, View] = {}
         """The view of each process at the last check, by boot id, to notice a change of
         membership."""
@@ -220,8 +223,10 @@ class StabilityChecks:
                 self._serving.add(process.boot_id)
                 self._check_caught_up(process)
             self._served[process.disk] = vv
-        if low is not None and not leq(low, self._settled):
-            self._settled = joined(self._settled, low)
+        if low is not None:
+            self._last_served_at = now
+            if not leq(low, self._settled):
+                self._settled = joined(self._settled, low)
 
     def _check_caught_up(self, process: Process) -> None:
         owed, vv = self._owed[process.boot_id], process.node.replica.durable.vv
@@ -257,6 +262,8 @@ class StabilityChecks:
         unreached = find(_UNREACHED, since=since)
         if not has_source or unreached:
             excuse = excuse or find(_GONE, since=since)
+            # The disk of the last serving replica may have been lost long ago.
+            excuse = excuse or find(_LOSSES, since=self._last_served_at)
         boot_id, first_owed = self._first_owed.get(
             process.name, (process.boot_id, owed)
         )
