@@ -112,3 +112,7 @@ class FoundTests(SynchronousTestCase):
             "renew 1; renew 0"
         )
         self.assert_passes(history, Sites("aab", 300), k=3)
+
+    def test_far_condition_at_a_new_twin(self) -> None:
+        """The start of a twin, like any start, may cost a condition its second."""
+        run(Order(seed=0, runs=1, sites=True).plan(719300031))

@@ -69,7 +69,7 @@ class Cause(Enum):
     DEATH = Event.PARTITION, "a process is killed, and not started again at once"
     KILL = Event.PARTITION, "a process is killed"
     DOWN = Event.PARTITION, "a node does not run"
-    START = Event.PARTITION, "a node that was down starts"
+    START = Event.PARTITION, "a node that was down starts, or a twin does"
     SPLIT = Event.PARTITION, "machines have different numbers of groups"
     VIEW_CHANGE = Event.MEMBERSHIP_CHANGE, "the members, their order or K change"
     OLD_VIEW_CHANGE = Event.MEMBERSHIP_CHANGE, "the same, beside the last release"
@@ -267,7 +267,8 @@ class Timeline:
         if speaks < self._speaks.get(name, speaks):
             self.note(Cause.ROLLBACK, name)
         self._speaks[name] = speaks
-        if name in self._down:
+        is_twin = sum(one.name == name for one in self._cluster.processes) > 1
+        if is_twin or name in self._down:
             self.note(Cause.START, name)
         if not process.node.members.view:
             self._new.add(process)
