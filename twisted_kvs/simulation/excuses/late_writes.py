@@ -17,6 +17,7 @@ from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 from .events import Cause, Event, Timeline
+from .promises import PARTITIONED, SETTLED_S
 
 
 class LateWrites:
@@ -78,12 +79,18 @@ class LateWrites:
                     self._late.setdefault(write.dot, Event.STALE_NODE)
 
     def _renews_from_old_disk(self, write: Write, delete: Write) -> bool:
-        """Whether a renewal lacks a delete, after which its node got an old disk."""
-        restored_at = self._timeline.last_at(Cause.OLD_DISK, actor_name(write.actor))
+        """
+        Whether a write is a renewal at a partitioned node, which lacks a delete because
+        it got an old disk afterwards.
+        """
+        timeline = self._timeline
+        restored_at = timeline.last_at(Cause.OLD_DISK, actor_name(write.actor))
+        since = max(restored_at, timeline.now - SETTLED_S)
         return (
             write.dot in self._oracle.renewals
             and not covered(delete, write.past)
             and restored_at >= self._minted_at[delete.dot]
+            and timeline.find(PARTITIONED, since=since) is not None
         )
 
     def _wrong_clock(self, write: Write) -> bool:

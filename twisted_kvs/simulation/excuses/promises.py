@@ -25,12 +25,18 @@ DISK_RETRY_S = 1.5
 """Seconds after a disk was full or slow in which writes may still be refused: a node
 retries a full disk once a second."""
 
-TWO_WINNERS = (
+PARTITIONED = (
     Cause.CUT,
     Cause.LOST_MESSAGE,
     Cause.STALL,
     Cause.DEATH,
     Cause.SPLIT,
+    Cause.LAST_REPLICA_STOPS,
+)
+"""The faults that the guarantees count as a partition."""
+
+TWO_WINNERS = (
+    *PARTITIONED,
     Cause.LOST_DISK,
     Cause.OLD_DISK,
     Cause.TWIN,
@@ -38,7 +44,6 @@ TWO_WINNERS = (
     # The last release does not hand the primary over.
     Cause.OLD_STOP,
     Cause.OLD_VIEW_CHANGE,
-    Cause.LAST_REPLICA_STOPS,
 )
 """The faults after which two conditional writes that exclude each other may both
 succeed."""
