@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from typing import NoReturn
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -12,13 +13,15 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
 from twisted_kvs.core.replica.executed import ExecutedRequests
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.routing.router import Router
 from twisted_kvs.requests.write.writes import WriteRequests
 from twisted_kvs.simulation.checks.crdts import COUNTER
 from twisted_kvs.simulation.checks.monitor import CHECKERS
-from twisted_kvs.simulation.excuses.events import Event
+from twisted_kvs.simulation.checks.refusals import Requires
+from twisted_kvs.simulation.excuses.events import Cause, Event
 from twisted_kvs.simulation.report import too_lenient, verdict_lines
 from twisted_kvs.simulation.runner import Totals
 from twisted_kvs.simulation.simulation import Simulation
@@ -276,3 +279,28 @@ class TableTests(SynchronousTestCase):
             ["order has judged only 47 % of its 40 cases, expected 50 %"],
         )
         self.assertEqual(too_lenient(self.totals, 0), [])
+
+
+class DistanceTests(ExcuseCase):
+    """Distance excuses only the requests that have to wait for a far node."""
+
+    def setUp(self) -> None:
+        """Start the primary, a replica beside it, and two far nodes."""
+        self.simulation = Simulation(Settings(), nodes=4, k=3, sites=Sites("aabb", 300))
+        self.cluster, self.names = self.simulation.cluster, self.simulation.names
+        self.timeline = self.simulation.monitor.timeline
+        self.cluster.advance(10)
+
+    def test_a_start_that_leaves_the_primary_alone(self) -> None:
+        """A conditional write may get 504 far from the primary, but not near it."""
+        self.timeline.note(Cause.START, self.names[3])
+        check = partial(
+            self.simulation.monitor.refusals.check,
+            result=Unanswered("too late"),
+            sent=self.timeline.now,
+            needs=Requires.DECISION | Requires.HASTE,
+            what="PUT",
+        )
+        self.assertIs(check(self.names[2]), Cause.START)
+        with self.caught("answers", "too late"):
+            check(self.names[1])

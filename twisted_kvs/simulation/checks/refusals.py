@@ -141,7 +141,11 @@ class RefusalChecks:
             again = again or find(NO_REPLICA, since=sent - SETTLED_S)
         if Requires.DISK in needs and self._timeline.now - sent >= WAITS_S:
             unknown = unknown or find(NO_REPLICA, since=sent - SETTLED_S)
-        if Requires.HASTE in needs and self._timeline.far_s:
+        if (
+            Requires.HASTE in needs
+            and self._timeline.far_s
+            and not self._timeline.is_near_steady_primary(node, since=sent - SETTLED_S)
+        ):
             handover = find(HANDOVER, since=sent - SETTLED_S)
             again, unknown = again or handover, unknown or handover
         return {

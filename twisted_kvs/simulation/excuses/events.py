@@ -158,6 +158,9 @@ class Timeline:
         self._replica_since: dict[Process, float] = {}
         """The running processes that all views name among the first K members, each
         with the time at which it had caught up."""
+        self._primary_since: dict[Process, float] = {}
+        """The processes that act as the cluster's primary, each with the time at which
+        it took over."""
         self._cuts: set[tuple[Name, Name]] = set()
         self._lost = self._duplicated = 0
 
@@ -202,6 +205,20 @@ class Timeline:
     def has_all_data(self, process: Process) -> bool:
         """Return whether a process has caught up as one of the first K members."""
         return process in self._replica_since
+
+    def steady_primary(self, *, since: float) -> Name | None:
+        """Return the only primary if it has been one since a time, and has no twin."""
+        if len(self._primary_since) != 1:
+            return None
+        [(process, began)] = self._primary_since.items()
+        unsteady = self.find((Cause.TWIN, Cause.STOP), since=since, node=process.name)
+        return None if unsteady or began > since else process.name
+
+    def is_near_steady_primary(self, node: Name, *, since: float) -> bool:
+        """Return whether the primary is near a node, and unchanged since a time."""
+        primary = self.steady_primary(since=since)
+        distance_s = self._cluster.network.distance_s
+        return primary is not None and distance_s(node, primary) <= FAR_S
 
     def last_at(self, cause: Cause, node: Name) -> float:
         """Return when a fault last affected a node; minus infinity if it never has."""
@@ -303,6 +320,12 @@ class Timeline:
             self._killed.clear()
         self.look()
         self._look_at_replicas()
+        # Not ``is_primary``: it fills a cache, and a checker must not change a node.
+        self._primary_since = {
+            process: self._primary_since.get(process, self._cluster.clock.rightNow)
+            for process in self._cluster.processes
+            if process.node.primary_order._has_taken_over
+        }
 
     def _look_at_replicas(self) -> None:
         """
