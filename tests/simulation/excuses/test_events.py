@@ -22,6 +22,7 @@ from twisted_kvs.simulation.checks.crdts import COUNTER
 from twisted_kvs.simulation.checks.monitor import CHECKERS
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
 from twisted_kvs.simulation.report import too_lenient, verdict_lines
 from twisted_kvs.simulation.runner import Totals
 from twisted_kvs.simulation.simulation import Simulation
@@ -304,3 +305,13 @@ class DistanceTests(ExcuseCase):
         self.assertIs(check(self.names[2]), Cause.START)
         with self.caught("answers", "too late"):
             check(self.names[1])
+
+    def test_time_for_a_new_primary(self) -> None:
+        """Redis replies get that time only after a fault, and not at the primary."""
+        limit_s = partial(
+            reply_limit_s, self.timeline, sent=self.timeline.now, plain=True
+        )
+        self.assertAlmostEqual(limit_s(self.names[2]), 1.9)
+        self.timeline.note(Cause.LOST_MESSAGE)
+        self.assertAlmostEqual(limit_s(self.names[2]), 3.4)
+        self.assertAlmostEqual(limit_s(self.names[0]), 1.9)

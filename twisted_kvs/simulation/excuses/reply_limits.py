@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from .events import Cause, Timeline
+from twisted_kvs.core.causality import Name
+
+from .events import Cause, Timeline, Verdicts
 
 REPLY_S = 1.0
 """Seconds within which a Redis command gets its reply in a healthy cluster.  Reads and
@@ -15,7 +17,11 @@ BUSY_S = 60.0
 """Seconds within which any Redis command gets its reply while a node is busy with
 it."""
 TRIPS = 8
-"""The round trips between far nodes by which the first two limits grow (R40)."""
+"""The round trips between far nodes by which the limits of replies grow while a
+node may have to wait for a new primary (R40)."""
+STEADY_TRIPS = 3
+"""The round trips by which the limits of replies grow in a healthy cluster, and at a
+node that remains the primary."""
 UNMEASURED_S = 0.3
 """The round trip that a node assumes for another site until it has measured one, and
 the longest by which limits grow."""
@@ -27,11 +33,12 @@ _FAILOVER = tuple(
 )
 
 
-def reply_limit_s(timeline: Timeline, sent: float, *, plain: bool) -> float:
+def reply_limit_s(timeline: Timeline, node: Name, sent: float, *, plain: bool) -> float:
     """
     Return the seconds within which a Redis command must get its reply, given the faults
     around the time at which it was sent.
 
+    :param node: the node that the client has asked.
     :param plain: whether no command of the request needs a decision by the primary or
         changes a CRDT, and its node is not waiting to catch up.
     """
@@ -40,6 +47,13 @@ def reply_limit_s(timeline: Timeline, sent: float, *, plain: bool) -> float:
     trip_s = min(timeline.round_trip_s(since=sent - _RECENT_S), UNMEASURED_S)
     if timeline.has_sites and timeline.find(_NEW_PEERS, since=sent - _RECENT_S):
         trip_s = UNMEASURED_S
-    if not plain and timeline.find(_FAILOVER, since=sent - _RECENT_S):
-        return FAILOVER_S + TRIPS * trip_s
-    return REPLY_S + TRIPS * trip_s
+    fault = timeline.find(_FAILOVER, since=sent - _RECENT_S)
+    is_steady = not fault or timeline.steady_primary(since=sent - _RECENT_S) == node
+    travel_s = (STEADY_TRIPS if is_steady else TRIPS) * trip_s
+    return (FAILOVER_S if fault and not plain else REPLY_S) + travel_s
+
+
+def count_reply(timeline: Timeline, verdicts: Verdicts, sent: float) -> None:
+    """Count the time of a Redis reply as excused if a slow network raised its limit."""
+    is_slow = timeline.round_trip_s(since=sent - _RECENT_S) > timeline.far_s
+    verdicts.judges("answers: round trips", Cause.SLOW_NETWORK if is_slow else None)

@@ -31,7 +31,11 @@ from twisted_kvs.simulation.checks.crdts import COUNTER, HASH, KEYS, SET, ZSET
 from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.excuses.events import Cause, Event
-from twisted_kvs.simulation.excuses.reply_limits import BUSY_S, reply_limit_s
+from twisted_kvs.simulation.excuses.reply_limits import (
+    BUSY_S,
+    count_reply,
+    reply_limit_s,
+)
 from twisted_kvs.simulation.model.crdt_spec import (
     INCREMENTS_MAX,
     WRITTEN,
@@ -281,7 +285,7 @@ class CrdtClients:
         if not one.awaited:
             self._idle[process].append(one)
         elif now - one.since > ANSWER_S and now - one.since > SLACK_S + reply_limit_s(
-            self._testbed.timeline, one.since, plain=False
+            self._testbed.timeline, process.name, one.since, plain=False
         ):
             raise Violation("answers", f"{process.name} is late with {one.awaited[0]}")
         return bool(one.awaited)
@@ -295,6 +299,7 @@ class CrdtClients:
         self._testbed.events["merging command"] += len(commands)
         self._monitor.renewals.answered(commands, one.reply)
         if commands or isinstance(one.reply, RefusedCommand):
+            count_reply(self._testbed.timeline, self._testbed.verdicts, one.began)
             self._monitor.refusals.check(
                 one.process.name,
                 one.reply,

@@ -16,7 +16,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.checks.monitor import SLACK_S
 from twisted_kvs.simulation.checks.refusals import Requires
-from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
+from twisted_kvs.simulation.excuses.reply_limits import count_reply, reply_limit_s
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
@@ -78,9 +78,12 @@ class ReconnectingClients:
         has_all_data = self._testbed.timeline.has_all_data
         plain = [words[0] == "SET" or has_all_data(one) for one, _ in lines]
         for (process, line), is_plain in zip(lines, plain, strict=True):
-            limit_s = reply_limit_s(self._testbed.timeline, sent, plain=is_plain)
+            limit_s = reply_limit_s(
+                self._testbed.timeline, process.name, sent, plain=is_plain
+            )
             with checking("answers"):
                 reply = line.answer(limit_s=sent + SLACK_S + limit_s - now())
+            count_reply(self._testbed.timeline, self._testbed.verdicts, sent)
             refusals = self._monitor.refusals
             refusals.check(process.name, reply, sent=sent, needs=needs, what=words)
             self._monitor.sites.check_local(process.name, words, sent=sent, plain=True)

@@ -26,7 +26,7 @@ from twisted_kvs.simulation.excuses.promises import (
     NO_REPLICA,
     SETTLED_S,
 )
-from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
+from twisted_kvs.simulation.excuses.reply_limits import count_reply, reply_limit_s
 from twisted_kvs.simulation.model.linearizability import RaceCall, demand_order
 from twisted_kvs.simulation.model.oracle import covered
 from twisted_kvs.simulation.testbed import Testbed, operation
@@ -292,7 +292,9 @@ class RedisRaces:
         if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
             call = next(filter(None, racer.awaited))
             plain = all(map(is_plain, racer.sent)) and one.lacked_at < one.since
-            limit_s = reply_limit_s(self._testbed.timeline, one.since, plain=plain)
+            limit_s = reply_limit_s(
+                self._testbed.timeline, process.name, one.since, plain=plain
+            )
             if waited > limit_s + SLACK_S:
                 late = f"{process.name} took {waited:.3f} s: {call}"
                 raise Violation("answers", late)
@@ -315,6 +317,7 @@ class RedisRaces:
             needs |= Requires.DISK
             if any(Requires.ANSWER in _needs(other) for other in shared):
                 needs = Requires.DECISION
+        count_reply(self._testbed.timeline, self._testbed.verdicts, one.sent)
         self._monitor.refusals.check(
             name, call.reply, sent=one.sent, needs=needs, what=call
         )
