@@ -87,6 +87,9 @@ class CrdtChecks:
         oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
+        self._up_to_date: dict[Process, tuple[VersionVector, int, int, int]] = {}
+        """For each process without an outdated CRDT, what that finding depends on: its
+        version vector, and the sizes of collections that only grow."""
         self._settled: set[ModelVersion] = set()
         """The modelled versions that any node has taken for stable (confirmed by all
         members).  A CRDT may have dropped the history that a write needs to merge with
@@ -452,13 +455,19 @@ class CrdtChecks:
 
     def _note_copies(self, process: Process) -> None:
         """Tell ``OutdatedCopies`` which CRDT writes a possibly stale node lacks."""
-        state = process.node.replica.applied
+        vv = process.node.replica.applied.vv
         # The report of an earlier process may still make a write stable.
-        due = self._settled.union(self._had.get(process.name, ()))
+        had = self._had.get(process.name, ())
+        looked_at = vv, len(self._settled), len(had), len(self._oracle.writes)
+        if self._up_to_date.get(process) == looked_at:
+            return
+        self._up_to_date[process] = looked_at
+        due = self._settled.union(had)
         for key in KEYS:
-            held = self._known(key, state.vv)
+            held = self._known(key, vv)
             lacked = [e for e in due.difference(held) if e.write.key == key]
             if held and lacked:
+                self._up_to_date.pop(process, None)
                 self.outdated.note(process.name, held, lacked)
 
     def _judge(self, replica: Replica, key: str) -> None:

@@ -94,6 +94,9 @@ class Cause(Enum):
     WRONG_CLOCK = Event.CLOCK_ERROR, "a wall clock is wrong"
     DUPLICATE = Event.REPEATED_REQUEST, "the network delivers a request twice"
 
+    # Each step looks up many causes, and the hash of ``Enum`` is written in Python.
+    __hash__ = object.__hash__
+
     @property
     def event(self) -> Event:
         event: Event = self.value[0]

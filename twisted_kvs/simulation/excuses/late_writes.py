@@ -34,6 +34,8 @@ class LateWrites:
         self._removed_at: dict[Name, float] = {}
         """For each node that is removed from the view, the time of its removal."""
         self._minted_at: dict[Dot, float] = {}
+        self._last_join: tuple[list[VersionVector], VersionVector] = [], {}
+        """Version vectors of disks and their join, which few steps change."""
 
     def excuse(self, dot: Dot) -> Event | None:
         """
@@ -107,6 +109,8 @@ class LateWrites:
         removed = timeline.touched(Cause.REMOVED, since=now)
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
         new = timeline.touched(Cause.NOT_ADDED, since=0.0)
+        if not (removed or new or cluster.twins):
+            return
         held = [(p.name, p.node.replica.applied.vv) for p in cluster.processes]
         # Such a node may be down, with its writes on its disk.
         down = [
@@ -146,7 +150,10 @@ class LateWrites:
         """Return the joined version vector of the disks of the named nodes."""
         disks = self._cluster.disks
         states = (disks[name]._state for name in names if name in disks)
-        return joined(*(state.vv for state in states if state is not None))
+        vectors = [state.vv for state in states if state is not None]
+        if vectors != self._last_join[0]:
+            self._last_join = vectors, joined(*vectors)
+        return self._last_join[1]
 
     def _note(
         self, vv: VersionVector, had: VersionVector, event: Event, *, late: bool

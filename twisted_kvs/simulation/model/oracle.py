@@ -109,10 +109,8 @@ def _not_replaced(writes: Sequence[Write]) -> list[Write]:
 
 def joined(*vectors: VersionVector) -> dict[Actor, int]:
     """Return the join of version vectors: their pointwise maximum."""
-    return {
-        actor: max(vector.get(actor, 0) for vector in vectors)
-        for actor in sorted({actor for vector in vectors for actor in vector})
-    }
+    # Of the entries of one actor, the greatest comes last and stays.
+    return dict(sorted([entry for vector in vectors for entry in vector.items()]))
 
 
 class Oracle:
