@@ -139,7 +139,7 @@ SITES = (
     _broken(
         "R40",
         "empty replicas serve before another site can answer",
-        "bool(self._runtime.settings.site)",
+        "name in members.alive() and members.peer(name).failed_since is None",
         "False",
         found="a_site_loses_its_disks",
     ),

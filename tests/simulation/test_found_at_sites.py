@@ -89,6 +89,7 @@ class FoundTests(SynchronousTestCase):
         """Two empty replicas do not serve before the far one has answered."""
         history = "put 0 0 0; advance 1000; replace 0; replace 1; advance 2000"
         self.assert_passes(history, Sites("aab", 300), k=3)
+        self.assert_passes(history, Sites("aab", 300, named=False), k=3)
 
     def test_one_order_during_an_update(self) -> None:
         """While a member runs the last release, all sites have the same primary."""

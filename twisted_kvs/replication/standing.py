@@ -241,11 +241,9 @@ class OwnStanding:
     def _may_answer(self, name: Name) -> bool:
         """Whether a node was heard lately, or its first answer may be on its way."""
         members = self._members
-        # A first answer from another site can take longer than ``start_hold_s`` (R40).
+        # A first answer from a far node can take longer than ``start_hold_s`` (R40).
         return members.heard_lately(name) or (
-            bool(self._runtime.settings.site)
-            and name in members.alive()
-            and members.peer(name).failed_since is None
+            name in members.alive() and members.peer(name).failed_since is None
         )
 
     def _ahead(self) -> list[Name]:
