@@ -150,7 +150,7 @@ class LateWrites:
         """Return the joined version vector of the disks of the named nodes."""
         disks = self._cluster.disks
         states = (disks[name]._state for name in names if name in disks)
-        vectors = [state.vv for state in states if state is not None]
+        vectors: list[VersionVector] = [s.vv for s in states if s is not None]
         if vectors != self._last_join[0]:
             self._last_join = vectors, joined(*vectors)
         return self._last_join[1]
