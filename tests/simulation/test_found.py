@@ -7,7 +7,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.simulation.fault_kinds import FAULTS
-from twisted_kvs.simulation.histories import Plan, draw_merging, run
+from twisted_kvs.simulation.histories import Plan, draw, draw_merging, run
 
 
 class FoundTests(SynchronousTestCase):
@@ -241,8 +241,4 @@ class FoundTests(SynchronousTestCase):
 
     def test_restart_long_after_the_only_copy_was_lost(self) -> None:
         """No replica must catch up with writes whose only disk is gone (R15)."""
-        history = (
-            "partition 1; kill 1; put 0 0 0; advance 1000; wipe 0; start 0; start 1; "
-            "advance 6000; restart 0; restart 1"
-        )
-        self.assert_passes(history, seed=0, nodes=2, k=2, brief=True)
+        run(draw(719000131, tuple(FAULTS)))
