@@ -106,7 +106,7 @@ MERGES = (
     _broken(
         "R34",
         "nothing is kept for a node that does not know of its removal",
-        "if not self._members.unaware():",
+        "if not (self._members.unaware() or self._lacks_last_writes()):",
         "if self._members:",
     ),
     _broken(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -242,3 +243,8 @@ class FoundTests(SynchronousTestCase):
     def test_restart_long_after_the_only_copy_was_lost(self) -> None:
         """No replica must catch up with writes whose only disk is gone (R15)."""
         run(draw(719000131, tuple(FAULTS)))
+
+    def test_removal_is_confirmed_before_the_last_writes_arrive(self) -> None:
+        """Deleted increments do not return with a removed node's late change (R34)."""
+        plan = draw(803000122, tuple(FAULTS))
+        run(replace(plan, history=plan.history[:16], faults=(), brief=True))

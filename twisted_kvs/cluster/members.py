@@ -306,7 +306,11 @@ class Members:
         :param at: the moment to ask about, in monotonic seconds; None: now.
         """
         at = self._runtime.now() if at is None else at
-        view, since = self.view, at - self._runtime.settings.leaving_s
+        return self.removed_since(at - self._runtime.settings.leaving_s)
+
+    def removed_since(self, since: float) -> list[Name]:
+        """List the peers that were removed after a time, in monotonic seconds."""
+        view = self.view
         return [
             name
             for name in view.entries

@@ -206,9 +206,18 @@ class Compactor:
         Return the time since which removals in CRDTs are kept, because a removed node
         may still return; ``COUNTER_MAX`` if no such node exists.
         """
-        if not self._members.unaware():
+        if not (self._members.unaware() or self._lacks_last_writes()):
             return COUNTER_MAX
         return self._passed_us() - int(self._runtime.settings.removed_dial_s * 1e6)
+
+    def _lacks_last_writes(self) -> bool:
+        """Whether a node removed in the last day has writes that this replica lacks."""
+        members, replica = self._members, self._replica_set.replica
+        since = self._runtime.now() - self._runtime.settings.removed_dial_s
+        return replica.holds_all and any(
+            not leq(self._replica_set.of(name).vv, replica.durable.vv)
+            for name in members.removed_since(since)
+        )
 
     def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
         """
