@@ -8,6 +8,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.simulation.fault_kinds import FAULTS
+from twisted_kvs.simulation.group_histories import draw_groups
 from twisted_kvs.simulation.histories import Plan, draw, draw_merging, run
 
 
@@ -248,3 +249,7 @@ class FoundTests(SynchronousTestCase):
         """Deleted increments do not return with a removed node's late change (R34)."""
         plan = draw(803000122, tuple(FAULTS))
         run(replace(plan, history=plan.history[:16], faults=(), brief=True))
+
+    def test_forwarded_write_at_a_stopped_node(self) -> None:
+        """A write that outlasts the stop of its replica logs no internal error."""
+        run(draw_groups(805001297, tuple(FAULTS), merging=False))

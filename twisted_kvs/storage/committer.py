@@ -256,6 +256,8 @@ class Committer:
         for timer in (self._retry, self._folding, self._starting, self._gathering):
             if timer is not None and timer.active():
                 timer.cancel()
+        # A forwarded write may still arrive, and must not cancel this timer again.
+        self._starting = None
 
     def _done(self, result: CommitResult, commit: Commit) -> None:
         self._flying = False
