@@ -237,8 +237,9 @@ class Monitor:
                 if not self.given_up.is_copy(version):
                     vv = process.node.replica.applied.vv
                     cuts = self.given_up.cuts_at(process)
+                    now_us = self.cluster.wall_us(process.name)
                     with checking("renewals"):
-                        self.renewals.minted(minted(version), vv, cuts)
+                        self.renewals.minted(minted(version), vv, cuts, now_us)
         with checking("identity"):
             assert known is None, f"{version.dot} was minted twice"
             self._versions[version.dot] = version

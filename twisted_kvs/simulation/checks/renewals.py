@@ -110,7 +110,11 @@ class RenewalChecks:
                 raise Violation("renewals", f"{words} got 1, and has written nothing")
 
     def minted(
-        self, write: Write, vv: VersionVector, cuts: Sequence[VersionVector]
+        self,
+        write: Write,
+        vv: VersionVector,
+        cuts: Sequence[VersionVector],
+        now_us: int,
     ) -> None:
         """
         Check that a new write which only changes a TTL keeps the value that its node
@@ -119,6 +123,7 @@ class RenewalChecks:
 
         :param vv: the version vector of the write's node.
         :param cuts: the node has given up the lost writes above one of these vectors.
+        :param now_us: the wall clock of the write's node.
         """
         oracle = self._oracle
         writes = oracle.by_key.get(write.key, [])
@@ -129,7 +134,7 @@ class RenewalChecks:
             renewal = replace(write, ts=write.ts - 1)
         had = [one for one in here if twins(one, renewal)]
         # A write that is sent again, or copied back, may get the same microsecond.
-        is_new = oracle.latest_us() - write.ts <= STEP_S * 1e6
+        is_new = abs(now_us - write.ts) <= STEP_S * 1e6
         is_same = all(one.expires == write.expires for one in had)
         if not had or (is_new and (is_same or _is_replaced(had, here))):
             self._demand_no_renewal(write, writes)
