@@ -18,6 +18,10 @@ SHOWN = [
     (("SADD", "a", b"\0"), "set+base64", ["AA==", "YQ=="]),
     (("ZADD", "inf", "m", "1.5", "n"), "zset", {"n": 1.5, "m": "inf"}),
     (("ZADD", "-inf", b"\xff"), "zset+base64", {"/w==": "-inf"}),
+    (("RPUSH", "b", "a", "b"), "list", ["b", "a", "b"]),
+    (("LPUSH", "a", b"\0"), "list+base64", ["AA==", "YQ=="]),
+    (("XADD", "5-1", "f", "v"), "stream", [["5-1", ["f", "v"]]]),
+    (("XADD", "5-1", "f", b"\xff"), "stream+base64", [["5-1", ["Zg==", "/w=="]]]),
 ]
 
 

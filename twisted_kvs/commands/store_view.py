@@ -24,6 +24,11 @@ from twisted_kvs.core.versions import (
 
 from .waiting import WaitingRoom
 
+NO_LISTS_YET = (
+    "lists, streams and blocking pops need release 0.4.0 on all members; "
+    "kvs status names the older ones"
+)
+
 
 class Held(NamedTuple):
     """The value of a key in its stored encoding, with its expiry time."""
@@ -116,7 +121,4 @@ class StoreView:
     def check_lists(self) -> None:
         """Raise ``BadRequest`` while a member may be too old for lists (R29)."""
         if not self.has_lists:
-            raise BadRequest(
-                "lists, streams and blocking pops need release 0.4.0 on all members; "
-                "kvs status names the older ones"
-            )
+            raise BadRequest(NO_LISTS_YET)

@@ -13,6 +13,7 @@ from twisted_kvs.metrics import Kind
 from . import (
     algebra,
     counters,
+    excerpts,
     expiry,
     hashes,
     items,
@@ -237,6 +238,7 @@ KEY_COMMANDS = by_name(
     _pops("blmpop", -5, pops.pop_many, AFTER_TIMEOUT, kind=LIST, blocks=True),
     _pops("blmove", 6, pops.move, TWO),
     _pops("brpoplpush", 4, pops.move, TWO),
+    _reads("kvs.elements", 4, excerpts.elements),
     # Streams.
     _merges("xadd", -5, streams.xadd),
     _merges("xtrim", -4, streams.xtrim),

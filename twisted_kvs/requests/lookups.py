@@ -14,6 +14,8 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
+from twisted_kvs.commands.excerpts import Excerpt, is_sequence, read_first
+from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
 from twisted_kvs.core.causality import Dot, Name, covers, join
@@ -26,6 +28,7 @@ from twisted_kvs.core.messages.results import (
     Examined,
     FateName,
     Listed,
+    Read,
     Replied,
     Sibling,
 )
@@ -140,6 +143,24 @@ class Lookups:
         fresh = not (replica.lacks(request.key, vector) or store_view.lacks_rows)
         return Replied(replies=replies, payload=seen, fresh=fresh)
 
+    def with_elements(self, read: Read) -> Read:
+        """Put the first elements of a list or stream in place of its head (R42)."""
+        replica, head = self._replica_set.replica, read.version
+        if head is None or not is_sequence(head.value):
+            return read
+        store_view = StoreView(
+            replica.antichains.durable,
+            0,  # The read has found that the value has not expired.
+            self._rng,
+            self._lua,
+            listed=replica.antichains.lister(values=False),
+            is_stable=replica.is_stable,
+        )
+        kind = kind_of(head.value or b"")
+        value = read_first(Keyspace(store_view, {}, None), head.key, kind).pack()
+        fresh = read.fresh and not store_view.lacks_rows
+        return replace(read, version=replace(head, value=value), fresh=fresh)
+
     def list_keys(self, request: KeyRequest) -> Listed:
         """
         Return one page of keys, or the keys that the client has named.
@@ -202,7 +223,10 @@ class Lookups:
         hidden = [
             Hidden() if one.value is None else Hidden(_intact(one), one.expires)
             for one in versions
+            # Commands do not reach the rows of a list that has lost.
+            if not (is_sequence(one.value) and Excerpt.of(one.value or b"").after)
         ]
+        omitted += len(versions) - len(hidden)
         return replace(entry, hidden=tuple(hidden), omitted=omitted)
 
     def list_versions(self, request: KeyRequest) -> Examined:

@@ -15,6 +15,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.excerpts import is_sequence
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import (
     Overloaded,
@@ -134,14 +135,15 @@ class ReadRequests:
     def at_once(self, key: str, payload: Payload) -> Read | None:
         """
         Read a key from this node's store without waiting; None if writes of the causal
-        payload are missing, or the value is damaged.
+        payload are missing, or the value is damaged or may have rows.
         """
         replica = self._replica_set.replica
         if payload.vector:
             payload = replica.durable.expand(payload)
         read = replica.read(key, payload, wall_us=self._runtime.wall_us())
-        damaged = read.version is not None and read.version.value == DAMAGED
-        return read if read.fresh and not damaged else None
+        value = read.version.value if read.version else None
+        is_whole = value != DAMAGED and not is_sequence(value)
+        return read if read.fresh and is_whole else None
 
     def look(
         self,
@@ -243,7 +245,7 @@ class ReadRequests:
             and not meets(read.etag, options.unless)
         ):
             raise ValueDamaged("a value is damaged on the disk of this node")
-        return self._flagged(read)
+        return self._flagged(self._lookups.with_elements(read))
 
     def _flagged(self, found: _Shown) -> _Shown:
         """

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 
 import msgspec
 
+from twisted_kvs.commands.excerpts import is_sequence
 from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Overloaded, Unanswered
 from twisted_kvs.core.messages.requests import (
@@ -17,6 +19,7 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.payload import Payload
 
 _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
+_BATCH = Operation.BATCH  # Attributes of an enum are slow before Python 3.12.
 TOO_BUSY = "overloaded: this node is too busy to begin the request in time"
 _OWN_RESERVE_S, _FORWARDED_RESERVE_S = 0.3, 0.1
 """How long before its deadline a request must start, to leave time for a running Lua
@@ -150,11 +153,19 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         return self.options.once or self.conditional
 
     @property
+    def has_lists(self) -> bool:
+        """Whether this is a batch that writes a list or stream (R42)."""
+        return self.operation is _BATCH and any(
+            is_sequence(one.value)
+            for one in chain(self.writes, *(self.options.hidden or {}).values())
+        )
+
+    @property
     def judges(self) -> bool:
         """
         Whether the request's effect depends on stored values: it has Redis commands, a
-        delete or a condition.
+        list, a delete or a condition.
         """
-        if self.options.steps:
+        if self.options.steps or self.has_lists:
             return True
         return any(w.value is None or w.expects is not None for w in self.writes)

@@ -276,9 +276,11 @@ class Answers:
             headers.append(("KVS-Siblings", str(read.siblings)))
         if version.expires:
             headers.append((EXPIRES, stamp(version.expires)))
-        value, kind = show(version.value)
+        value, kind, length, last_id = show(version.value)
         if kind:
             headers.append(("KVS-Kind", kind))
+        if length is not None:
+            headers.append(("KVS-Length", str(length)))
         if options.bare:
             content, media_type = from_stored(value), media_type_of(value)
             return Answer(200, content, (*headers, *INERT), media_type)
@@ -287,6 +289,10 @@ class Answers:
             value = msgspec.json.encode(binary.content)
             headers.append(("KVS-Encoding", "base64"))
         fields = self._fields(version.actor, version.ts, token)
+        if last_id:
+            fields = f'"last_id":"{last_id}",{fields}'
+        if length is not None:
+            fields = f'"length":{length},{fields}'
         if kind:
             fields = f'"kind":"{kind}",{fields}'
         body = b'{"result":"success","value":%b,%b}\n' % (value, fields.encode())

@@ -8,21 +8,23 @@ from typing import Annotated
 
 import msgspec
 
+from twisted_kvs.commands.excerpts import ELEMENTS_MAX, Excerpt, is_sequence
 from twisted_kvs.core.causality import COUNTER_MAX
-from twisted_kvs.core.crdt.contents import content_of
+from twisted_kvs.core.crdt.contents import ValueKind, content_of
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from twisted_kvs.core.messages.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX, merges
 
 from . import parsing
-from .kinds import KindName, parse_content
+from .kinds import KindName, kind_named, parse_content, parse_excerpt
 from .names import Database, key_of
 
 BODY_BYTES_MAX = 16 * 2**20
 """Limit for the body of a batch, whatever the limit of values."""
 DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
 """Limit for JSON nesting in a batch, whose values are two levels deeper."""
+_ELEMENT_ITEMS = ITEMS_MAX // ELEMENTS_MAX
 _ETAG = re.compile("[!#-~]+")
 _PLACE = re.compile(r"\$\[([0-9]+)\]")
 STAMP = r"[0-9]{1,13}(?:\.[0-9]{1,6})?"
@@ -40,7 +42,11 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     """The value to write: any JSON value, also null."""
     kind: KindName | msgspec.UnsetType = msgspec.UNSET
-    """Makes ``value`` a counter, a hash, a set or a sorted set."""
+    """Makes ``value`` a counter, a hash, a set, a sorted set, a list or a stream."""
+    length: int | msgspec.UnsetType = msgspec.UNSET
+    """The length of a list or stream; the write is refused if it lacks elements."""
+    last_id: str | msgspec.UnsetType = msgspec.UNSET
+    """The greatest id that a stream has had, if that entry was deleted."""
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
     """In place of ``value``: a binary value."""
     content_type: str | msgspec.UnsetType = msgspec.UNSET
@@ -65,7 +71,14 @@ class BatchWrite(KeyWrite, frozen=True):
     """``*``: only if the key has no value."""
 
 
-OPTIONS = frozenset(BatchWrite.__struct_fields__) - {"key", "key_base64", "db", "kind"}
+OPTIONS = frozenset(BatchWrite.__struct_fields__) - {
+    "key",
+    "key_base64",
+    "db",
+    "kind",
+    "length",
+    "last_id",
+}
 """Fields of a batch write that a request about one key refuses.  It ignores the other
 fields, as 0.2.0 did."""
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
@@ -110,6 +123,7 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
             if room < 0:
                 raise TooLarge(
                     f"the values have more than {ITEMS_MAX} fields and members together"
+                    f"; an element of a list or stream counts as {_ELEMENT_ITEMS}"
                 )
         except KVSError as error:
             raise type(error)(f"writes[{at}]: {error}", at=at) from None
@@ -119,6 +133,8 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
 
 def count_items(value: bytes | None) -> int:
     """Return how many fields or members a CRDT has; a write takes time for each."""
+    if value and is_sequence(value):
+        return _ELEMENT_ITEMS * len(Excerpt.of(value).contents)
     return len(content_of(value).items) if value and merges(value) else 0
 
 
@@ -176,18 +192,24 @@ def expiring(write: Write, item: KeyWrite) -> Write:
 
 
 def parse_value(
-    item: KeyWrite, value_bytes_max: int | None
+    item: KeyWrite, value_bytes_max: int | None, *, offset: int = 0
 ) -> bytes | msgspec.UnsetType | None:
     """
     Return the value of a write as it is stored.
 
     :param value_bytes_max: None for a value that a cluster has stored.
+    :param offset: how many elements of a list or stream earlier lines have had.
     :returns: None if the write deletes; ``UNSET`` if it says nothing about the value.
     :raises KVSError: if it is invalid or too large.
     """
     value = item.value
     if item.kind is not msgspec.UNSET and value is msgspec.UNSET:
         raise BadRequest("only a write with a value has a kind")
+    named = kind_named(item.kind) if item.kind else ValueKind.STRING
+    if (offset or item.length is not msgspec.UNSET) and not named.is_sequence:
+        raise BadRequest("only a list or stream has a length or an offset")
+    if item.last_id is not msgspec.UNSET and named is not ValueKind.STREAM:
+        raise BadRequest("only a stream has a last_id")
     if not isinstance(item.base64, msgspec.UnsetType):
         if item.deleted or value is not msgspec.UNSET:
             raise BadRequest("value, base64 and deleted: true exclude each other")
@@ -204,10 +226,27 @@ def parse_value(
         return None if item.deleted else value
     if item.deleted:
         raise BadRequest("value and deleted: true exclude each other")
+    if item.kind and named.is_sequence:
+        last = item.last_id or "0"
+        excerpt = parse_excerpt(item.kind, bytes(value), value_bytes_max, last_id=last)
+        return _complete(excerpt._replace(before=offset), item).pack()
     if not isinstance(item.kind, msgspec.UnsetType):
         return parse_content(item.kind, bytes(value), value_bytes_max)
     bytes_max = VALUE_BYTES_MAX if value_bytes_max is None else value_bytes_max
     return parsing.check_value(bytes(value), "value", bytes_max=bytes_max)
+
+
+def _complete(excerpt: Excerpt, item: KeyWrite) -> Excerpt:
+    """Refuse what a read has shown of a long list: writing it would lose the rest."""
+    count = excerpt.before + len(excerpt.contents)
+    if item.length not in (msgspec.UNSET, count):
+        raise BadRequest(
+            f"the value has {count} of {item.length} elements; kvs export copies long "
+            "lists and streams whole"
+        )
+    if not excerpt.contents and excerpt.kind is ValueKind.LIST:
+        raise BadRequest("a list cannot be empty; to remove it, send deleted: true")
+    return excerpt
 
 
 def _condition(item: BatchWrite) -> tuple[str, ...] | None:

@@ -59,6 +59,8 @@ class ValueFields(TypedDict, total=False):
     """The fields of a value, which several bodies have."""
 
     kind: KindName
+    length: int
+    last_id: str
     value: msgspec.Raw
     base64: bytes
     content_type: str
@@ -81,6 +83,10 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     node_id: Optional[int] = UNSET
     kind: Optional[KindName] = UNSET
     """The CRDT type of the value; absent for a plain value."""
+    length: Optional[int] = UNSET
+    """The length of a list or stream; ``value`` may have fewer elements, or none."""
+    last_id: Optional[str] = UNSET
+    """The greatest id that a stream has had."""
     value: Optional[msgspec.Raw] = UNSET
     """The JSON that was written."""
     base64: Optional[bytes] = UNSET
@@ -145,6 +151,10 @@ class VersionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     node_id: int
     kind: Optional[KindName] = UNSET
     """The CRDT type of the value; absent for a plain value."""
+    length: Optional[int] = UNSET
+    """The length of a list or stream; ``value`` may have fewer elements, or none."""
+    last_id: Optional[str] = UNSET
+    """The greatest id that a stream has had."""
     value: Optional[msgspec.Raw] = UNSET
     """The JSON that was written."""
     base64: Optional[bytes] = UNSET
@@ -197,6 +207,10 @@ class Found(Stored, frozen=True, kw_only=True):
     value: msgspec.Raw
     kind: Optional[KindName] = UNSET
     """The CRDT type of the value; absent for a plain value."""
+    length: Optional[int] = UNSET
+    """The length of a list or stream; ``value`` may have fewer elements, or none."""
+    last_id: Optional[str] = UNSET
+    """The greatest id that a stream has had."""
 
 
 class WriteResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -340,9 +354,13 @@ def _of_value(value: bytes | None, expires: int) -> ValueFields:
     if value is None:
         fields["deleted"] = True
         return fields
-    value, kind = show(value)
+    value, kind, length, last_id = show(value)
     if kind:
         fields["kind"] = kind
+    if length is not None:
+        fields["length"] = length
+    if last_id:
+        fields["last_id"] = last_id
     if binary := unpack(value):
         fields["content_type"], fields["base64"] = binary
     elif value:

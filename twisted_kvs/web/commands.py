@@ -31,7 +31,7 @@ from .parsing import Fields
 
 COMMANDS_MAX, WORDS_MAX = 1000, 50_000
 """Limits for the commands and arguments of a request; they fit the largest hash."""
-_EXPECTED = "expected one for keys, strings, counters, hashes, sets or sorted sets"
+_EXPECTED = "expected one for keys, strings, counters, hashes, sets, lists or streams"
 
 
 class Bytes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):

@@ -1,5 +1,5 @@
 """
-Convert CRDTs (counters, hashes, sets, sorted sets) to and from JSON.
+Convert CRDTs (counters, hashes, sets, sorted sets, lists, streams) to and from JSON.
 
 Invariant: ``parse_content`` accepts what ``show`` returns, and makes the same content.
 """
@@ -13,6 +13,10 @@ from typing import Literal, NamedTuple, TypeAlias, cast
 
 import msgspec
 
+from twisted_kvs.commands.excerpts import ELEMENTS_MAX, Excerpt, is_sequence
+from twisted_kvs.commands.replies import RedisError
+from twisted_kvs.commands.sequences.sequence import ELEMENT_BYTES_MAX
+from twisted_kvs.commands.streams import id_text, parse_id
 from twisted_kvs.core.crdt import numbers
 from twisted_kvs.core.crdt.cells import TAG_BYTES
 from twisted_kvs.core.crdt.contents import (
@@ -28,19 +32,34 @@ from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX, is_readable, merges
 
 KindName: TypeAlias = Literal[
-    "counter", "hash", "set", "zset", "hash+base64", "set+base64", "zset+base64"
+    "counter",
+    "hash",
+    "set",
+    "zset",
+    "list",
+    "stream",
+    "hash+base64",
+    "set+base64",
+    "zset+base64",
+    "list+base64",
+    "stream+base64",
 ]
 _BASE64 = "+base64"
+_EXCERPT_MAX = VALUE_BYTES_MAX - 2**20
+"""Limit for the elements of one write together; the rest is left for positions."""
 _INFINITE = {math.inf: "inf", -math.inf: "-inf"}
 _EXPECTED = {
     ValueKind.COUNTER: "a number of at most 5,000 digits",
     ValueKind.HASH: "an object whose values are strings",
     ValueKind.SET: "a list of strings",
     ValueKind.ZSET: 'an object whose values are doubles, "inf" or "-inf"',
+    ValueKind.LIST: "a list of strings",
+    ValueKind.STREAM: 'a list of entries such as ["1-0", ["field", "value"]], by id',
 }
 _encode = msgspec.json.encode
 _FIELDS = msgspec.json.Decoder(dict[str, str]).decode
 _MEMBERS = msgspec.json.Decoder(list[str]).decode
+_ENTRIES = msgspec.json.Decoder(list[tuple[str, list[str]]]).decode
 _RANKED = msgspec.json.Decoder(dict[str, float | Literal["inf", "-inf"]]).decode
 
 
@@ -50,6 +69,10 @@ class Shown(NamedTuple):
     value: bytes
     """The content, encoded like a plain value: JSON text, or binary."""
     kind: KindName | None = None
+    length: int | None = None
+    """The length of a list or stream, of which ``value`` may be only the beginning."""
+    last_id: str | None = None
+    """The greatest id that a stream has had."""
 
 
 def show(value: bytes) -> Shown:
@@ -60,6 +83,8 @@ def show(value: bytes) -> Shown:
     """
     if not merges(value):
         return Shown(value)
+    if is_sequence(value):
+        return _show_excerpt(Excerpt.of(value))
     content = content_of(value)
     kind, items = content.kind, content.items
     if kind.is_string:
@@ -82,6 +107,80 @@ def show(value: bytes) -> Shown:
     return Shown(_encode(tree), cast(KindName, name))
 
 
+def _show_excerpt(excerpt: Excerpt) -> Shown:
+    is_list = excerpt.kind is ValueKind.LIST
+    entries = [(b"", excerpt.contents)] if is_list else excerpt.entries()
+    readable = is_readable(b" ".join([b" ".join(words) for _, words in entries]))
+    text: Callable[[bytes], str] = bytes.decode if readable else _to_base64
+    tree = [(name.decode(), [*map(text, words)]) for name, words in entries]
+    return Shown(
+        _encode(tree[0][1] if is_list else tree),
+        cast(KindName, excerpt.kind.type + ("" if readable else _BASE64)),
+        excerpt.before + len(excerpt.contents) + excerpt.after,
+        None if is_list else id_text(excerpt.last_id).decode(),
+    )
+
+
+def kind_named(name: KindName) -> ValueKind:
+    """Return the kind that the JSON field ``kind`` names."""
+    return ValueKind[name.removesuffix(_BASE64).upper()]
+
+
+def parse_excerpt(
+    name: KindName, text: bytes, bytes_max: int | None, *, last_id: str
+) -> Excerpt:
+    """
+    Convert a client's JSON text to the elements of a list or stream.
+
+    :param bytes_max: limit for the contents together; None if a cluster has stored it.
+    :raises KVSError: if it does not fit its kind, or exceeds a limit.
+    """
+    kind = kind_named(name)
+    raw = _from_base64 if name.endswith(_BASE64) else str.encode
+    too_many = TooLarge(
+        f"the value has more than {ELEMENTS_MAX} elements, or too many fields; add "
+        "the others by RPUSH or XADD"
+    )
+    words_max = VALUE_BYTES_MAX // TAG_BYTES if bytes_max is None else 5 * ITEMS_MAX
+    if _strings(text) > (ELEMENTS_MAX if kind is ValueKind.LIST else words_max):
+        raise too_many
+    try:
+        if kind is ValueKind.LIST:
+            excerpt = Excerpt(kind, [*map(raw, _MEMBERS(text))], [])
+        elif len(entries := _ENTRIES(text)) > ELEMENTS_MAX:
+            raise too_many
+        else:
+            excerpt = _of_entries(entries, raw, last_id)
+    except (ValueError, msgspec.DecodeError):
+        raise BadRequest(f"the value of a {name} must be {_EXPECTED[kind]}") from None
+    except RedisError:
+        raise BadRequest("the id of an entry must be like 1900000000000-0") from None
+    sizes = [0, *map(len, excerpt.contents)]
+    for what, size, limit in (
+        ("an element", max(sizes), ELEMENT_BYTES_MAX),
+        ("the value", sum(sizes), min(bytes_max or _EXCERPT_MAX, _EXCERPT_MAX)),
+    ):
+        if size > limit:
+            raise TooLarge(f"{what} has {size} bytes; the limit is {limit}")
+    return excerpt
+
+
+def _of_entries(
+    entries: list[tuple[str, list[str]]], raw: Callable[[str], bytes], last_id: str
+) -> Excerpt:
+    ids = [parse_id(name.encode()) for name, _ in entries]
+    # Ids may be equal: both sides of a partition can give out the same one.
+    if 0 in ids or ids != sorted(ids) or any(not w or len(w) % 2 for _, w in entries):
+        raise ValueError
+    contents = [msgspec.msgpack.encode([*map(raw, words)]) for _, words in entries]
+    return Excerpt(ValueKind.STREAM, contents, ids, parse_id(last_id.encode()))
+
+
+def _strings(text: bytes) -> int:
+    """Count the strings of a JSON text; to decode millions would block the reactor."""
+    return text.replace(b"\\\\", b"").replace(b'\\"', b"").count(b'"') // 2
+
+
 def parse_content(name: KindName, text: bytes, bytes_max: int | None) -> bytes:
     """
     Convert a client's JSON text to a stored CRDT without causal history.
@@ -89,7 +188,7 @@ def parse_content(name: KindName, text: bytes, bytes_max: int | None) -> bytes:
     :param bytes_max: limit for names and contents; None if a cluster has stored it.
     :raises KVSError: if it does not fit its kind, is empty, or exceeds a limit.
     """
-    kind = ValueKind[name.removesuffix(_BASE64).upper()]
+    kind = kind_named(name)
     try:
         if kind is ValueKind.COUNTER:
             items = {ONLY: _number(text, stored=bytes_max is None)}
@@ -123,8 +222,7 @@ def _number(text: bytes, *, stored: bool) -> bytes:
 def _items(
     kind: ValueKind, text: bytes, raw: Callable[[str], bytes], items_max: int
 ) -> Items:
-    # Counted first: to decode millions of them would block the reactor.
-    strings = text.replace(b"\\\\", b"").replace(b'\\"', b"").count(b'"') // 2
+    strings = _strings(text)
     count = strings // 2 if kind is ValueKind.HASH else strings
     if kind is ValueKind.ZSET and count <= 2 * items_max:
         ranked = _RANKED(text)

@@ -178,6 +178,7 @@ HEADERS: Mapping[str, tuple[Schema, str]] = {
     "KVS-Siblings": ({"type": "integer", "minimum": 2}, "Concurrent versions."),
     "KVS-Encoding": ({"const": "base64"}, "The value is binary."),
     "KVS-Kind": ({"enum": list(get_args(KindName))}, "The type of a CRDT."),
+    "KVS-Length": ({"type": "integer"}, "The length of a list or stream."),
     "KVS-Expires": (
         {"type": "string", "pattern": r"^\d+\.\d{6}$"},
         "When the value expires, in seconds since the epoch.",
@@ -216,7 +217,15 @@ _WATCH = KindFacts(
 )
 _GET = KindFacts(
     (*_READ.parameters, "If-None-Match"),
-    (*_READ.headers, "ETag", "KVS-Siblings", "KVS-Encoding", "KVS-Kind", "KVS-Expires"),
+    (
+        *_READ.headers,
+        "ETag",
+        "KVS-Siblings",
+        "KVS-Encoding",
+        "KVS-Kind",
+        "KVS-Length",
+        "KVS-Expires",
+    ),
     (*_READ.errors, errors.NotFound),
 )
 _BATCH = KindFacts(

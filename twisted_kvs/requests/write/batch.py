@@ -176,7 +176,8 @@ class BatchWriter:
         if self.on_minted:
             self.on_minted(batch, before)
         last = written[-1]
-        if first.options.steps and not leq(batch.vector, last.payload.vector):
+        is_derived = first.options.steps or batch.edited
+        if is_derived and not leq(batch.vector, last.payload.vector):
             # The payload names missing writes, which the new versions must not replace.
             batch.unread = join(batch.unread, batch.vector)
         self.pending_acks.confirmed(last, waits=first.waits).addCallbacks(

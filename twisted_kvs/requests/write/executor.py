@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.excerpts import write_excerpts
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
 from twisted_kvs.core.causality import (
@@ -188,7 +189,7 @@ class WriteExecutor:
         :returns: whether the request may share a batch with others.
         """
         options = request.options
-        shares = not (options.steps or options.hidden) and (
+        shares = not (options.steps or options.hidden or request.has_lists) and (
             self._replica_set.replica.has_all(request.payload.vector, request.upto)
         )
         if request.read_first is not None:
@@ -349,6 +350,13 @@ class WriteExecutor:
         for write in request.writes:
             if write.value is not None or self._must_delete(write, request):
                 values.append((write.key, write.value, write.expires_at(batch.wall_us)))
+        if request.has_lists:
+            edits = write_excerpts(self._store_view(request, batch), values)
+            # The rows come last: the answer numbers the versions by the writes.
+            merged = {key: (value, expires) for key, value, expires in values}
+            merged |= {key: edit.held or (None, 0) for key, edit in edits.items()}
+            accepted.values = [(key, *held) for key, held in merged.items()]
+            batch.edited = {key for key, edit in edits.items() if edit.merged}
         return self._accept(batch, accepted)
 
     def _run_steps(self, accepted: Accepted) -> bool:
@@ -369,12 +377,10 @@ class WriteExecutor:
             accepted.result.chainDeferred(result)
         return writes
 
-    def _add_steps(self, accepted: Accepted) -> bool:
-        request = accepted.request
-        batch = self._begin(request)
+    def _store_view(self, request: KeyRequest, batch: OpenBatch) -> StoreView:
         replica, rng = self._replica_set.replica, self._runtime.rng
         siblings, editor = replica.antichains.applied, replica.editor
-        store_view = StoreView(
+        return StoreView(
             siblings,
             batch.wall_us,
             rng,
@@ -389,6 +395,11 @@ class WriteExecutor:
             origin=request.options.origin or self._members.me,
             room=self._dispatcher.room if self._primary_order.is_primary else None,
         )
+
+    def _add_steps(self, accepted: Accepted) -> bool:
+        request = accepted.request
+        batch = self._begin(request)
+        store_view = self._store_view(request, batch)
         goes_on = self._runtime.turn.piece()
         accepted.replies, edits = run_steps(request.options.steps, store_view, goes_on)
         accepted.values = [

@@ -14,7 +14,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.store_view import NO_LISTS_YET
 from twisted_kvs.core.errors import (
+    BadRequest,
     NotPrimary,
     StorageFull,
     Unanswered,
@@ -27,6 +29,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.protocol import LISTS_PROTOCOL
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -116,6 +119,8 @@ class WriteRequests:
             waits_until=now + settings.redis_wait_s if waits else 0.0,
             client_left=client_left,
         )
+        if request.has_lists:
+            return self._in_flight.run(self._write_lists(request))
         if (
             self._forwarder.answers_alone
             and self._replica_set.committer.prevented is None
@@ -127,6 +132,19 @@ class WriteRequests:
         ):
             return self.coalescer.execute(request).addErrback(self._reroute, request)
         return self._in_flight.run(self._answer_once(request))
+
+    async def _write_lists(self, request: KeyRequest) -> Result:
+        """
+        Route a batch with lists as a push is routed: if two replicas executed it, the
+        lists would have each element twice (R42).
+        """
+        await self._forwarder.ready()
+        if self._forwarder.version < LISTS_PROTOCOL:
+            raise BadRequest(NO_LISTS_YET)
+        if not request.conditional:
+            site = self._forwarder.sites.own
+            request = request.with_options(ordered=True, once=True, site=site)
+        return await self._answer_once(request)
 
     def _has_just_begun(self, deadline: float) -> bool:
         """

@@ -1,0 +1,190 @@
+"""
+Excerpts: consecutive elements of a list or stream, as a value without rows (R42).
+
+HTTP reads return the first excerpt of a list.  Exports read all of them by
+``KVS.ELEMENTS``, and imports write them one after the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice, takewhile
+from typing import NamedTuple
+
+from msgspec.msgpack import decode
+
+from twisted_kvs.core.crdt.cells import TAG_BYTES
+from twisted_kvs.core.crdt.contents import (
+    Content,
+    ValueKind,
+    content_of,
+    pack_content,
+)
+from twisted_kvs.core.crdt.lanes import lanes_of
+from twisted_kvs.core.crdt.positions import INLINE, at_distance
+from twisted_kvs.core.databases import in_words
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.values import VALUE_BYTES_MAX
+
+from .args import Args
+from .keyspace import Keyspace
+from .replies import RedisError, Reply
+from .sequences.copies import LAST_ID, copy_in
+from .sequences.tracks import Element
+from .store_view import Edit, StoreView
+from .streams import ID_BYTES, STREAM, id_at, id_text, last_id
+
+ELEMENTS_MAX, EXCERPT_BYTES = 1000, 256 * 1024
+"""An excerpt ends after so many elements, or with the one that reaches so many bytes.
+That fits into the work quota of a write."""
+_HEADS = ValueKind.LIST.head, STREAM.head
+_BEFORE, _AFTER = b"<", b">"
+"""The names of the items that count the elements before and after an excerpt."""
+
+
+class Excerpt(NamedTuple):
+    """Consecutive elements of a list or stream; maybe all of them."""
+
+    kind: ValueKind
+    contents: list[bytes]
+    ids: list[int]
+    """The id of each entry of a stream; empty for a list."""
+    last_id: int = 0
+    """The greatest id that a stream has had, if that is not among ``ids``."""
+    before: int = 0
+    """How many elements precede the excerpt.  If any do, writing it appends."""
+    after: int = 0
+    """How many elements follow the excerpt of a read."""
+
+    @classmethod
+    def of(cls, value: bytes) -> Excerpt:
+        """Decode an excerpt, or a stored head: one with rows gives only its length."""
+        content = content_of(value)
+        kind, items = content.kind, content.items
+        inline = sorted([(n[1:], c) for n, c in items.items() if n[:1] == INLINE])
+        lanes = lanes_of(items).values()
+        after = len(inline) + int(items.get(_AFTER, 0))
+        after += sum([sum(one.runs[1::2]) - sum(one.runs[::2]) for one in lanes])
+        shown = [] if lanes else [Element(*one) for one in inline[:ELEMENTS_MAX]]
+        ends = [items.get(LAST_ID, b""), *[one.edge for one in lanes]]
+        last = max(map(id_at, ends + [position for position, _ in inline[-1:]]))
+        return _excerpt(kind, shown, last, after)._replace(
+            before=int(items.get(_BEFORE, 0))
+        )
+
+    def pack(self) -> bytes:
+        """Encode the excerpt; one with all elements is a valid stored value."""
+        tags = [at.to_bytes(TAG_BYTES) for at in range(len(self.contents))]
+        counts = {_BEFORE: self.before, _AFTER: self.after}
+        items = {name: b"%d" % count for name, count in counts.items() if count}
+        if self.kind is STREAM:
+            items[LAST_ID] = max([self.last_id, *self.ids]).to_bytes(ID_BYTES)
+            places = [one.to_bytes(ID_BYTES) for one in self.ids]
+        else:
+            places = [at_distance(at, b"", left=False) for at in range(len(tags))]
+        for place, tag, content in zip(places, tags, self.contents, strict=True):
+            items[INLINE + place + tag] = content
+        return pack_content(Content(self.kind, items))
+
+    def entries(self) -> list[tuple[bytes, list[bytes]]]:
+        """Return the id of each entry of a stream, with its fields and values."""
+        return [*zip(map(id_text, self.ids), map(decode, self.contents), strict=True)]
+
+
+def _excerpt(kind: ValueKind, shown: list[Element], last: int, length: int) -> Excerpt:
+    contents, after = [one.content for one in shown], length - len(shown)
+    if kind is not STREAM:
+        return Excerpt(kind, contents, [], after=after)
+    ids = [id_at(one.position) for one in shown]
+    return Excerpt(kind, contents, ids, last, after=after)
+
+
+def is_sequence(value: bytes | None) -> bool:
+    """Return whether a stored value is a list or stream, or an excerpt of one."""
+    return value is not None and value.startswith(_HEADS)
+
+
+def _limited(elements: Iterable[Element]) -> list[Element]:
+    taken, size = [], 0
+    for one in islice(elements, ELEMENTS_MAX):
+        taken.append(one)
+        size += len(one.content)
+        if size >= EXCERPT_BYTES:
+            break
+    return taken
+
+
+def read_first(keyspace: Keyspace, key: str, kind: ValueKind) -> Excerpt:
+    """Return the excerpt with which a list or stream begins."""
+    sequence = keyspace.sequence(key, kind)
+    return _excerpt(kind, _limited(sequence.walk()), last_id(sequence), len(sequence))
+
+
+def write_excerpts(
+    store_view: StoreView, values: Iterable[tuple[str, bytes | None, int]]
+) -> dict[str, Edit]:
+    """
+    Return the heads and rows that store the excerpts among the values of a batch.
+
+    :param values: each with its key and expiry time.
+    :raises BadRequest: if another client's write keeps one from being appended.
+    """
+    keyspace = Keyspace(store_view, {}, None)
+    for key, value, expires in values:
+        if value and is_sequence(value):
+            _write(keyspace, key, value, expires)
+    edits = keyspace.finish(VALUE_BYTES_MAX)
+    if store_view.room:
+        store_view.room.written(edits)
+    return edits
+
+
+def _write(keyspace: Keyspace, key: str, value: bytes, expires: int) -> None:
+    content = content_of(value)
+    if _BEFORE not in content.items:
+        keyspace.replace(key, content, expires)
+        return
+    if keyspace.kind(key) in (None, content.kind):
+        sequence, ids = keyspace.changing(key, content.kind), Excerpt.of(value).ids
+        if content.kind is not STREAM or last_id(sequence) <= min(
+            ids, default=id_at(content.items[LAST_ID])
+        ):
+            copy_in(sequence, content)
+            sequence.draft.expire(expires)
+            return
+    raise BadRequest(
+        f"{in_words(key)} has got another type or newer entries since its first part"
+    )
+
+
+def elements(keyspace: Keyspace, args: Args) -> Reply:
+    """
+    KVS.ELEMENTS: return a cursor and the next excerpt of a list or stream.
+
+    The cursor has two positions: where to go on, and the end at the first call.  So
+    pops do not shift the walk, and pushes do not prolong it.
+    """
+    key, kinds = args.key(), {b"LIST": ValueKind.LIST, b"STREAM": STREAM}
+    kind, cursor = kinds.get(args.take().upper()), args.take()
+    if kind is None:
+        raise RedisError("ERR the type must be list or stream")
+    if keyspace.kind(key) is not kind:
+        return [b"0", []]
+    sequence = keyspace.sequence(key, kind)
+    if cursor == b"0":
+        last = sequence.at(-1)
+        start, end = b"", last.position if last else b""
+    else:
+        try:
+            start, end = map(bytes.fromhex, cursor.decode().split("-"))
+        except ValueError:
+            raise RedisError("ERR invalid cursor") from None
+    walk = takewhile(lambda one: one.position <= end, sequence.walk(start))
+    excerpt = _excerpt(kind, _limited(walk), 0, 0)
+    args.quota.spend(sum(map(len, excerpt.contents)))
+    following = next(walk, None)
+    cursor = f"{following.position.hex()}-{end.hex()}".encode() if following else b"0"
+    if kind is STREAM:
+        return [cursor, [[name, [*fields]] for name, fields in excerpt.entries()]]
+    keyspace.peeked.add(key)
+    return [cursor, [*excerpt.contents]]
