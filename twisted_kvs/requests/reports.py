@@ -27,6 +27,7 @@ from twisted_kvs.replication.standing import OwnStanding
 
 from .causal_fetch import CausalFetch
 from .feed.watching import Watches
+from .queues.redelivery import Redelivery
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +51,7 @@ class Figures:
     watch_lines: int
     watch_resets: int
     watch_lag_s: float
+    restored_elements: int
     exchanges: dict[str, int]
     versions_applied: dict[str, int]
     pulls: int
@@ -91,13 +93,14 @@ class Reports:
         lost_writes: LostWrites,
         fetch: CausalFetch,
         watches: Watches,
+        redelivery: Redelivery,
     ) -> None:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
         self._standing, self._protocol, self._seed_join = standing, protocol, seed_join
         self._exchanges, self._receiver, self._pulls = exchanges, receiver, pulls
         self._compactor, self._lost_writes = compactor, lost_writes
         self._fetch, self._watches = fetch, watches
-        self._primary_order = primary_order
+        self._primary_order, self._redelivery = primary_order, redelivery
 
     def store(self) -> StoreFigures:
         """Return the size and health of the store."""
@@ -132,6 +135,7 @@ class Reports:
             watch_lines=watches.lines,
             watch_resets=watches.resets,
             watch_lag_s=watches.lag_s(),
+            restored_elements=self._redelivery.restored,
             exchanges={one.value: n for one, n in exchanges.outcomes.items()},
             versions_applied={
                 "push": exchanges.pushed,

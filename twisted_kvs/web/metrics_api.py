@@ -71,6 +71,7 @@ class NodeCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         figures = self._node.reports.figures()
         yield from self._requests(figures)
+        yield from self._queues(figures)
         yield from self._gossip(figures)
         yield from self._data(figures)
         yield from self._cluster(figures)
@@ -145,6 +146,19 @@ class NodeCollector(Collector):
             figures.watch_lag_s,
         )
 
+    def _queues(self, figures: Figures) -> Iterator[Metric]:
+        yield GaugeMetricFamily(
+            "kvs_blocked_clients",
+            "Clients of this node that wait in a blocking command, such as BRPOP.",
+            len(self._node.blocked),
+        )
+        yield CounterMetricFamily(
+            "kvs_restored_elements",
+            "Popped elements that this node has put back, because their delivery was "
+            "not confirmed; each may be handed out twice.",
+            figures.restored_elements,
+        )
+
     def _gossip(self, figures: Figures) -> Iterator[Metric]:
         traffic = self._traffic
         yield _labelled(
@@ -189,7 +203,8 @@ class NodeCollector(Collector):
         yield GaugeMetricFamily(
             "kvs_keys",
             "Stored versions: one for each key, plus concurrent versions, overwritten "
-            "ones that are not removed yet, and deletions that are not compacted yet.",
+            "ones that are not removed yet, deletions that are not compacted yet, and "
+            "the rows of long lists and streams.",
             figures.store.versions,
         )
         yield GaugeMetricFamily(
