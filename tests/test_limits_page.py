@@ -7,7 +7,7 @@ import re
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs import slots
-from twisted_kvs.commands import args, channel_names, globs, keyspace
+from twisted_kvs.commands import args, channel_names, excerpts, globs, keyspace
 from twisted_kvs.commands.scripts import source
 from twisted_kvs.core import databases, keys, values
 from twisted_kvs.core.crdt import draft
@@ -42,6 +42,7 @@ LIMITS: dict[str, float] = {
     "`Content-Type` of a value": values.MEDIA_TYPE_MAX,
     "TTL over HTTP": requests.TTL_S_MAX,
     "hidden versions of a key in a backup": requests.HIDDEN_MAX,
+    "elements of a list or stream in JSON": excerpts.ELEMENTS_MAX,
     "items of a value": draft.ITEMS_MAX,
     "names and contents of the items": draft.BYTES_MAX,
     "items that a command or transaction processes": args.VISITS_MAX,

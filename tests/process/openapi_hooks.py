@@ -17,7 +17,14 @@ from schemathesis.hooks import HookContext
 FORM = "application/x-www-form-urlencoded"
 IN_FUTURE = "4000000000"
 DATABASES = {str(number) for number in range(16)}
-OF_KIND = {"counter": 5, "hash": {"/w==": ""}, "set": ["/w=="], "zset": {"/w==": 1}}
+OF_KIND = {
+    "list": ["YQ=="],
+    "stream": [["1-0", ["YQ==", "YQ=="]]],
+    "counter": 5,
+    "hash": {"/w==": ""},
+    "set": ["/w=="],
+    "zset": {"/w==": 1},
+}
 MEMBER, PAYLOAD = os.environ["KVS_TESTED_MEMBER"], os.environ["KVS_TESTED_PAYLOAD"]
 
 schemathesis.openapi.format("ip-port", st.just(MEMBER))
@@ -86,6 +93,8 @@ def make_valid(write: dict[str, Any]) -> dict[str, Any]:
     write["key"] = write["key"][:1000]  # The limit is in bytes.
     if not (0 < len(write["key"]) <= 200 and write["key"].isprintable()):
         write.setdefault("db", 0)
+    for name in ("length", "last_id", "offset"):
+        write.pop(name, None)
     if "kind" in write and "value" in write:
         write["value"] = OF_KIND[write["kind"].partition("+")[0]]
     else:

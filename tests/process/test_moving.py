@@ -42,6 +42,8 @@ def content(host: str, port: int) -> dict[object, object]:
                 b"string": client.get,
                 b"hash": client.hgetall,
                 b"set": client.smembers,
+                b"list": partial(client.lrange, start=0, end=-1),
+                b"stream": client.xrange,
                 b"zset": lambda key, of=client: of.zrange(key, 0, -1, withscores=True),
             }
             for key in client.scan_iter(count=1000):
@@ -104,7 +106,15 @@ class MovingTests(CommandCase, RedisServersCase):
                 client.sadd("set", "", "b")
                 client.zadd("zset", {"a": 0.1, "b": "-inf", "c": 1e300, "d": 3})
                 client.expire("zset", 9900)
+                client.rpush(b"jobs\xff", "", b"\xff", *range(1200))
+                client.expire(b"jobs\xff", 9900)
+                client.xadd("emptied", {"a": 1}, "7-7", maxlen=0, approximate=False)
         with connect(*old) as client:
+            client.rpush(
+                "backlog", *[b"%1000d" % n for n in range(2500)], b"x" * 2 * MIB
+            )
+            for n in range(1100):
+                client.xadd("log", {"n": n, "odd": b"\xff" * (n == 1050)})
             client.mset(
                 {"large": b"\xfe" * 2 * MIB, **{f"k{n}": n for n in range(3100)}}
             )
@@ -119,6 +129,10 @@ class MovingTests(CommandCase, RedisServersCase):
         commands = self.kvs("export", "--format", "resp")
         subprocess.run(pipe, input=commands, capture_output=True, check=True)
         self.assertTrue(content(*new) == saved)
+        with connect(*new) as client:
+            self.assertEqual(
+                client.xinfo_stream("emptied")["last-generated-id"], b"7-7"
+            )
 
     def test_left_out(self) -> None:
         """Each is named, the rest is copied, and the exit status says so."""
@@ -126,8 +140,9 @@ class MovingTests(CommandCase, RedisServersCase):
         old = self.server("--databases", "17")
         with connect(*old) as client, connect(*old, 16) as other:
             client.mset({"kept": 1, "k" * 4097: 1})
-            client.rpush("jobs", 1)
+            client.rpush("jobs", b"x" * 9 * MIB)
             client.xadd("log", {"a": 1})
+            client.xgroup_create("log", "readers")
             client.setrange("huge", 16 * MIB, "x")
             client.sadd("many", *range(20_001))
             client.hset("wide", "a", b"x" * 5 * MIB)
@@ -135,17 +150,17 @@ class MovingTests(CommandCase, RedisServersCase):
         url = "redis://{}:{}".format(*old)
         said = self.fails(url, status=5)
         for words in (
-            "'jobs' in database 0: it is a list",
-            "'log' in database 0: it is a stream",
+            "'jobs' in database 0: the copy ends before an element above",
+            "'log' in database 0: consumer groups are not copied",
             "'huge' in database 0: the value has 16777217 bytes",
             "'many' in database 0: the value has 20001 items",
             "'wide' in database 0: the value has 5242881 bytes",
             "kk...' in database 0: the key has 4097 bytes",
             "database 16: there are only",
-            "keys left out: 7",
+            "keys left out: 5",
         ):
             self.assertIn(words, said)
-        self.assertEqual(list(content(*self.ours)), [(0, b"kept")])
+        self.assertEqual(set(content(*self.ours)), {(0, b"kept"), (0, b"log")})
         self.assertEqual(self.kvs("import", f"{url}/1"), b"0 keys written\n")
         self.assertEqual(self.said, "kvs: the source has no keys in database 1\n")
 

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from tests.groups.directories import StoppedMachine
 from tests.storage.commits import fields
+from twisted_kvs.client import Client, backup
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 
@@ -95,6 +96,26 @@ class SplitMachinesCase(ReleasedCase):
         self.assertEqual(directory_of(node).files(), before)
         [line] = node.log_text.removeprefix(logged).splitlines()
         return line
+
+
+class ListSplitTests(SplitMachinesCase):
+    """The rows of a list go to the group of its key (R42)."""
+
+    def test_long_lists(self) -> None:
+        """Lists stay whole through a split, and through a backup of all groups."""
+        [name], [node] = self.machines(1), self.nodes
+        keys, jobs = ["a", "b", "{a}b", "}{", "\0"], [f"j{n}" for n in range(1500)]
+        for groups in (1, 2):
+            self.start_with(node, groups)
+            self.wait_serving()
+            with Client(name, db=0) as kvs:
+                for key in keys:
+                    kvs.run(["RPUSH", key, *jobs], ["LPOP", key])
+                loaded = backup.load(kvs, list(backup.export(kvs)))
+                self.assertEqual(loaded.written, len(keys))
+                for key in keys:
+                    self.assertTrue(kvs.get(key) == (jobs * groups)[groups:], key)
+            node.stop()
 
 
 class RollingSplitTests(SplitMachinesCase):

@@ -67,6 +67,38 @@ class AccessTests(OneNodeCase):
         self.assertEqual(self.ask("DEL", "cart/1"), 1)
         self.assert_refused(self.ask("CLIENT", "LIST"), "right admin")
 
+    def test_lists(self) -> None:
+        """Blocking commands and moves need their rights, for all of their keys."""
+        self.ask("AUTH", self.token("read", "write", prefix="cart/"))
+        self.assertEqual(self.ask("RPUSH", "cart/q", "x" * 3000, "y"), 2)
+        for command in (
+            "BLPOP cart/q other 0",
+            "BLMPOP 0 2 cart/q other LEFT",
+            "BLMOVE cart/q other LEFT LEFT 0",
+            "XREAD BLOCK 0 STREAMS cart/s other $ $",
+            "KVS.ELEMENTS other list 0",
+        ):
+            self.assert_refused(self.ask(*command.split()), "NOPERM")
+        self.assertEqual(self.ask("BLPOP", "cart/q", 0), [b"cart/q", b"x" * 3000])
+        for has, lacks in (("read", "write"), ("write", "read")):
+            self.ask("AUTH", self.token(has))
+            for key in ("cart/q", "empty"):
+                self.assert_refused(self.ask("BLPOP", key, 0), f"right {lacks}")
+
+    def test_expiry_while_blocked(self) -> None:
+        """A worker whose token has expired gets no job, and the job stays."""
+        self.ask("AUTH", self.token("read", "write"))
+        for wait_s in (1.6, 2.5):
+            worker, key = self.connect(), f"q{wait_s}"
+            worker.ask("AUTH", self.token("read", "write", seconds=1.5))
+            worker.send("BLPOP", key, 0)
+            self.cluster.advance(wait_s)
+            self.ask("RPUSH", key, "job")
+            self.cluster.advance(8)
+            [reply] = worker.received()
+            self.assert_refused(reply, "expired")
+            self.assertEqual(self.ask("LRANGE", key, 0, -1), [b"job"])
+
     def test_channels_of_sentinels(self) -> None:
         """Any token may wait for another master, but not for other keys."""
         self.ask("AUTH", self.token("write", prefix="cart/"))

@@ -58,6 +58,11 @@ class EventTests(EventCase):
             ("SET k 4 NX",),
             ("DEL k", "k del"),
             ("DEL k other",),
+            (f"RPUSH q a {'b' * 3000}", "q set"),
+            ("LSET q 1 c", "q set"),
+            ("EXPIRE q 100", "q expire"),
+            ("BLPOP q 1", "q set"),
+            ("RPOP q", "q del"),
         ):
             self.ask(*command.split())
             self.assert_told(0.05, *expected)

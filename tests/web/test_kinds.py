@@ -1,4 +1,4 @@
-"""Counters, hashes, sets and sorted sets as JSON."""
+"""Counters, hashes, sets, sorted sets, lists and streams as JSON."""
 
 from __future__ import annotations
 
@@ -125,7 +125,16 @@ class WriteTests(KindCase):
         """The error says what is expected, and nothing is written."""
         many = json.dumps(dict.fromkeys(range(ITEMS_MAX + 1), 1))
         for kind, value, words in (
-            ("list", "[]", "Invalid enum value 'list'"),
+            ("tree", "[]", "Invalid enum value 'tree'"),
+            ("list", "[]", "cannot be empty"),
+            ("list", "[1]", "a list of strings"),
+            ("list", json.dumps([""] * 1001), "more than 1000 elements"),
+            ("list", json.dumps(["x" * 2**20, "x"]), "the limit is 1048576"),
+            ("list", '["a"], "last_id": "1-1"', "only a stream"),
+            ("set", '["a"], "offset": 1', "only a list or stream"),
+            ("stream", '[["*", ["f", "v"]]]', "the id of an entry"),
+            ("stream", '[["1-0", ["f"]]]', "a list of entries"),
+            ("stream", '[["2-0", ["f", "v"]], ["1-0", ["f", "v"]]]', "by id"),
             ("counter", '"5"', "must be a number"),
             ("counter", "true", "must be a number"),
             ("counter", "1e9999", "must be a number"),

@@ -5,14 +5,26 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
-from typing import cast
+from itertools import chain
+from typing import NamedTuple, cast
 
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 
 from .blocking import BlockingConnection, Client, WatchStream
 from .http1 import BadResponse
 from .pool import reason
-from .results import Loaded, Value, decode_key, encode_fields
+from .results import (
+    Changes,
+    Loaded,
+    Value,
+    decode_json,
+    decode_key,
+    encode_fields,
+    encode_value,
+    kind_of,
+    lacks_elements,
+)
+from .sequences import ElementPages, uniform
 from .session import PAYLOAD_HEADER_BYTES_MAX, Call
 from .watching import ChangeFeed
 
@@ -20,7 +32,19 @@ LOAD_S = 60.0
 """Timeout for each send of a bulk load, and for its answer.  An overloaded node may
 retry one batch for 30 s."""
 RESET = b'{"type":"reset"}'
+POSTPONED_MAX = 5000
+"""An export reads long lists last, since the feed names a busy one again and again.  It
+remembers about so many of them."""
 _LINES = "Content-Type: application/x-ndjson"
+
+
+class _KeyLine(NamedTuple):
+    """A line of the feed about one key."""
+
+    name: tuple[int, str]
+    """The key's database and name."""
+    text: bytes
+    lacks_elements: bool
 
 
 def export(
@@ -44,13 +68,14 @@ def export(
     :raises NoNodeReached: if no node answers at the beginning.
     """
 
-    def read(fields: dict[str, Value], line: bytes) -> bytes:
+    def read(fields: dict[str, Value], line: bytes) -> _KeyLine:
         if "omitted" in fields:
             warn(
                 f"the backup lacks {fields['omitted']} of the concurrent versions of "
                 f"{decode_key(fields)!r}: they are too large together, or too many"
             )
-        return line
+        name = int(fields.get("db", 0)), decode_key(fields)
+        return _KeyLine(name, line, lacks_elements(fields))
 
     def follow(more: dict[str, str]) -> ChangeFeed:
         return ChangeFeed(
@@ -58,7 +83,7 @@ def export(
         )
 
     more = {"all": "true", "hidden": "" if everything else "false"}
-    feed = follow(more)
+    feed, pages = follow(more), _Pages(client, prefix)
     with closing(WatchStream(client._carry_out, client._open)) as stream:
         live = False
         while not live:
@@ -78,13 +103,62 @@ def export(
                         f" for these, ask a replica of 0.3.0 or later ({refused})"
                     )
             since, live = changes.checkpoint, changes.live
-            end = {"checkpoint": changes.checkpoint, "live": live}
-            lines = [
-                *([RESET] if changes.reset else []),
-                *cast(dict[str, bytes], changes.keys).values(),
-                encode_fields({"type": "checkpoint", **end}),
-            ]
-            yield b"%b\n" % b"\n".join(lines)
+            yield from pages.pieces(changes)
+
+
+class _Pages:
+    """Makes a backup of the feed's pages, with the elements of long lists added."""
+
+    def __init__(self, client: Client, prefix: str) -> None:
+        self._client, self._prefix = client, prefix
+        self._postponed: dict[tuple[int, str], _KeyLine] = {}
+
+    def pieces(self, changes: Changes) -> Iterator[bytes]:
+        """Yield the lines for one page of the feed, in pieces."""
+        lines, postponed = [], self._postponed
+        if changes.reset:
+            lines.append(RESET)
+            postponed.clear()
+        for line in cast(dict[str, _KeyLine], changes.keys).values():
+            if line.lacks_elements:
+                postponed[line.name] = line
+            else:
+                postponed.pop(line.name, None)
+                lines.append(line.text)
+        if changes.live or len(postponed) >= POSTPONED_MAX:
+            for part in chain.from_iterable(map(self._parts, postponed.values())):
+                yield b"\n".join([*lines, part, b""])
+                lines = []
+            postponed.clear()
+        end = {"checkpoint": changes.checkpoint, "live": changes.live}
+        yield b"\n".join([*lines, encode_fields({"type": "checkpoint", **end}), b""])
+
+    def _parts(self, line: _KeyLine) -> Iterator[bytes]:
+        """Yield the lines that have all elements of a list or stream."""
+        # A node puts this field last.  Python would round the numbers in it.
+        head, mark, hidden = line.text.partition(b',"hidden":')
+        fields, (db, key) = decode_json(head + b"}" * bool(mark)), line.name
+        kind, offset = kind_of(fields), 0
+        for name in ("length", "kind", "value"):
+            del fields[name]
+        end = {"last_id": fields.pop("last_id")} if kind == "stream" else {}
+        pages = ElementPages(
+            self._client._session, key, kind, db=db, prefix=self._prefix
+        )
+        while not pages.has_ended:
+            page = uniform(self._client._run(pages.next()), kind)
+            if pages.stale:
+                raise Unanswered(f"no node has all of {key!r} now; export again")
+            if page or end:
+                part = encode_value(page, kind) | (end if pages.has_ended else {})
+            elif offset:
+                return
+            else:
+                fields.pop("expires", None)
+                part = {"deleted": True}
+            text = encode_fields(fields | ({"offset": offset} if offset else {}) | part)
+            yield text[:-1] + mark + hidden if mark and not offset else text
+            offset += len(page)
 
 
 def load(

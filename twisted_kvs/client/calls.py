@@ -23,12 +23,23 @@ from .results import (
     encode_key,
     kind_of,
 )
+from .sequences import ElementPages
 from .session import Call, Session, Steps, quote
 
 
 def read(session: Session, key: Text) -> Steps[Found | None]:
-    """Read a key."""
+    """Read a key; a long list or stream takes several requests."""
     key = session.name("key", key)
+    found = yield from _read_state(session, key)
+    if found is None or not found.length or found.value is not None:
+        return found
+    pages = ElementPages(session, key, found.kind, db=session.db or 0, prefix=key)
+    value = yield from pages.all()
+    stale = found.stale or pages.stale
+    return found._replace(value=value, length=len(value), stale=stale)
+
+
+def _read_state(session: Session, key: Text) -> Steps[Found | None]:
     if session.db is not None:
         path = f"/v1/keys?key={quote(key)}{session.in_db}"
         answer = yield from session.request(Call("GET", path, prefix=key, key=key))
@@ -56,6 +67,7 @@ def read(session: Session, key: Text) -> Steps[Found | None]:
         siblings=int(headers.get("kvs-siblings", 1)),
         stale="kvs-stale" in headers,
         kind=kind_of(fields),
+        length=fields.get("length"),
     )
 
 

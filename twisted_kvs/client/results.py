@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from json import JSONDecodeError, JSONEncoder, loads
 from typing import Any, NamedTuple, TypeAlias
 
@@ -38,7 +38,10 @@ class Found(NamedTuple):
     stale: bool = False
     """Whether a newer value may exist that this session should see."""
     kind: str = ""
-    """``counter``, ``hash``, ``set`` or ``zset``; empty for a plain value."""
+    """The CRDT type, such as ``counter`` or ``list``; empty for a plain value."""
+    length: int | None = None
+    """The length of a list or stream.  Only ``read`` gets the value of a long one; else
+    it is None."""
 
 
 class Written(NamedTuple):
@@ -68,7 +71,7 @@ class Version(NamedTuple):
     """Whether this version is a tombstone; its value is None then."""
     value: Value
     kind: str = ""
-    """``counter``, ``hash``, ``set`` or ``zset``; empty for a plain value."""
+    """The CRDT type, such as ``counter`` or ``list``; empty for a plain value."""
 
 
 class Fate(NamedTuple):
@@ -176,8 +179,10 @@ def encode_value(value: Value, kind: str = "") -> dict[str, Value]:
         return {"base64": to_base64(value), "content_type": "application/octet-stream"}
     if kind == "zset":
         value = {name: _INFINITE.get(score, score) for name, score in value.items()}
-    if kind in {"hash", "set", "zset"} and isinstance(next(iter(value)), bytes):
-        value, kind = _convert(value, kind, to_base64), kind + _BASE64
+    if kind not in {"", "counter"} and isinstance(
+        next(words_of(value, kind), ""), bytes
+    ):
+        value, kind = map_items(value, kind, to_base64), kind + _BASE64
     return {"kind": kind, "value": value} if kind else {"value": value}
 
 
@@ -210,6 +215,7 @@ def decode_found(fields: dict[str, Value], *, stale: bool = False) -> Found | No
         siblings=fields.get("siblings", 1),
         stale=stale,
         kind=kind_of(fields),
+        length=fields.get("length"),
     )
 
 
@@ -227,13 +233,20 @@ def decode_key(fields: dict[str, Value]) -> str:
     return a2b_base64(fields["key_base64"]).decode(errors="surrogateescape")
 
 
+def lacks_elements(fields: Mapping[str, Value]) -> bool:
+    """Return whether the state of a key has less than all of its list or stream."""
+    return "length" in fields and int(fields["length"]) > len(fields["value"])
+
+
 def decode_value(fields: Mapping[str, Value]) -> Value:
-    """Return the value in the state of a key; None if it is deleted."""
+    """Return the value in the state of a key; None if it is deleted, or not whole."""
+    if lacks_elements(fields):
+        return None
     if "base64" in fields:
         return a2b_base64(fields["base64"])
     value, kind = fields.get("value"), kind_of(fields)
     if kind and kind != fields["kind"]:
-        value = _convert(value, kind, a2b_base64)
+        value = map_items(value, kind, a2b_base64)
     if kind == "zset":
         scores = fields["value"].values()
         numbers = [float(one) if one in _INFINITE.values() else one for one in scores]
@@ -241,9 +254,18 @@ def decode_value(fields: Mapping[str, Value]) -> Value:
     return value
 
 
-def _convert(value: Value, kind: str, convert: Callable[[Value], Value]) -> Value:
+def words_of(value: Value, kind: str) -> Iterator[Value]:
+    """List the names or elements of a collection; of a stream, fields and values."""
+    if kind == "stream":
+        return (word for _, words in value for word in words)
+    return iter(value)
+
+
+def map_items(value: Value, kind: str, convert: Callable[[Value], Value]) -> Value:
     """Convert all names and contents of a collection."""
-    if kind == "set":
+    if kind == "stream":
+        return [[name, [*map(convert, words)]] for name, words in value]
+    if kind in {"set", "list"}:
         return [convert(member) for member in value]
     return {
         convert(name): convert(content) if kind == "hash" else content

@@ -155,10 +155,10 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def has_lists(self) -> bool:
         """Whether this is a batch that writes a list or stream (R42)."""
-        return self.operation is _BATCH and any(
-            is_sequence(one.value)
-            for one in chain(self.writes, *(self.options.hidden or {}).values())
-        )
+        if self.operation is not _BATCH:
+            return False
+        hidden = [one.value for one in chain(*(self.options.hidden or {}).values())]
+        return any(map(is_sequence, [one.value for one in self.writes] + hidden))
 
     @property
     def judges(self) -> bool:

@@ -30,7 +30,7 @@ _ALL, _FLAGS = "g$lshzxetd", "g$lshzxetdnKEm"
 """The letters of ``notify-keyspace-events`` that ``A`` stands for, and all of them."""
 _CLASSES: dict[EventName, frozenset[str]] = {
     "new": frozenset("n"),
-    "set": frozenset("$shz"),
+    "set": frozenset("$lshzt"),
     "expire": frozenset("g"),
     "persist": frozenset("g"),
     "del": frozenset("g"),

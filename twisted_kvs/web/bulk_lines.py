@@ -34,6 +34,8 @@ largest value of a Redis client, in base64."""
 class BulkLine(KeyWrite, frozen=True):
     """A line of a bulk load that writes or deletes one key."""
 
+    offset: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """Appends to a list or stream: how many elements the lines before have had."""
     type: str = ""
     etag: msgspec.Raw = msgspec.Raw()
     timestamp: msgspec.Raw = msgspec.Raw()
@@ -48,6 +50,8 @@ class HiddenWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     kind: KindName | msgspec.UnsetType = msgspec.UNSET
+    length: int | msgspec.UnsetType = msgspec.UNSET
+    last_id: str | msgspec.UnsetType = msgspec.UNSET
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
     content_type: str | msgspec.UnsetType = msgspec.UNSET
     expires: str | msgspec.UnsetType = msgspec.UNSET
@@ -123,7 +127,8 @@ def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> KeyVersions
 
 
 def _write_of(key: str, item: KeyWrite, value_bytes_max: int | None) -> Write:
-    value = parse_value(item, value_bytes_max)
+    offset = item.offset if isinstance(item, BulkLine) else 0
+    value = parse_value(item, value_bytes_max, offset=offset)
     if isinstance(value, msgspec.UnsetType):
         raise BadRequest("there is neither value nor deleted: true")
     return expiring(Write(key, value), item)

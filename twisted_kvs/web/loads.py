@@ -7,7 +7,8 @@ all other writes.  Up to ``IN_FLIGHT`` batches are written at the same time.
 Invariants: if a load ends with an error, every line before ``at`` is stored.  Nothing
 from a bad line on is stored; if the node was the problem, lines of the other batches in
 flight may be.  Writes of one key are made in the order of their lines.  Of all loads,
-only one at a time has a line of more than ``LONG_BYTES``.
+only one at a time has a line of more than ``LONG_BYTES``.  The lines of a long list
+follow each other in one load, and the first replaces the key: no load doubles a list.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import secrets
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, gatherResults
@@ -24,9 +26,11 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from twisted_kvs.commands.excerpts import Excerpt, is_sequence
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.errors import (
+    BadRequest,
     ConditionFailed,
     InternalError,
     KVSError,
@@ -71,6 +75,16 @@ the batch by its id."""
 _log = Logger()
 
 
+@dataclass(slots=True)
+class _Sequence:
+    """A list or stream that further lines of the load may continue."""
+
+    key: str
+    length: int = 0
+    is_written: bool = False
+    """Whether its first line is stored; with ``only_new`` it may be skipped."""
+
+
 class _Batch:
     """Consecutive lines of a bulk load that are written together."""
 
@@ -79,6 +93,9 @@ class _Batch:
         """The line number at which the batch begins."""
         self.writes: dict[str, Write] = {}
         self.hidden: dict[str, tuple[Hidden, ...]] = {}
+        self.sequences: dict[str, _Sequence] = {}
+        self.appended: set[str] = set()
+        """The lists and streams whose first lines were in earlier batches."""
         self.versions = self.size = self.items = 0
         self.until = 0.0
         """The time until which the batch waits for more lines."""
@@ -127,6 +144,8 @@ class Load:
         self._batches = 0
         self._number = self._written = self._skipped = 0
         self._batch = _Batch(1)
+        self._sequence: _Sequence | None = None
+        """What the last line about a key has written, if a list or stream."""
         self._in_flight: deque[_Batch] = deque()
         self._failed: KVSError | None = None
         """The error of the earliest failed batch; it names that batch's first line."""
@@ -229,6 +248,7 @@ class Load:
             )
             if self._token is not None and parsed is not None:
                 self._token.check_key(parsed.write.key)
+            appends = parsed is not None and self._follow(parsed.write)
         except KVSError as error:
             raise _at(number, error) from None
         if parsed is None:
@@ -247,10 +267,30 @@ class Load:
         self._batch.writes[write.key] = write
         if hidden:
             self._batch.hidden[write.key] = hidden
+        if self._sequence and write.value:
+            self._batch.sequences[write.key] = self._sequence
+            self._batch.appended |= {write.key} if appends else set()
         self._batch.versions += versions
         self._batch.size += size
         self._batch.items += items
         self._number = number
+
+    def _follow(self, write: Write) -> bool:
+        """Return whether a line continues a list or stream; raise if it cannot."""
+        begun, self._sequence = self._sequence, None
+        if not (write.value and is_sequence(write.value)):
+            return False
+        excerpt = Excerpt.of(write.value)
+        if begun is None or not excerpt.before:
+            begun = _Sequence(write.key)
+        if (begun.key, begun.length) != (write.key, excerpt.before):
+            raise BadRequest(
+                f"offset is {excerpt.before}, but the line before does not end there; "
+                "send all lines of a list or stream in one load"
+            )
+        begun.length += len(excerpt.contents)
+        self._sequence = begun
+        return excerpt.before > 0
 
     # Batches.
 
@@ -295,11 +335,11 @@ class Load:
                 raise Overloaded("the client no longer waits")
             try:
                 if chosen is None:
-                    chosen = await self._choose(writes) if self._only_new else writes
+                    chosen = await self._choose(batch, writes)
                     self._batches += 1
                     name = f"bulk-{self._name}-{self._batches}"
                 if chosen:
-                    await self._change(chosen, batch.hidden, name)
+                    await self._change(chosen, batch, name)
                 self._skipped += len(writes) - len(chosen)
                 return
             except ConditionFailed:
@@ -309,30 +349,36 @@ class Load:
             except KVSError as failed:
                 error = failed
             ended = self._body.error or self._failed or self._clock.seconds() >= until
-            if ended or error.status not in _AGAIN:
+            # Another replica would not know the batch, and add its elements again.
+            may_double = batch.sequences and error.status != Overloaded.status
+            if ended or may_double or error.status not in _AGAIN:
                 raise error
             await deferLater(self._clock, wait_s)
             wait_s = min(2 * wait_s, RETRY_WAIT_MAX_S)
 
     async def _change(
-        self,
-        writes: tuple[Write, ...],
-        hidden: dict[str, tuple[Hidden, ...]],
-        name: str,
+        self, writes: tuple[Write, ...], batch: _Batch, name: str
     ) -> None:
-        hidden = {w.key: hidden[w.key] for w in writes if w.key in hidden}
+        hidden = {w.key: batch.hidden[w.key] for w in writes if w.key in batch.hidden}
         done = await self._target.change(writes, hidden, name)
         if self._only_new and done.origin is not None:
             self._own.add(done.origin)
-        self._written += done.versions
+        sequences = batch.sequences.keys() & [write.key for write in writes]
+        for key in sequences:
+            batch.sequences[key].is_written = True
+        self._written += done.versions - len(sequences & batch.appended)
         self._skipped += len(writes) - done.versions
 
-    async def _choose(self, writes: tuple[Write, ...]) -> tuple[Write, ...]:
+    async def _choose(
+        self, batch: _Batch, writes: tuple[Write, ...]
+    ) -> tuple[Write, ...]:
         """
-        Return the writes of keys without a value of another writer.
+        With ``only_new``, leave out the keys that have a value of another writer.
 
-        Each has a condition, so that this is still true when it is made.
+        Each write has a condition, so that this is still true when it is made.
         """
+        if not self._only_new:
+            return writes
         chosen = []
         for start in range(0, len(writes), KEYS_MAX):
             some = writes[start : start + KEYS_MAX]
@@ -342,7 +388,10 @@ class Load:
             found = {entry.key: entry for entry in result.entries}
             for write in some:
                 state = found[write.key]
-                if not state.etag:
+                if write.key in batch.appended:
+                    # Workers may have popped since the first line.
+                    chosen += [write] * batch.sequences[write.key].is_written
+                elif not state.etag:
                     chosen.append(msgspec.structs.replace(write, expects=()))
                 elif (state.node, state.ts) in self._own:
                     expects = (state.etag,)

@@ -16,6 +16,7 @@ from twisted_kvs.cli.terminal import echo
 from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
 from twisted_kvs.client import Client, Value
 from twisted_kvs.client.calls import versions_path
+from twisted_kvs.client.results import kind_of, lacks_elements
 
 SHOWN_CHARACTERS = 60
 """How many characters of a value ``kvs why`` prints; the rest is cut off."""
@@ -143,6 +144,8 @@ def _named(version: dict[str, Value]) -> str:
         return "the delete"
     if "base64" in version:
         return f"a value of type {version['content_type']}"
+    if lacks_elements(version):
+        return f"{kind_of(version)} of length {version['length']}"
     text = to_json(version["value"])
     if len(text) > SHOWN_CHARACTERS:
         text = text[:SHOWN_CHARACTERS] + "..."

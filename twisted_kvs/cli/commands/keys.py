@@ -28,6 +28,10 @@ def state(client: Client, key: str, found: Found) -> dict[str, Value]:
     del fields["value"], fields["kind"]
     if found.expires is None:
         del fields["expires"]
+    if found.length is None:
+        del fields["length"]
+    elif found.value is None:
+        return fields | encode_value([], found.kind)
     return fields | encode_value(found.value, found.kind)
 
 
@@ -180,7 +184,7 @@ def _delete_all(client: Client, prefix: str) -> int:
 @click.option(
     "--kinds",
     is_flag=True,
-    help="Mark counters, hashes and sets; this reads the values.",
+    help="Mark counters, hashes, sets and lists; this reads the values.",
 )
 @db_option
 @asks

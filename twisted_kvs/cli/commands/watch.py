@@ -77,6 +77,8 @@ def _as_text(client: Client, changes: Changes) -> Iterator[str]:
         name = shown(client, key)
         if found is None:
             yield f"{name} deleted"
+        elif found.length and found.value is None:
+            yield f"{name} = {found.kind} of length {found.length}"
         elif found.kind:
             fields = state(client, key, found)
             yield f"{name} = {fields['kind']} {to_json(fields['value'])}"

@@ -1,7 +1,8 @@
 """
 Imports the keys of Redis, Consul or etcd as bulk loads, and reports skipped data.
 
-Invariant: a key is one line, so it is written completely or not at all.
+Invariant: a key is one line, so it is written completely or not at all.  Only a long
+list or stream has several, which are all in one load.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain
 from typing import NamedTuple, TypeAlias
 
 from twisted_kvs.core.causality import COUNTER_MAX
@@ -46,6 +47,10 @@ class Moved(NamedTuple):
     """The imported value, in this store's encoding."""
     expires: int = 0
     """When the imported key expires, in microseconds since the epoch; 0: never."""
+    offset: int = 0
+    """For a part of a list or stream: how many elements precede it."""
+    goes_on: bool = False
+    """Whether another part of the list or stream follows."""
 
 
 class LeftOut(NamedTuple):
@@ -83,7 +88,7 @@ class Move:
         self._warn = warn
         self._names_all = names_all
         self._reasons: Counter[str] = Counter()
-        self._has_found = False
+        self._has_found = self._goes_on = False
         self.left_out = 0
         """The number of keys that the import has skipped."""
         self.error: KVSError | None = None
@@ -117,7 +122,13 @@ class Move:
         """
         pieces = self._pieces(outcomes)
         for first in pieces:
-            yield chain([first], islice(pieces, _PIECES_MAX - 1))
+            yield chain([first], self._rest_of_load(pieces))
+
+    def _rest_of_load(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
+        for count, piece in enumerate(pieces, 2):
+            yield piece
+            if count >= _PIECES_MAX and not self._goes_on:
+                return
 
     def _pieces(self, outcomes: Iterable[Outcome]) -> Iterator[bytes]:
         piece = bytearray()
@@ -134,14 +145,16 @@ class Move:
     def _line(self, outcome: Outcome) -> bytes:
         self._has_found = True
         if isinstance(outcome, Moved):
-            database, name, value, expires = outcome
+            database, name, value, expires, offset, self._goes_on = outcome
             try:
                 key = stored_key(database, name)
             except KVSError as error:
-                return self._line(LeftOut.key(database, name, str(error)))
+                left_out = LeftOut.key(database, name, str(error))
+                return b"" if offset else self._line(left_out)
             # With an ETag, as in a backup: KVS_VALUE_BYTES_MAX does not end the load.
             entry = Entry(key, value, min(expires, COUNTER_MAX), "moved")
-            return to_json(state_of(entry, KeyLine))
+            line = to_json(state_of(entry, KeyLine))
+            return b'{"offset":%d,%b' % (offset, line[1:]) if offset else line
         # Values that are too large have one reason, whatever their sizes.
         why = re.sub("(?<=has )[0-9]+|(?<=they are )[0-9]+", "N", outcome.why)
         self._reasons[why] += 1

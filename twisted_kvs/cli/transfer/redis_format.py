@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from twisted_kvs.client.backup import RESET
+from twisted_kvs.commands.excerpts import Excerpt
+from twisted_kvs.commands.streams import id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import Unanswered
@@ -21,7 +23,7 @@ def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
     :raises Unanswered: if the backup begins anew: deleted keys would stay in Redis.
     """
-    selected = None
+    selected, sequences = None, _Sequences()
     for number, piece in enumerate(pieces):
         if number and piece.startswith(RESET):
             raise Unanswered("the node has begun the export anew; run it again")
@@ -32,12 +34,36 @@ def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
                 if database != selected:
                     selected = database
                     commands.append([b"SELECT", b"%d" % database])
-                commands += _commands(name, found.write)
+                commands += _commands(name, found.write, sequences)
         yield b"".join(map(encode_command, commands))
 
 
-def _commands(name: bytes, write: Write) -> list[Words]:
-    """Return the Redis commands that atomically replace or delete one key."""
+class _Sequences:
+    """Converts the consecutive parts of lists and streams."""
+
+    def __init__(self) -> None:
+        self._last_id = 0
+
+    def commands(self, name: bytes, part: Excerpt) -> Iterator[Words]:
+        """Yield the commands that write the first part of a key, or append another."""
+        if not part.before:
+            self._last_id = 0
+            yield [b"DEL", name]
+        if part.kind is ValueKind.LIST:
+            yield [b"RPUSH", name, *part.contents]
+            return
+        for entry_id, (_, fields) in zip(part.ids, part.entries(), strict=True):
+            # Both sides of a partition may have used an id; Redis takes it only once.
+            self._last_id = max(entry_id, self._last_id + 1)
+            yield [b"XADD", name, id_text(self._last_id), *fields]
+        if (last_id := max(part.last_id, 1)) > self._last_id:
+            # Unlike XSETID, this also creates a stream without entries.
+            yield [b"XADD", name, id_text(last_id), b"", b""]
+            yield [b"XDEL", name, id_text(last_id)]
+
+
+def _commands(name: bytes, write: Write, sequences: _Sequences) -> list[Words]:
+    """Return the Redis commands that atomically apply one line of a backup."""
     if write.value is None:
         return [[b"DEL", name]]
     content = content_of(write.value)
@@ -46,11 +72,14 @@ def _commands(name: bytes, write: Write) -> list[Words]:
     if kind.is_string:
         expiry = [b"PXAT", at_ms] if write.expires else []
         return [[b"SET", name, from_stored(items[ONLY]), *expiry]]
+    expire = [[b"PEXPIREAT", name, at_ms]] if write.expires else []
+    if kind.is_sequence:
+        part = sequences.commands(name, Excerpt.of(write.value))
+        return [[b"MULTI"], *part, *expire, [b"EXEC"]]
     if kind is ValueKind.SET:
         add = [b"SADD", name, *items]
     elif kind is ValueKind.HASH:
         add = [b"HSET", name, *[word for pair in items.items() for word in pair]]
     else:
         add = [b"ZADD", name, *[word for pair in items.items() for word in pair[::-1]]]
-    expire = [[b"PEXPIREAT", name, at_ms]] if write.expires else []
     return [[b"MULTI"], [b"DEL", name], add, *expire, [b"EXEC"]]

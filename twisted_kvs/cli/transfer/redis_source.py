@@ -14,6 +14,7 @@ import re
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any, NamedTuple
 
 from twisted_kvs.commands.expiry import EXPIRES_MAX_US
@@ -27,6 +28,7 @@ from twisted_kvs.slots import SLOTS
 
 from .migration import LeftOut, Moved, Outcome
 from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal, Words
+from .redis_sequences import SourceSequence
 
 SCAN_COUNT = b"500"
 GROUP_BYTES = 2**20
@@ -71,6 +73,8 @@ _TYPES = {
     b"hash": _Type(ValueKind.HASH, b"HLEN", b"HGETALL"),
     b"set": _Type(ValueKind.SET, b"SCARD", b"SMEMBERS"),
     b"zset": _Type(ValueKind.ZSET, b"ZCARD", b"ZRANGE", (b"0", b"-1", b"WITHSCORES")),
+    b"list": _Type(ValueKind.LIST, b"LLEN", b"LRANGE"),
+    b"stream": _Type(ValueKind.STREAM, b"XLEN", b"XRANGE"),
 }
 
 
@@ -205,6 +209,9 @@ def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outco
     group: list[tuple[bytes, _Type]] = []
     size = 0
     for (name, of), count in zip(typed, counts, strict=True):
+        if of.kind.is_sequence:
+            yield from _sequence(redis, database, name, of)
+            continue
         try:
             size += _estimate(of, count)
         except TooLarge as error:
@@ -215,6 +222,29 @@ def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outco
             yield from _values(redis, database, group)
             group, size = [], 0
     yield from _values(redis, database, group)
+
+
+def _sequence(
+    redis: RedisLink, database: int, name: bytes, of: _Type
+) -> Iterator[Outcome]:
+    """Yield the parts of a list or stream, and then what the copy lacks."""
+    ask, now_us = partial(_ask_about_keys, redis), time.time_ns() // 1000
+    length, ttl_ms = ask([[of.measure, name], [b"PTTL", name]])
+    if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
+        yield LeftOut.key(database, name, refusals[0].message)
+    elif ttl_ms != _GONE:
+        source = SourceSequence(ask, name, of.kind, length)
+        if of.kind is ValueKind.STREAM:
+            source.inspect(redis)
+        for part in source.excerpts():
+            value, expires = part._replace(after=0).pack(), _expiry(now_us, ttl_ms)
+            yield Moved(database, name, value, expires, part.before, part.after > 0)
+        for why in source.flaws:
+            yield LeftOut(f"a part of {LeftOut.key(database, name, why).what}", why, 0)
+
+
+def _expiry(now_us: int, ttl_ms: int) -> int:
+    return min(now_us + ttl_ms * 1000, EXPIRES_MAX_US) if ttl_ms >= 0 else 0
 
 
 def _estimate(of: _Type, count: int | Refusal) -> int:
@@ -243,9 +273,8 @@ def _values(
         if refusals := [one for one in (reply, ttl_ms) if isinstance(one, Refusal)]:
             yield LeftOut.key(database, name, refusals[0].message)
         elif reply not in (None, []) and ttl_ms != _GONE:
-            expires = min(now_us + ttl_ms * 1000, EXPIRES_MAX_US) if ttl_ms >= 0 else 0
             try:
-                yield Moved(database, name, _stored(of, reply), expires)
+                yield Moved(database, name, _stored(of, reply), _expiry(now_us, ttl_ms))
             except TooLarge as error:
                 yield LeftOut.key(database, name, str(error))
 

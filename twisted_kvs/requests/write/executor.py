@@ -41,6 +41,7 @@ from twisted_kvs.core.errors import (
     Overloaded,
     SlowDisk,
     StorageFull,
+    TooLarge,
     Unanswered,
 )
 from twisted_kvs.core.gc.retired_actors import has_marker
@@ -213,8 +214,14 @@ class WriteExecutor:
             return IdempotencyMismatch(text), []
         if request.needs_primary and (error := self._check_as_primary(request)):
             return error, []
-        if (self._run_steps if request.options.steps else self._write)(accepted):
-            return None
+        try:
+            if (self._run_steps if request.options.steps else self._write)(accepted):
+                return None
+        except (BadRequest, TooLarge) as refusal:
+            if not request.has_lists:
+                raise
+            # As a result: after an error, a proxy would try another node.
+            return refusal, []
         return None, accepted.replies or []
 
     def _check_as_primary(self, request: KeyRequest) -> KVSError | None:

@@ -1,0 +1,136 @@
+"""Lists and streams of any length through the clients, exports and imports."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.cli.commands.conflicts import explain
+from twisted_kvs.cli.commands.keys import state
+from twisted_kvs.client import backup
+from twisted_kvs.core.errors import BadRequest
+
+from .memory import AsyncInMemory, InMemory, MemoryClient, TwistedInMemory, World
+
+JOBS = [f"job {n}" for n in range(2500)]
+
+
+class SequenceCase(SynchronousTestCase):
+    """A client at a proxy, and a queue of three pages."""
+
+    def setUp(self) -> None:
+        self.world = World()
+        self.world.start(4)
+        self.kvs = self.connect()
+        self.kvs.run(["RPUSH", "q", *JOBS])
+
+    def connect(self, at: int = 3, **options: Any) -> MemoryClient:
+        """Return a new client of a node."""
+        client = MemoryClient(self.world, self.world.names[at], **options)
+        self.addCleanup(client.close)
+        return client
+
+
+class ReadTests(SequenceCase):
+    """No call passes off a part of a list as the whole."""
+
+    def test_get(self) -> None:
+        """All three clients get every element."""
+        for kind in (InMemory, AsyncInMemory, TwistedInMemory):
+            way = kind(self.world)
+            client = way.connect(self.world.names[0])
+            self.assertEqual(way.wait(client.get("q")), JOBS)
+            client.close()
+
+    def test_only_the_length(self) -> None:
+        """The feed and kvs why tell the length; an import refuses such a line."""
+        found = next(iter(self.kvs.watch(""))).keys["q"]
+        assert found is not None
+        self.assertEqual((found.kind, found.length, found.value), ("list", 2500, None))
+        why = explain(self.kvs.ask("GET", "/v1/versions/q"))
+        self.assertIn("list of length 2500", why)
+        fields = state(self.kvs, "q", found)
+        del fields["stale"]
+        with self.assertRaisesRegex(BadRequest, "0 of 2500 elements"):
+            backup.load(self.kvs, [json.dumps(fields).encode()])
+
+
+class BackupTests(SequenceCase):
+    """A backup has whole lists and streams."""
+
+    def test_there_and_back(self) -> None:
+        """Elements, ids and TTLs return, once, however often they are imported."""
+        other, name = self.connect(db=2), b"\xff\0"
+        other.run(*[("XADD", name, n, "f", b"\xff" * 9000) for n in range(1, 41)])
+        other.run(["XDEL", name, 40], ["EXPIRE", name, 900])
+        before = other.read(name)
+        self.world.wait(lambda: False, 0.2)
+        saved = list(backup.export(self.kvs))
+        self.kvs.put("q", "another type")
+        other.delete(name)
+        for at in (3, 1):
+            self.assertEqual(backup.load(self.connect(at), saved).written, 2)
+        self.world.wait(lambda: False, 0.2)
+        self.assertEqual(self.kvs.get("q"), JOBS)
+        after = other.read(name)
+        assert before is not None
+        assert after is not None
+        self.assertEqual((after.value, after.expires), (before.value, before.expires))
+        self.assertEqual(after.length, 39)
+        self.assertEqual(other.run(["XADD", name, "40-*", "f", "v"]), ["40-1"])
+
+    def test_a_hidden_version(self) -> None:
+        """A value that has lost against a long list is saved as it was written."""
+        line = b'{"key":"q","kind":"list","value":["%b"],"hidden":[{"value":1e400}]}'
+        backup.load(self.kvs, [line % (b"x" * 3000)])
+        saved = b"".join(backup.export(self.kvs))
+        self.assertIn(b'xx"],"hidden":[{"value":1e400}]}', saved)
+
+    def test_a_busy_queue(self) -> None:
+        """Pops do not make the export skip a job, and pushes do not prolong it."""
+        worker, saved = self.connect(0), []
+        for piece in backup.export(self.kvs):
+            saved.append(piece)
+            if b"job" in piece:
+                worker.run(["LPOP", "q", 300], ["RPUSH", "q", *["new"] * 1100])
+        backup.load(self.kvs, saved)
+        self.assertEqual(self.kvs.get("q"), JOBS)
+
+    def test_emptied_meanwhile(self) -> None:
+        """A queue that is emptied before its turn is saved as deleted."""
+        self.kvs.run(["RPUSH", "r", *JOBS[:200]], ["EXPIRE", "r", 900])
+        saved = []
+        for piece in backup.export(self.kvs):
+            saved.append(piece)
+            if b"job" in piece:
+                self.kvs.delete("r")
+        self.kvs.put("r", "old")
+        backup.load(self.kvs, saved)
+        self.assertIsNone(self.kvs.get("r"))
+
+    def test_keep(self) -> None:
+        """The first line decides for the whole list, whatever workers do meanwhile."""
+        saved, worker = list(backup.export(self.kvs)), self.connect(0)
+
+        def popping() -> Iterator[bytes]:
+            for piece in saved:
+                yield piece
+                if b'"job 0"' in piece:
+                    self.world.wait(lambda: False, 0.5)
+                    worker.run(["LPOP", "q"])
+
+        self.kvs.run(["LTRIM", "q", 0, 0])
+        for expected in (None, JOBS[1:]):
+            backup.load(self.kvs, popping(), only_new=True)
+            self.assertEqual(self.kvs.get("q"), expected)
+
+    def test_a_line_out_of_place(self) -> None:
+        """A load cannot begin within a list, skip a part, or have one twice."""
+        lines = b"".join(backup.export(self.kvs)).splitlines(keepends=True)
+        first, second, third = [line for line in lines if b"job" in line]
+        for wrong in ([second], [first, third], [first, second, second]):
+            error = self.assertRaises(BadRequest, backup.load, self.kvs, wrong)
+            self.assertEqual(error.at, len(wrong))

@@ -1,0 +1,161 @@
+"""Long lists over HTTP, and the internal keys that no client sees (R42, R43)."""
+
+from __future__ import annotations
+
+import json
+from urllib.parse import quote
+
+from tests.resp.test_lists import internal_keys, jobs
+from tests.web.test_backups import JSON, PROXY, REPLICA, line
+from tests.web.test_kinds import KindCase
+from tests.web.test_metrics_api import MetricsCase
+from twisted_kvs.core.rows import RECEIPTS, ROWS
+from twisted_kvs.limits.admission import PortState
+from twisted_kvs.requests.queues.confirmations import Confirmations
+from twisted_kvs.requests.queues.redelivery import Redelivery
+from twisted_kvs.resp.port import RedisPort
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
+from twisted_kvs.web.names import cursor_of
+
+JOBS = [job.decode() for job in jobs("j", 1200, 10)]
+
+
+class LongListTests(KindCase):
+    """A list with rows."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.ask = self.connect().ask
+        self.ask("RPUSH", "q", *JOBS)
+
+    def test_reads(self) -> None:
+        """A GET has the first elements; listings have only the length."""
+        for at in (REPLICA, PROXY):
+            found = self.get("/kv-store/q", at)
+            self.assertEqual((found["length"], found["value"]), (1200, JOBS[:1000]))
+            raw = self.http(at, "GET", "/v1/raw/q")
+            self.assertEqual(raw.headers["kvs-length"], "1200")
+            [state] = self.get("/v1/keys", at)["keys"]
+            self.assertEqual((state["length"], state["value"]), (1200, []))
+
+    def test_concurrent_pushes(self) -> None:
+        """The versions have their own lengths, and that of their merge."""
+        self.apart("RPUSH q a", "RPUSH q b")
+        found = self.get("/v1/versions/q")
+        lengths = [one["length"] for one in (found["merged"], *found["versions"])]
+        self.assertEqual(lengths, [1202, 1201, 1201])
+
+    def test_a_batch(self) -> None:
+        """It replaces lists along with other keys, and wakes a blocked client."""
+        worker = self.connect(1)
+        worker.send("BLPOP", "new", 0)
+        self.cluster.advance(0.1)
+        written = self.batch(
+            {"key": "q", "kind": "list", "value": JOBS[:500], "ttl": 100},
+            {"key": "new", "kind": "list", "value": ["job"], "if_none_match": "*"},
+            {"key": "plain", "value": 1},
+        )["writes"]
+        self.assertEqual(worker.answer(limit_s=0.1), [b"new", b"job"])
+        self.assertEqual([one["status"] for one in written], [200, 201, 201])
+        etags = [one["etag"] for one in self.get("/v1/keys")["keys"]]
+        self.assertEqual(etags, [written[2]["etag"], written[0]["etag"]])
+        self.assertEqual(self.get("/kv-store/q")["value"], JOBS[:500])
+        self.assertEqual(self.ask("TTL", "q"), 100)
+
+    def test_a_put(self) -> None:
+        """A plain value replaces the list, and no element returns."""
+        self.http(PROXY, "PUT", "/v1/raw/q", b"plain")
+        self.assertEqual(self.http(REPLICA, "GET", "/v1/raw/q").body, b"plain")
+        self.http(REPLICA, "DELETE", "/kv-store/q")
+        self.assertEqual(self.ask("RPUSH", "q", "x" * 3000), 1)
+
+    def test_pops(self) -> None:
+        """A blocking pop does not wait, and what was popped stays away."""
+        commands = [["BLPOP", "none", 0], ["BLPOP", "q", 0], ["LPOP", "q"]]
+        body = json.dumps({"commands": commands}).encode()
+        ran = self.http(PROXY, "POST", "/v1/commands", body, content_type=JSON)
+        self.assertEqual(ran.json["results"], [None, ["q", JOBS[0]], JOBS[1]])
+        self.cluster.advance(12)
+        self.assertEqual(self.ask("LLEN", "q"), 1198)
+
+    def test_parts_of_a_stream_out_of_order(self) -> None:
+        """A later line cannot bring older entries."""
+        first = line("s", kind="stream", value=[["5-0", ["f", "v"]]])
+        second = line("s", kind="stream", value=[["4-0", ["f", "v"]]], offset=1)
+        for at in (REPLICA, PROXY):
+            answer = self.load(at, first.strip() + b"\n" + second)
+            self.assertEqual((answer["at"], answer["code"]), (2, "bad_request"))
+            self.assertEqual(self.ask("XLEN", "s"), 1)
+
+    def test_lists_that_have_lost(self) -> None:
+        """A backup restores a short one as hidden, and counts a long one as omitted."""
+        self.apart("RPUSH s a b", "SET s won", f"RPUSH l {'x' * 3000}", "SET l won")
+        self.assertEqual(self.exported(PROXY)["l"]["omitted"], 1)
+        saved = self.export(PROXY, "all=true&prefix=s")
+        self.begin()
+        self.load(PROXY, saved)
+        state = self.exported(PROXY)["s"]
+        self.assertEqual(
+            (state["value"], state["hidden"][0]["value"]), ("won", ["a", "b"])
+        )
+
+    def test_internal_keys(self) -> None:
+        """Rows and receipts are in no listing or count, and no name reaches them."""
+        self.patch(Confirmations, "confirm", lambda *_: None)
+        self.patch(Redelivery, "beat", lambda *_: None)
+        since = json.loads(self.export(PROXY).splitlines()[-1])["checkpoint"]
+        self.ask("LPOP", "q", 200)
+        self.cluster.advance(0.1)
+        *_, row, receipt = internal_keys(self.node(REPLICA))
+        self.assertEqual((row[0], receipt[0]), (ROWS, RECEIPTS))
+        for query in ("all=true", f"all=true&since={quote(since)}", "db=0"):
+            self.assertEqual(list(self.exported(PROXY, query)), ["q"])
+        self.assertEqual(self.ask("KEYS", "*"), [b"q"])
+        self.assertEqual(self.ask("RANDOMKEY"), b"q")
+        self.assertEqual(self.ask("DBSIZE"), 1)
+        self.assertRegex(str(self.ask("INFO", "keyspace")), r"db0:keys=1,[^:]*$")
+        for key in (row, receipt):
+            self.assertEqual(self.ask("DEL", key), 0)
+            self.assertEqual(self.ask("KEYS", key[0] + "*"), [])
+            self.assertEqual(self.get(f"/v1/raw/{quote(key)}")["code"], "bad_request")
+            self.assertEqual(
+                self.get(f"/v1/versions/{quote(key)}?db=0")["versions"], []
+            )
+            page = self.get(f"/v1/keys?db=0&after={cursor_of(key[0])}")
+            self.assertEqual([one["key"] for one in page["keys"]], ["q"])
+        for command in ("KVS.CONFIRM", "KVS.RESTORE"):
+            self.assert_refused(self.ask(command, receipt), "unknown command")
+
+
+class UpdateTests(KindCase):
+    """Some members run release 0.3.0, which knows no lists."""
+
+    older = True
+
+    def test_refused_until_all_are_updated(self) -> None:
+        """No list is written before, not even as a hidden version (R29)."""
+        fields = {"kind": "list", "value": ["a"]}
+        for at in (PROXY, 2, 1, 0):
+            for text in (line("q", **fields), line("q", fields, value=1)):
+                self.assertIn("need release 0.4.0", self.load(PROXY, text)["msg"])
+            self.simulation.injector.update(at)
+            self.cluster.advance(5)
+        self.assertEqual(self.batch({"key": "q", **fields})["writes"][0]["status"], 201)
+
+
+class MetricsTests(MetricsCase):
+    """What operators see of queues."""
+
+    def test_waiting_and_restored(self) -> None:
+        """A blocked client counts while it waits, and a pop if it is undone."""
+        self.open(1, k=1)
+        node = self.node(0)
+        port = RedisPort(node, state=PortState(node.settings, node.runtime.clock))
+        SimulatedRedisClient(self.cluster, port).send("BLPOP", "q", 0)
+        self.cluster.advance(1)
+        self.assertEqual(self.samples("kvs_blocked_clients"), {(): 1})
+        self.patch(Confirmations, "confirm", lambda *_: None)
+        SimulatedRedisClient(self.cluster, port).ask("RPUSH", "q", "job")
+        self.cluster.advance(5)
+        self.assertEqual(self.samples("kvs_blocked_clients"), {(): 0})
+        self.assertEqual(self.samples("kvs_restored_elements_total"), {(): 1})

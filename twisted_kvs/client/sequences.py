@@ -1,0 +1,69 @@
+"""Reads lists and streams of any length page by page, without I/O."""
+
+from __future__ import annotations
+
+from .arguments import Text
+from .results import (
+    Value,
+    decode_value,
+    encode_fields,
+    map_items,
+    to_base64,
+    words_of,
+)
+from .session import Call, Session, Steps
+
+
+class ElementPages:
+    """One walk through a list or stream by ``KVS.ELEMENTS``."""
+
+    def __init__(
+        self, session: Session, key: Text, kind: str, *, db: int, prefix: Text
+    ) -> None:
+        """:param prefix: one that the session may list, as ``Call`` needs it."""
+        self._session, self._kind, self._db, self._prefix = session, kind, db, prefix
+        self._key = (
+            key.encode(errors="surrogateescape") if isinstance(key, str) else key
+        )
+        self._cursor = "0"
+        self.has_ended = self.stale = False
+
+    def next(self) -> Steps[list[Value]]:
+        """Return the next elements, each as ``str``, or ``bytes`` if it is no text."""
+        name = {"base64": to_base64(self._key)}
+        command = "KVS.ELEMENTS", name, self._kind, self._cursor
+        members = encode_fields({"commands": [command], "db": self._db})[1:-1]
+        call = Call(
+            "POST",
+            "/v1/commands",
+            members=members,
+            prefix=self._prefix,
+            key=self._key,
+            reads=True,
+        )
+        answer = yield from self._session.request(call)
+        self._cursor, page = answer.fields["results"][0]
+        self.has_ended, self.stale = self._cursor == "0", self.stale or answer.stale
+        return list(map_items(page, self._kind, _decoded))
+
+    def all(self) -> Steps[list[Value]]:
+        """Return all remaining elements."""
+        elements: list[Value] = []
+        while not self.has_ended:
+            elements += yield from self.next()
+        return uniform(elements, self._kind)
+
+
+def uniform(elements: list[Value], kind: str) -> list[Value]:
+    """Return elements as reads show them: all as ``bytes`` if one is no text."""
+    if bytes not in map(type, words_of(elements, kind)):
+        return elements
+    return list(map_items(elements, kind, _encoded))
+
+
+def _decoded(word: Value) -> Value:
+    return word if isinstance(word, str) else decode_value(word)
+
+
+def _encoded(word: str | bytes) -> bytes:
+    return word.encode() if isinstance(word, str) else word
