@@ -26,8 +26,9 @@ from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
-from .args import Args
+from .args import Args, integer
 from .keyspace import Keyspace
+from .lists import span
 from .replies import RedisError, Reply
 from .sequences.copies import LAST_ID, copy_in
 from .sequences.tracks import Element
@@ -164,7 +165,8 @@ def elements(keyspace: Keyspace, args: Args) -> Reply:
     KVS.ELEMENTS: return a cursor and the next excerpt of a list or stream.
 
     The cursor has two positions: where to go on, and the end at the first call.  So
-    pops do not shift the walk, and pushes do not prolong it.
+    pops do not shift the walk, and pushes do not prolong it.  The first cursor is 0, or
+    two indexes as ``first:last``.
     """
     key, kinds = args.key(), {b"LIST": ValueKind.LIST, b"STREAM": STREAM}
     kind, cursor = kinds.get(args.take().upper()), args.take()
@@ -173,9 +175,13 @@ def elements(keyspace: Keyspace, args: Args) -> Reply:
     if keyspace.kind(key) is not kind:
         return [b"0", []]
     sequence = keyspace.sequence(key, kind)
-    if cursor == b"0":
-        last = sequence.at(-1)
-        start, end = b"", last.position if last else b""
+    if cursor == b"0" or b":" in cursor:
+        low, _, high = cursor.partition(b":")
+        wanted = span(integer(low), integer(high or b"-1"), len(sequence))
+        first, last = sequence.at(wanted.start), sequence.at(wanted.stop - 1)
+        if not wanted or first is None or last is None:
+            return [b"0", []]
+        start, end = first.position, last.position
     else:
         try:
             start, end = map(bytes.fromhex, cursor.decode().split("-"))

@@ -21,7 +21,7 @@ from .command import RedisCall
 from .keyspace import Keyspace, MustDivide
 from .receipts import MustLeaveSite, handed_out
 from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
-from .sequences.row_buffer import WRITE_VISITS, pack_internal
+from .sequences.row_buffer import WRITE_VISITS, LongWalk, pack_internal
 from .store_view import Edit, StoreView
 from .table import KEY_COMMANDS, NODE_COMMANDS, UNNAMED
 from .waiting import STILL_WAITING, WaitingRoom, WouldBlock
@@ -38,6 +38,8 @@ quarter of the visits that one command may make uses that budget up.
 """
 DIVIDE = 0
 """The outcome that tells the client's node to split a large multi-key command."""
+LONG_LISTS = frozenset((b"LRANGE", b"LPUSH", b"RPUSH"))
+"""The list commands that run in parts if they have too many elements for one step."""
 LEAVE_SITE = 1
 """The outcome of a step that would pop, and must run at the cluster's primary (R43)."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
@@ -72,7 +74,7 @@ def plan(
     Build the step (atomic unit) for one Redis command or one MULTI transaction.
 
     :param watched: the WATCH fingerprint of each watched key.
-    :param divisible: whether the caller can run its one command key by key.
+    :param divisible: whether the caller can run its one command in parts.
     :raises KVSError: if a key is invalid, or the client's token does not allow it.
     """
     keys, needs = list(watched), {Needs.READS} if watched else set()
@@ -89,7 +91,7 @@ def plan(
         need = needs.pop()
     else:
         need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
-    divisible = divisible and len(keys) > 1
+    divisible = divisible and (len(keys) > 1 or commands[0][0].upper() in LONG_LISTS)
     step = Step(commands, limit, dict(watched), token, divisible=divisible)
     return StepPlan(step, keys, need, others)
 
@@ -172,6 +174,8 @@ class _Request(Struct):
         except ValueDamaged:
             raise
         except KVSError as error:
+            if step.divisible and isinstance(error, LongWalk):
+                raise MustDivide from None
             outcome = error
         packed = pack_reply(outcome)
         self.size += len(packed) + keyspace.used.spent + keyspace.stored_bytes

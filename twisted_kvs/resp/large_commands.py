@@ -1,6 +1,6 @@
 """
 Runs commands with very many keys, such as MGET, MSET and DEL, in parts, so that other
-clients have their turn.
+clients have their turn.  The same holds for LRANGE and pushes with very many elements.
 
 A command with up to ``WRITES_MAX`` keys runs atomically, unless the replica finds their
 values too large.  A command in parts is not atomic: it ends at the first error, and
@@ -10,13 +10,15 @@ keeps what it has done.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import cast
 
 from msgspec.structs import replace
 
 from twisted_kvs.commands.args import Quota, wrong_count
 from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.lists import checked
 from twisted_kvs.commands.replies import Encoded, Reply
-from twisted_kvs.commands.steps import DIVIDE, StepPlan, plan
+from twisted_kvs.commands.steps import DIVIDE, LONG_LISTS, StepPlan, plan
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import WRITES_MAX
 
@@ -28,6 +30,8 @@ from .wire import encode
 STEP_KEYS = 10
 """Keys in each atomic part of a large command.  Few, so that a replica can end a
 request early when it has met large values."""
+IN_PARTS = LONG_LISTS.union(DIVISIBLE)
+"""The commands that a replica may send back, to be run in parts."""
 
 
 def is_long(call: RedisCall) -> bool:
@@ -52,6 +56,8 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     """
     Run a multi-key command in parts; nothing is written if an argument is refused.
     """
+    if call.command.name.upper().encode() in LONG_LISTS:
+        return await (_push if call.command.writes else _read_list)(client, call)
     assert call.command.keys is not None
     width = call.command.keys.step
     if len(call.words) % width:
@@ -83,6 +89,35 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     if texts:
         return Encoded(b"*%d\r\n%b" % (len(call.words), b"".join(texts)))
     return count if isinstance(reply, int) else reply
+
+
+async def _push(client: RedisClient, call: RedisCall) -> Reply:
+    """Run LPUSH or RPUSH in smaller parts; return the length after the last one."""
+    (key, *elements), args = call.words, call.args()
+    checked(args, max(elements, key=len))
+    if len(elements) == 1:
+        [length] = await _run_some(client, [plan([call], {}, client.token())])
+        return length
+    size = min(len(elements) // 2, WRITES_MAX)
+    for at in range(0, len(elements), size):
+        part = replace(call, words=[key, *elements[at : at + size]])
+        length = await run_whole_or_in_parts(client, part)
+    return length
+
+
+async def _read_list(client: RedisClient, call: RedisCall) -> Reply:
+    """Run LRANGE page by page; pushes and pops meanwhile do not shift its range."""
+    key, *indexes = call.words
+    cursor, count, texts, quota = b":".join(indexes), 0, list[bytes](), Quota()
+    while cursor != b"0":
+        await client.shared.turn.keep()
+        page = client.call(b"KVS.ELEMENTS", [key, b"list", cursor])
+        [reply] = await _run_some(client, [plan([page], {}, client.token())])
+        cursor, elements = cast("tuple[bytes, list[bytes]]", reply)
+        texts.append(b"".join([encode(one, client.protocol) for one in elements]))
+        quota.spend(len(texts[-1]))
+        count += len(elements)
+    return Encoded(b"*%d\r\n%b" % (count, b"".join(texts)))
 
 
 def _divide(call: RedisCall, words: int) -> Iterator[RedisCall]:

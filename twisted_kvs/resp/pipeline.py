@@ -9,8 +9,7 @@ from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.metrics import Kind
 
 from .client import RedisClient
-from .large_commands import is_long
-from .reader import DIVISIBLE
+from .large_commands import IN_PARTS, is_long
 from .session import StepBatch
 
 
@@ -61,7 +60,7 @@ class PipelineBatch:
                 [shared.scripts.resolve(call)],
                 {},
                 client.token(),
-                divisible=name in DIVISIBLE,
+                divisible=name in IN_PARTS,
             )
         except KVSError:
             return False
