@@ -7,7 +7,13 @@ import re
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs import slots
-from twisted_kvs.commands import args, channel_names, globs, workload
+from twisted_kvs.commands import (
+    args,
+    channel_names,
+    excerpts,
+    globs,
+    workload,
+)
 from twisted_kvs.commands.scripts import source
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core import databases, keys, values
@@ -44,6 +50,7 @@ LIMITS: dict[str, float] = {
     "`Content-Type` of a value": values.MEDIA_TYPE_MAX,
     "TTL over HTTP": requests.TTL_S_MAX,
     "hidden versions of a key in a backup": requests.HIDDEN_MAX,
+    "elements of a list or stream in JSON": excerpts.ELEMENTS_MAX,
     "items of a value": draft.ITEMS_MAX,
     "names and contents of the items": draft.BYTES_MAX,
     "items that a command processes": args.VISITS_MAX,

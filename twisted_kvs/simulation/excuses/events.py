@@ -69,7 +69,7 @@ class Cause(Enum):
     DEATH = Event.PARTITION, "a process is killed, and not started again at once"
     KILL = Event.PARTITION, "a process is killed"
     DOWN = Event.PARTITION, "a node does not run"
-    START = Event.PARTITION, "a node that was down starts"
+    START = Event.PARTITION, "a node that was down starts, or a twin does"
     SPLIT = Event.PARTITION, "machines have different numbers of groups"
     VIEW_CHANGE = Event.MEMBERSHIP_CHANGE, "the members, their order or K change"
     OLD_VIEW_CHANGE = Event.MEMBERSHIP_CHANGE, "the same, beside the last release"
@@ -93,6 +93,9 @@ class Cause(Enum):
     TWIN = Event.STALE_NODE, "a second process runs under a name"
     WRONG_CLOCK = Event.CLOCK_ERROR, "a wall clock is wrong"
     DUPLICATE = Event.REPEATED_REQUEST, "the network delivers a request twice"
+
+    # Each step looks up many causes, and the hash of ``Enum`` is written in Python.
+    __hash__ = object.__hash__
 
     @property
     def event(self) -> Event:
@@ -158,6 +161,9 @@ class Timeline:
         self._replica_since: dict[Process, float] = {}
         """The running processes that all views name among the first K members, each
         with the time at which it had caught up."""
+        self._primary_since: dict[Process, float] = {}
+        """The processes that act as the cluster's primary, each with the time at which
+        it took over."""
         self._cuts: set[tuple[Name, Name]] = set()
         self._lost = self._duplicated = 0
 
@@ -203,6 +209,20 @@ class Timeline:
         """Return whether a process has caught up as one of the first K members."""
         return process in self._replica_since
 
+    def steady_primary(self, *, since: float) -> Name | None:
+        """Return the only primary if it has been one since a time, and has no twin."""
+        if len(self._primary_since) != 1:
+            return None
+        [(process, began)] = self._primary_since.items()
+        unsteady = self.find((Cause.TWIN, Cause.STOP), since=since, node=process.name)
+        return None if unsteady or began > since else process.name
+
+    def is_near_steady_primary(self, node: Name, *, since: float) -> bool:
+        """Return whether the primary is near a node, and unchanged since a time."""
+        primary = self.steady_primary(since=since)
+        distance_s = self._cluster.network.distance_s
+        return primary is not None and distance_s(node, primary) <= FAR_S
+
     def last_at(self, cause: Cause, node: Name) -> float:
         """Return when a fault last affected a node; minus infinity if it never has."""
         times = self._last[cause]
@@ -220,6 +240,11 @@ class Timeline:
         ``look``.
         """
         return [name for name, at in self._last[cause].items() if name and at >= since]
+
+    def all_since(self, since: float) -> list[tuple[Cause, Name | None]]:
+        """Return each fault that was recorded since a time, with the affected node."""
+        last = self._last.items()
+        return [(c, n) for c, ats in last if ats for n in ats if ats[n] >= since]
 
     def awake_since(self, node: Name, since: float) -> float:
         """
@@ -267,7 +292,8 @@ class Timeline:
         if speaks < self._speaks.get(name, speaks):
             self.note(Cause.ROLLBACK, name)
         self._speaks[name] = speaks
-        if name in self._down:
+        is_twin = sum(one.name == name for one in self._cluster.processes) > 1
+        if is_twin or name in self._down:
             self.note(Cause.START, name)
         if not process.node.members.view:
             self._new.add(process)
@@ -302,6 +328,12 @@ class Timeline:
             self._killed.clear()
         self.look()
         self._look_at_replicas()
+        # Not ``is_primary``: it fills a cache, and a checker must not change a node.
+        self._primary_since = {
+            process: self._primary_since.get(process, self._cluster.clock.rightNow)
+            for process in self._cluster.processes
+            if process.node.primary_order._has_taken_over
+        }
 
     def _look_at_replicas(self) -> None:
         """

@@ -17,6 +17,7 @@ from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 from .events import Cause, Event, Timeline
+from .promises import PARTITIONED, SETTLED_S
 
 
 class LateWrites:
@@ -33,6 +34,8 @@ class LateWrites:
         self._removed_at: dict[Name, float] = {}
         """For each node that is removed from the view, the time of its removal."""
         self._minted_at: dict[Dot, float] = {}
+        self._last_join: tuple[list[VersionVector], VersionVector] = [], {}
+        """Version vectors of disks and their join, which few steps change."""
 
     def excuse(self, dot: Dot) -> Event | None:
         """
@@ -78,12 +81,18 @@ class LateWrites:
                     self._late.setdefault(write.dot, Event.STALE_NODE)
 
     def _renews_from_old_disk(self, write: Write, delete: Write) -> bool:
-        """Whether a renewal lacks a delete, after which its node got an old disk."""
-        restored_at = self._timeline.last_at(Cause.OLD_DISK, actor_name(write.actor))
+        """
+        Whether a write is a renewal at a partitioned node, which lacks a delete because
+        it got an old disk afterwards.
+        """
+        timeline = self._timeline
+        restored_at = timeline.last_at(Cause.OLD_DISK, actor_name(write.actor))
+        since = max(restored_at, timeline.now - SETTLED_S)
         return (
             write.dot in self._oracle.renewals
             and not covered(delete, write.past)
             and restored_at >= self._minted_at[delete.dot]
+            and timeline.find(PARTITIONED, since=since) is not None
         )
 
     def _wrong_clock(self, write: Write) -> bool:
@@ -100,6 +109,8 @@ class LateWrites:
         removed = timeline.touched(Cause.REMOVED, since=now)
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
         new = timeline.touched(Cause.NOT_ADDED, since=0.0)
+        if not (removed or new or cluster.twins):
+            return
         held = [(p.name, p.node.replica.applied.vv) for p in cluster.processes]
         # Such a node may be down, with its writes on its disk.
         down = [
@@ -139,7 +150,10 @@ class LateWrites:
         """Return the joined version vector of the disks of the named nodes."""
         disks = self._cluster.disks
         states = (disks[name]._state for name in names if name in disks)
-        return joined(*(state.vv for state in states if state is not None))
+        vectors: list[VersionVector] = [s.vv for s in states if s is not None]
+        if vectors != self._last_join[0]:
+            self._last_join = vectors, joined(*vectors)
+        return self._last_join[1]
 
     def _note(
         self, vv: VersionVector, had: VersionVector, event: Event, *, late: bool
