@@ -116,8 +116,8 @@ class ReceiptTests(QueueCase):
         line.send("EXEC")
         primary = self.node(self.first)
         self.cluster.advance(1, until=lambda: bool(internal_keys(primary)))
-        self.simulation.injector.restart(self.first)
         self.assertEqual(line.received(), [])
+        self.simulation.injector.restart(self.first)
         self.assert_left([b"a", b"b"])
         self.assertIn(self.lines[3].ask("TTL", "q"), range(80, 100))
 
