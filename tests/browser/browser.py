@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from contextlib import suppress
 from importlib.resources import files
+from pathlib import Path
 from typing import Any
 
 REDRAWS_MAX = 5
@@ -99,6 +100,17 @@ class Browser:
                 self._driver.find_element(by, what).click()
                 return
         raise AssertionError(f"the page redraws {what} all the time")
+
+    def fill(self, selector: str, text: str) -> None:
+        """Replace the text of a field by typing."""
+        field = self.find(selector)
+        field.clear()
+        field.send_keys(text)
+
+    def save_downloads(self, directory: Path) -> None:
+        """Let the browser save downloads in a directory."""
+        where = {"behavior": "allow", "downloadPath": str(directory.resolve())}
+        self._driver.execute_cdp_cmd("Browser.setDownloadBehavior", where)
 
     def accept(self) -> None:
         """Say yes to the question that the page asks."""

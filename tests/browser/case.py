@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import json
 import os
+from urllib.parse import quote
 
-from tests.process.harness import NodesCase, wait_until
+from tests.process.asking import ask
+from tests.process.balancing import is_ready
+from tests.process.harness import START_S, NodesCase, free_names, wait_until
 from tests.process.timing import limit_s
+from twisted_kvs.client import Client
 
 from .browser import Browser
 
 SEEN_S = limit_s(20.0)
 """A change shows on the page within this time."""
+MARKUP = "<img src=x onerror=alert(1)>"
 
 
 class BrowserCase(NodesCase):
@@ -53,3 +59,47 @@ class BrowserCase(NodesCase):
         for width, is_dark in ((1400, False), (400, True)):
             self.browser.emulate(width=width, is_dark=is_dark)
             self.assertEqual(self.browser.barriers(), [])
+
+
+class OneNodeCase(BrowserCase):
+    """A test with a browser that shows the page of a cluster of one node."""
+
+    def open(self, **settings: str) -> Client:
+        """Start the node, and open its page."""
+        [name] = free_names(1)
+        node = self.node(name)
+        node.settings |= settings
+        node.start()
+        wait_until("it is ready", lambda: is_ready(name), START_S)
+        self.browser.open(f"http://{name}/ui")
+        client = Client(name)
+        self.addCleanup(client.close)
+        return client
+
+    def load(self, numbers: range, prefix: str = "k") -> None:
+        """Write a key for each number."""
+        lines = (json.dumps({"key": f"{prefix}{n:06}", "value": n}) for n in numbers)
+        answer = ask(
+            self.nodes[0].name,
+            "POST",
+            "/v1/bulk",
+            body="\n".join(lines).encode(),
+            headers={"Content-Type": "application/x-ndjson"},
+        )
+        self.assertEqual(answer.status, 200, answer.fields)
+
+    def open_key(self, key: str) -> None:
+        """Go to the address of a key, and wait until its value is shown."""
+        self.browser.open(f"http://{self.nodes[0].name}/ui#key={quote(key)}")
+        self.shows("#entry-title", key)
+        wait_until("it is shown", self.browser.find("#view").is_displayed, SEEN_S)
+
+    def download(self, button: str) -> bytes:
+        """Click a button; return the file that is saved under the name of the key."""
+        file = self.directory / self.browser.text("#entry-title")
+        self.browser.save_downloads(self.directory)
+        self.browser.click_first(button)
+        wait_until(
+            "it is saved", lambda: file.exists() and file.stat().st_size > 0, SEEN_S
+        )
+        return file.read_bytes()

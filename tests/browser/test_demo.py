@@ -129,6 +129,29 @@ class DemoPageTests(BrowserCase):
         self.browser.click("Save")
         self.shows("#entry-message", "This key has a counter")
 
+    def test_queue(self) -> None:
+        """Workers share the jobs; in a cut both go on, and only older jobs repeat."""
+        self.browser.click("Add 6 jobs at node 0")
+        self.shows("#queue-state", "6 jobs done, each once")
+        self.browser.click("Pause workers")
+        self.browser.click("Add 6 jobs at node 2")
+        for worker in ("#worker-0", "#worker-1"):
+            self.shows(worker, "6 waiting")
+        self.browser.click("Cut node 2 off")
+        self.shows("h1", CUT)
+        self.browser.click("Resume workers")
+        self.shows("#queue-state", "12 jobs done, 6 of them twice")
+        self.browser.click("Pause workers")
+        self.browser.click("Add 6 jobs at node 2")
+        self.shows("#worker-1", "6 waiting")
+        self.shows("#worker-0", "0 waiting")
+        self.draw("queue", width=WIDE, is_dark=False, last="#queue")
+        self.browser.click("Heal the network")
+        self.shows("#worker-0", "6 waiting")
+        self.browser.click("Resume workers")
+        self.shows("#queue-state", "18 jobs done")
+        self.check_page()
+
     def test_versions_stay_text(self) -> None:
         """The timeline shows markup as text, and values that begin alike in full."""
         self.demo.type_in("cut 2")

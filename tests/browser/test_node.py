@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import secrets
 
 from tests.process.asking import ask
-from tests.process.balancing import is_ready
-from tests.process.harness import START_S, free_names, start_all, wait_until
+from tests.process.harness import free_names, start_all, wait_until
 from twisted_kvs.client import Client
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.release import RELEASE
 
-from .case import SEEN_S, BrowserCase
+from .case import MARKUP, SEEN_S, BrowserCase, OneNodeCase
 
 FAR = 4e9
 """In seconds since the epoch: a token does not expire during the test."""
@@ -79,32 +77,8 @@ class ClusterPageTests(BrowserCase):
         self.check_page()
 
 
-class NodePageTests(BrowserCase):
+class NodePageTests(OneNodeCase):
     """A cluster of one."""
-
-    def open(self, **settings: str) -> Client:
-        """Start the node, and open its page."""
-        [name] = free_names(1)
-        node = self.node(name)
-        node.settings |= settings
-        node.start()
-        wait_until("it is ready", lambda: is_ready(name), START_S)
-        self.browser.open(f"http://{name}/ui")
-        client = Client(name)
-        self.addCleanup(client.close)
-        return client
-
-    def load(self, numbers: range, prefix: str = "k") -> None:
-        """Write a key for each number."""
-        lines = (json.dumps({"key": f"{prefix}{n:06}", "value": n}) for n in numbers)
-        answer = ask(
-            self.nodes[0].name,
-            "POST",
-            "/v1/bulk",
-            body="\n".join(lines).encode(),
-            headers={"Content-Type": "application/x-ndjson"},
-        )
-        self.assertEqual(answer.status, 200, answer.fields)
 
     def test_databases(self) -> None:
         """Keys of any bytes are shown with escapes, and changed in their database."""
@@ -127,6 +101,25 @@ class NodePageTests(BrowserCase):
             self.shows("#value", "older")
             self.assertEqual(kvs.get(name), "older")
         self.shows("#changes", r"a\xff", "older")
+        self.check_page()
+
+    def test_bytes(self) -> None:
+        """Bytes are shown as escaped text or as a picture, and downloaded unchanged."""
+        kvs = self.open()
+        content = b"\x80\x04" + MARKUP.encode() + bytes(range(256)) * 4000
+        kvs.put("pickle", content)
+        self.open_key("pickle")
+        for part in ("#value", "#keys"):
+            self.shows(part, rf"\x80\x04{MARKUP}\x00")
+        self.shows("#about", f"{len(content):,} bytes")
+        self.assertFalse(self.browser.has("img"))
+        self.assertEqual(self.download("#download"), content)
+        kvs.put("picture", self.browser.draw(width=500, is_dark=False, last="h1"))
+        self.open_key("picture")
+        width = (
+            "const [one] = document.images; await one.decode(); return one.naturalWidth"
+        )
+        self.assertEqual(self.browser.run(width), 500)
         self.check_page()
 
     def test_figures(self) -> None:

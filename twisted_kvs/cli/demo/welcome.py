@@ -79,6 +79,7 @@ def welcome(
             to_try,
             "",
             "Count on both sides of a cut: after heal, all nodes have the sum.",
+            "The page also has a job queue, with a worker on each side of the cut.",
             "",
             f"Logs: {nodes[0].log.parent}/*.log",
             "Stop all: Ctrl-C",

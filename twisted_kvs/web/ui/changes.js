@@ -4,7 +4,7 @@ const CHANGES_SHOWN = 50;
 const LISTED_MAX = 1000;
 
 // Kept for this tab: a reload shows the changes again, and continues at the checkpoints.
-const feed = { prefix: "", db: "", checkpoints: {}, changes: [], ...JSON.parse(sessionStorage.getItem("feed")) };
+const feed = { prefix: "", db: "0", checkpoints: {}, changes: [], ...JSON.parse(sessionStorage.getItem("feed")) };
 
 async function loadChanges() {
   if (feed.db !== place.db) Object.assign(feed, { db: place.db, checkpoints: {}, changes: [] });
@@ -20,7 +20,8 @@ async function loadChanges() {
     }
     feed.changes = feed.changes.sort((one, other) => other.timestamp - one.timestamp).slice(0, CHANGES_SHOWN);
     sessionStorage.setItem("feed", JSON.stringify(feed));
-    if (feed.changes.length) follow(feed.changes[0].key);
+    const newest = feed.changes.find(({ key }) => key !== QUEUE_KEY); // The queue has its own section.
+    if (newest) follow(newest.key);
     drawChanges();
   };
 }
@@ -32,9 +33,10 @@ async function readFeed(node) {
   try {
     const lines = (await (await ask(`/v1/watch?${query}`, { node })).text()).trimEnd().split("\n");
     const { checkpoint } = JSON.parse(lines.pop());
-    // Of many changes only the last are shown; the others need not be parsed.
+    // Of many changes only the last are shown; without a pattern the others need not be parsed.
+    const changes = lines.filter((line) => line.startsWith('{"type":"key"')).slice(place.match ? 0 : -CHANGES_SHOWN);
     const news = since === undefined ? await listNewest(node)
-      : lines.filter((line) => line.startsWith('{"type":"key"')).slice(-CHANGES_SHOWN).map((line) => JSON.parse(line));
+      : matching(changes.map((line) => JSON.parse(line))).slice(-CHANGES_SHOWN);
     return { node, checkpoint, news: await withValues(news, node) };
   } catch (error) {
     delete feed.checkpoints[node]; // A node waits if it lacks writes that the checkpoint names.
@@ -47,7 +49,7 @@ async function readFeed(node) {
 async function listNewest(node) {
   const query = queryOf({ limit: LISTED_MAX, values: false, prefix: place.prefix });
   const { keys, next } = await fetchJson(`/v1/keys?${query}`, { node });
-  return next ? [] : keys.sort((one, other) => other.timestamp - one.timestamp).slice(0, CHANGES_SHOWN);
+  return next ? [] : matching(keys).sort((one, other) => other.timestamp - one.timestamp).slice(0, CHANGES_SHOWN);
 }
 
 // Two nodes may report the same change.  A deletion comes without its time.
@@ -59,12 +61,12 @@ function addChange({ key, timestamp, node_id, expires, deleted, shown }) {
 }
 
 function drawChanges() {
-  const shown = feed.changes.filter(({ key }) => key.startsWith(place.prefix));
+  const shown = matching(feed.changes, ({ key }) => unescapeBytes(key)).filter(({ key }) => key.startsWith(place.prefix));
   // A link that moves is hard to click.
   const isUsed = $("changes").matches(":hover, :focus-within");
   const order = NODES.length ? "From all nodes, newest first" : "Newest first";
   say("feed", isUsed ? "Paused while you use this list" : (shown.length ? order : "None yet") +
-    (place.prefix && `, of keys that begin with ${place.prefix}`));
+    (place.match ? `, of keys that match ${place.match}` : place.prefix && `, of keys that begin with ${place.prefix}`));
   if (isUsed) return;
   show($("changes"), ...shown.map(({ key, timestamp, node_id: node, deleted, ...value }) => drawRow({
     ...value, name: key, href: linkTo({ key }), about: timeOf(timestamp) + (deleted ? "" : `, node ${node}`) })));

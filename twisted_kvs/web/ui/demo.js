@@ -82,6 +82,7 @@ function drawDemo(nodes) {
     button.classList.toggle("main", !isDown && isCut && !differ);
   });
   $("cut").classList.toggle("main", !isDown && (!isCut || differ));
+  drawQueue();
 }
 
 function hintOf(nodes) {
@@ -103,22 +104,19 @@ async function order(text) {
   if (!response.ok) throw new Refusal(response.status, (await response.json()).msg);
 }
 
-// Writes without a payload: neither side may know of the other's write.
+// The options of a request at one side.  It has no payload: neither side may know of the other's writes.
+const atSide = (index) => ({ node: writers()[index], payload: "", db: "0" });
+
 async function writeSide(index) {
   const used = [...reports.values()].map(({ answer }) => answer?.shown?.colour);
   const last = COLOURS.indexOf(used.find((colour) => COLOURS.includes(colour)));
   const next = [...COLOURS.slice(last + 1), ...COLOURS].find((colour) => !used.includes(colour));
-  await write(WRITTEN_KEY, { json: JSON.stringify(next) }, { node: writers()[index], payload: "", db: "" });
+  await write(WRITTEN_KEY, { json: JSON.stringify(next) }, atSide(index));
   follow(WRITTEN_KEY);
 }
 
 async function countSide(index) {
-  await ask("/v1/commands", {
-    node: writers()[index],
-    method: "POST",
-    headers: { "Content-Type": "application/json" },
-    body: JSON.stringify({ commands: [["INCR", COUNTED_KEY]] }),
-  });
+  await runWrites(COUNTED_KEY, [["INCR"]], atSide(index));
   follow(COUNTED_KEY);
 }
 

@@ -29,7 +29,7 @@ function show(element, ...children) {
   const focused = element.contains(document.activeElement) && document.activeElement;
   element.replaceChildren(...next.childNodes);
   if (!focused || focused === element) return;
-  const others = [...element.querySelectorAll("a, button")];
+  const others = [...element.querySelectorAll("a, button:enabled")];
   const same = others.find((one) => one.href === focused.href && one.value === focused.value)
     ?? others.find((one) => one.textContent === focused.textContent) ?? others[0];
   same?.focus({ preventScroll: true });
@@ -50,13 +50,13 @@ function glide(element, draw) {
   }
 }
 
-const clip = (text, length) => text.replace(new RegExp(`^(.{${length}}).+$`, "su"), "$1...");
+const clip = (text, length) => text.slice(0, 2 * length + 1).replace(new RegExp(`^(.{${length}}).+$`, "su"), "$1...");
 function timeOf(timestamp) {
   const at = new Date(timestamp * 1000);
   const isToday = at.toDateString() === new Date().toDateString();
   return (isToday ? "" : `${at.toLocaleDateString("en-CA")} `) + at.toLocaleTimeString("en-GB");
 }
-const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
+const count = (number, noun) => `${number.toLocaleString("en")} ${number === 1 ? noun : `${noun.replace(/ry$/, "rie")}s`}`;
 const span = (seconds) =>
   seconds >= 2 * 86_400 ? `${Math.round(seconds / 86_400).toLocaleString("en")}\u00a0days`
   : seconds >= 2 * 3600 ? `${Math.round(seconds / 3600)}\u00a0h`

@@ -4,7 +4,7 @@ let editing = null; // what the editor was opened with; null: it is closed
 
 // Writes one key.  Its value is JSON that is sent as it is.
 async function write(key, { json, ...fields }, { node = viewed(), payload = session, db = place.db } = {}) {
-  const body = JSON.stringify({ ...nameFields(key, db), ...fields }).slice(0, -1);
+  const body = JSON.stringify({ db: Number(db), key_base64: btoa(unescapeBytes(key)), ...fields }).slice(0, -1);
   const answer = await fetchJson("/v1/batch", {
     node,
     method: "POST",
@@ -42,19 +42,27 @@ function openEditor(from) {
   const isJson = kind === "JSON" || text.includes("\r");
   $("new-key").value = place.prefix;
   $("text").value = isJson && kind === "text" ? fields.json : text;
-  editing = { ...from, text: $("text").value };
+  editing = { ...from, ...watchInputs([$("text")]) };
   $("kind").value = isJson ? "JSON" : "text";
   drawEntry();
   (from.key === null ? $("new-key") : $("text")).focus();
 }
 
-const isDirty = () => editing !== null && $("text").value !== editing.text;
+const watchInputs = (inputs) => ({ inputs, texts: inputs.map(({ value }) => value) });
+const isDirty = () => editing !== null && editing.inputs.some(({ value }, index) => value !== editing.texts[index]);
+
+function closeEditor() {
+  editing = null;
+  say("entry-message", "");
+  drawEntry();
+  (shownKey() === null ? $("add") : $("entry-title")).focus();
+}
 
 // Whether the editor must stay open, for text that would be lost.
 function mustStay() {
   if (!isDirty()) return false;
   say("entry-message", "Save or cancel this first.");
-  $("text").focus();
+  editing.inputs.at(-1).focus();
   return true;
 }
 
@@ -65,7 +73,7 @@ async function meetNewer(key) {
   if (shownAs?.merges) {
     throw new Refusal(412, `This key has a ${shownAs.kind}. Delete it before you write a plain value there.`);
   }
-  editing = { ...newer, text: editing.text };
+  editing = { ...newer, inputs: editing.inputs, texts: editing.texts };
   drawEntry();
   throw new Refusal(412, `Meanwhile this key ${deleted ? "was deleted" : `got the value ${shownAs.name}`}. ` +
     "Save again to replace that with your text, or cancel to keep it.");
@@ -74,10 +82,7 @@ async function meetNewer(key) {
 $("edit").onclick = () => openEditor(opened);
 $("add").onclick = () => mustStay() || openEditor({ key: null, versions: [], etag: null });
 $("cancel").onclick = () => {
-  editing = null;
-  say("entry-message", "");
-  drawEntry();
-  (place.key === null ? $("add") : $("entry-title")).focus();
+  closeEditor();
   refresh();
 };
 $("editor").onsubmit = (event) => {
@@ -96,9 +101,13 @@ $("editor").onsubmit = (event) => {
       ...condition(editing.etag) }, { payload: editing.causal_payload })
       .catch((error) => (error.status === 412 ? meetNewer(key) : Promise.reject(error))));
     editing = opened = null;
-    location.hash = linkTo({ after: place.after, key });
+    location.hash = linkTo({ ...samePage(), key });
     drawEntry();
     $("entry-title").focus();
   });
 };
+$("download").onclick = () => act("entry", async () => {
+  const { key } = opened;
+  download(key, await (await ask(`/v1/raw/${encodeName(key)}?${queryOf({})}`, { headers: inSession() })).blob());
+});
 $("delete").onclick = () => confirm(`Delete ${opened.key}?`) && change({ deleted: true });

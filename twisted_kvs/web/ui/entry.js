@@ -12,6 +12,7 @@ function follow(key) {
   if (!NODES.length || key === followed || editing || $("entry").matches(":hover, :focus-within")) return;
   followed = key;
   if (place.key !== null) return;
+  rewindTable();
   run("nodes", loadNodes);
   run("key", loadKey);
 }
@@ -21,15 +22,16 @@ async function loadKey() {
   if (key === null || editing) return null;
   if (/^\.\.?$/.test(key)) throw new Refusal(400, "Browsers cannot ask for this key. Use kvs get.");
   // A value can be large.  It is not fetched again if nothing can have changed.
-  if (opened?.key === key && opened.versions.every(({ heldBy }) => heldBy.length >= mine?.replicas.length)) {
-    const { keys: [now] } = await fetchJson(
-      `/v1/keys?${queryOf({ values: false }, [key])}`, { headers: inSession() });
-    if ((now.etag ?? null) === opened.etag) return null;
-  }
-  const state = await fetchVersions(key);
+  let state = opened;
+  const isSettled = state?.key === key && state.versions.every(({ heldBy }) => heldBy.length >= (mine?.replicas.length ?? 0));
+  const [now] = isSettled ? await fetchStates([key]) : [];
+  const isSame = now && (now.etag ?? null) === state.etag && now.expires === valueOf(state)?.expires;
+  if (isSame && (!state.table || state.table.at === position)) return null;
+  if (!isSame) state = await fetchVersions(key);
+  const table = await readTable(state);
   return () => {
-    session = state.causal_payload;
-    opened = state;
+    if (!isSame) session = state.causal_payload;
+    opened = { ...state, table };
     drawEntry();
     drawNodes(); // The first lines mention conflicts.
   };
@@ -41,7 +43,7 @@ async function fetchVersions(key) {
   const state = JSON.parse(text);
   const exact = parseExactly(text);
   await Promise.all(state.versions.map(async (version, index) => {
-    version.shownAs = describeValue({ ...version, value: exact.versions[index].value });
+    version.shownAs = describeValue(exact.versions[index]);
     const { write } = await fetchJson(`${path}?${queryOf({ dot: version.dot })}`);
     version.heldBy = write.held_by.map(Number);
   }));
@@ -54,6 +56,7 @@ async function fetchVersions(key) {
 function openKey() {
   const hadFocus = $("entry").contains(document.activeElement);
   opened = null;
+  rewindTable();
   say("entry-message", "");
   if (place.key === null ? isDirty() : mustStay()) return;
   editing = null;
@@ -69,25 +72,31 @@ function drawEntry() {
   const name = editing ? editing.key : opened?.key ?? shownKey();
   $("entry").hidden = !editing && name === null;
   $("close").hidden = place.key === null;
-  $("editor").hidden = !editing;
+  $("editor").hidden = !editing || Boolean(editing.actions);
+  $("member").hidden = !editing?.actions;
   $("key-field").hidden = editing?.key !== null;
-  $("new-key").required = editing?.key === null && place.db === "";
+  $("new-key").required = editing?.key === null;
   $("db").disabled = Boolean(editing);
   $("view").hidden = $("versions").hidden = Boolean(editing) || !opened;
   show($("entry-title"), name === null ? "New key" : html("bdi", {}, name || "(empty)"));
-  const text = first ? first.shownAs.text : "There is no value.";
+  const text = opened?.table ? "" : first ? first.shownAs.text : "There is no value.";
   const isLong = text.length > LETTERS_SHOWN;
   say("value", text.slice(0, LETTERS_SHOWN));
+  $("value").hidden = Boolean(opened?.table);
+  show($("picture"), ...(first?.shownAs.picture ? [html("img", { src: first.shownAs.picture, alt: "The value as a picture" })] : []));
+  drawTable();
   say("about", !first ? "" : (isLong ? `Too long to edit here: these are the first ${
     count(LETTERS_SHOWN, "character")} of ${text.length.toLocaleString("en")}. ` : "") +
-    (first.shownAs.merges ? `A ${first.shownAs.kind} is a CRDT, and cannot be edited here. ` : "") +
+    (first.shownAs.kind === "bytes" ? `${first.shownAs.name}. ` : "") +
+    (first.shownAs.merges && !opened.table ? `A ${first.shownAs.kind} is a CRDT, and cannot be edited here. ` : "") +
     (first.deleted && first.expires ? `Expired at ${timeOf(first.expires)}`
       : (opened.merged ? `Merged from ${count(opened.versions.length, "version")}`
         : `${first.deleted ? "Deleted" : "Written"} at ${timeOf(first.timestamp)} by node ${first.node_id}`) +
         (first.expires ? `, expires at ${timeOf(first.expires)}` : "") +
         (versions.length === 1 && mine?.view.length > 1 ? `; ${whoHas(versions[0])}` : "")));
   const hasValue = first !== undefined && !first.deleted;
-  $("delete").hidden = !hasValue;
+  $("delete").hidden = $("expire").hidden = !hasValue;
+  $("download").hidden = !hasValue || Boolean(first.shownAs.merges);
   $("edit").hidden = isLong || first?.shownAs.kind === "bytes" || Boolean(first?.shownAs.merges);
   say("edit", hasValue ? "Edit" : "Write a value");
   show($("versions"), ...others.map((other) => html("p", { class: "reason" }, reason(first, other))),
@@ -125,7 +134,7 @@ function drawTimeline(versions) {
       html("p", {}, html("bdi", { class: "value", id: `version-${index}` }, version.shownAs.preview), " ",
         html("span", { class: "kind" }, !wins ? "hidden" : opened.merged ? "merged" : "won")),
       note(`${when}, by node ${version.node_id}; ${whoHas(version)}`),
-      ...(opened.merged || version.deleted ? [] : [html("button",
+      ...(opened.merged || !version.shownAs.fields ? [] : [html("button",
         { value: version.dot, "aria-describedby": `version-${index}`, onclick: () => keep(version) }, "Keep")]));
   };
   const all = opened.versions.length;

@@ -7,6 +7,7 @@ const COLUMNS = ["Key", "Value", "Kind", "Time to live", "Written"];
 const STALE_S = 3; // From then on the page mentions it.
 
 async function loadKeys() {
+  if (place.match) return loadMatches();
   const wanted = { limit: KEYS_SHOWN, values: false, prefix: place.prefix, after: place.after };
   // The answer says how stale it may be if it is asked; any staleness will do.
   const answer = await ask(`/v1/keys?${queryOf({ ...wanted, delimiters: DELIMITERS })}`,
@@ -24,7 +25,8 @@ async function loadKeys() {
       : late === Infinity ? "Not heard from all other nodes yet"
       : late > STALE_S ? `May lack others' writes of the last ${span(late)}`
       : "Up to date");
-    drawKeys(page);
+    drawKeys({ ...page, next: page.next && { after: page.next }, none: place.after ? "There are no more keys."
+      : place.prefix ? "No key begins with this." : "There are no keys yet." });
   };
 }
 
@@ -38,7 +40,7 @@ const drawRow = ({ name, href, isCurrent, preview = "", kind = "", expires, abou
   html("a", { href, "aria-current": isCurrent ? "true" : null },
     html("bdi", { class: "name" }, name || "(empty)"),
     html("bdi", { class: "value" }, preview),
-    html("span", { class: "kind" }, kind.replace("+base64", "")),
+    html("span", { class: "kind" }, kind),
     html("span", { class: "ttl" }, expires ? timeLeft(expires) : ""),
     html("span", { class: conflict ? "about conflict" : "about" }, about)));
 
@@ -47,7 +49,7 @@ function drawKeys(page) {
     ...page.prefixes.map((name) => ({ name, href: linkTo({ prefix: name }), kind: "folder" })),
     ...page.keys.map(({ key, timestamp, expires, siblings, shown }) => ({
       name: key,
-      href: linkTo({ after: place.after, key }),
+      href: linkTo({ ...samePage(), key }),
       isCurrent: key === shownKey(),
       preview: shown?.preview,
       kind: shown?.kind,
@@ -56,17 +58,15 @@ function drawKeys(page) {
       conflict: siblings && !shown?.merges,
     })),
   ].sort((one, other) => (one.name < other.name ? -1 : 1));
-  const folders = place.prefix.match(FOLDER) ?? [];
+  const folders = place.match ? [] : place.prefix.match(FOLDER) ?? [];
   const items = rows.map((row) => drawRow({ ...row, name: row.name.slice(folders.join("").length) }));
   const titles = html("li", { class: "columns", "aria-hidden": true }, ...COLUMNS.map((title) => html("span", {}, title)));
-  const none = place.after ? "There are no more keys."
-    : place.prefix ? "No key begins with this." : "There are no keys yet.";
   say("keys-title", NODES.length ? `Keys on node ${viewed()}` : "Keys");
-  show($("keys"), ...(items.length ? [titles, ...items] : [html("li", { class: "quiet" }, none)]));
+  show($("keys"), ...(items.length ? [titles, ...items] : [html("li", { class: "quiet" }, page.none)]));
   show($("folder"), ...(folders.length ? [html("a", { href: linkTo({ prefix: "" }) }, "all keys")] : []),
     ...folders.flatMap((name, index) => [
       " \u203a ", html("a", { href: linkTo({ prefix: folders.slice(0, index + 1).join("") }) }, html("bdi", {}, name))]));
   show($("pages"),
-    ...(place.after ? [html("a", { href: linkTo({ key: place.key }) }, "First page")] : []),
-    ...(page.next ? [html("a", { href: linkTo({ after: page.next, key: place.key }) }, "Next page")] : []));
+    ...(place.after || place.skip ? [html("a", { href: linkTo({ key: place.key }) }, "First page")] : []),
+    ...(page.next ? [html("a", { href: linkTo({ ...page.next, key: place.key }) }, "Next page")] : []));
 }

@@ -4,10 +4,12 @@ const POLL_MS = NODES.length ? 1000 : 2000;
 const DATABASES = 16;
 const TYPING_MS = 300;
 
-// Database, folder or prefix, page, key, and in the demo the node that was clicked.
-const place = { db: "", prefix: "", after: "", key: null, node: null };
+// Database, folder or prefix, pattern, page, key, and in the demo the node that was clicked.
+const place = { db: "0", prefix: "", match: "", after: "", skip: "", key: null, node: null };
+const samePage = () => ({ after: place.after, skip: place.skip });
+// A link to a prefix ends the search by pattern.
 const linkTo = (target) => `#${new URLSearchParams(
-  Object.entries({ db: place.db, prefix: place.prefix, node: place.node, ...target })
+  Object.entries({ db: place.db, prefix: place.prefix, match: "prefix" in target ? "" : place.match, node: place.node, ...target })
     .filter(([name, value]) => value !== null && (value !== "" || name === "key")))}`;
 
 const PARTS = { nodes: loadNodes, activity: loadActivity, changes: loadChanges, keys: loadKeys, key: loadKey };
@@ -19,14 +21,16 @@ function move() {
   const wanted = new URLSearchParams(location.hash.slice(1));
   const [key, node] = [wanted.get("key"), wanted.get("node")];
   // Text in the editor belongs to the database in which it was opened.
-  const db = isDirty() ? place.db : wanted.get("db") ?? "";
+  const db = isDirty() ? place.db : wanted.get("db") || "0";
   const isOther = key !== place.key || db !== place.db;
   if (db !== place.db) followed = null;
   if (node !== place.node) session = ""; // The other node may be cut off from these writes.
-  Object.assign(place, { db, key, node, prefix: wanted.get("prefix") ?? "", after: wanted.get("after") ?? "" });
+  Object.assign(place, { db, key, node });
+  for (const name of ["prefix", "match", "after", "skip"]) place[name] = wanted.get(name) ?? "";
   $("db").value = place.db;
-  $("prefix").value = place.prefix;
-  $("close").href = linkTo({ after: place.after });
+  const typed = parseSearch($("prefix").value);
+  if (typed.prefix !== place.prefix || typed.match !== place.match) $("prefix").value = place.match || escapeWildcards(place.prefix);
+  $("close").href = linkTo(samePage());
   refused.clear();
   drawNodes();
   if (isOther) openKey();
@@ -43,17 +47,22 @@ async function poll() {
 }
 
 let typing;
-$("search").onsubmit = (event) => event.preventDefault();
+function startSearch() {
+  search = null;
+  history.replaceState(null, "", linkTo(parseSearch($("prefix").value)));
+  move();
+}
+$("search").onsubmit = (event) => {
+  event.preventDefault();
+  startSearch();
+};
 $("db").append(...Array.from({ length: DATABASES }, (_, db) => html("option", { value: db }, `Database ${db}`)));
 $("db").onchange = () => {
   location.hash = linkTo({ db: $("db").value });
 };
 $("prefix").oninput = () => {
   clearTimeout(typing);
-  typing = setTimeout(() => {
-    history.replaceState(null, "", linkTo({ prefix: $("prefix").value }));
-    move();
-  }, TYPING_MS);
+  typing = setTimeout(startSearch, TYPING_MS);
 };
 $("access").onsubmit = (event) => {
   event.preventDefault();

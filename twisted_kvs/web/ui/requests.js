@@ -4,6 +4,7 @@
 // the node that serves it.
 const NODES = (document.documentElement.dataset.nodes ?? "").split(" ").filter(Boolean);
 const REQUEST_MS = 3000;
+const SLOW_MS = 60_000; // for a large value, and for a write that waits for a failover
 const SKEW_MS_MIN = 3000; // The header Date has whole seconds, and may be a little old.
 
 const refused = new Set(); // parts of the page that are not asked for again by themselves
@@ -23,8 +24,15 @@ class Refusal extends Error {
 }
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
-const fetchInTime = (url, options) =>
-  fetch(url, { signal: AbortSignal.timeout(REQUEST_MS), ...options });
+const randomId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
+
+// Fetches with one time limit for the head of the answer, and a longer one for its body.
+function fetchInTime(url, { limitMs = REQUEST_MS, ...options } = {}) {
+  const head = new AbortController();
+  const timer = setTimeout(() => head.abort(new DOMException("no answer", "TimeoutError")), limitMs);
+  return fetch(url, { signal: AbortSignal.any([head.signal, AbortSignal.timeout(SLOW_MS)]), ...options })
+    .finally(() => clearTimeout(timer));
+}
 
 async function ask(path, { node = viewed(), headers = {}, ...rest } = {}) {
   const token = sessionStorage.getItem("token");
@@ -40,6 +48,33 @@ async function ask(path, { node = viewed(), headers = {}, ...rest } = {}) {
 
 const fetchJson = async (...request) => (await ask(...request)).json();
 const inSession = (payload = session) => (payload ? { "KVS-Causal-Payload": payload } : {});
+
+// Runs Redis commands on one key, as a transaction, and returns their replies.  The commands
+// are given without the key.  Strings are raw, in both directions.
+async function runCommands(key, commands, { node, payload, db = place.db, etag, isWrite } = {}) {
+  const name = unescapeBytes(key);
+  const encode = (word) => ({ base64: btoa(word) });
+  const decode = (reply) => (Array.isArray(reply) ? reply.map(decode)
+    : typeof reply === "string" ? toUtf8(reply) : reply?.base64 ? atob(reply.base64) : reply);
+  const answer = await fetchJson("/v1/commands", {
+    node,
+    method: "POST",
+    limitMs: isWrite ? SLOW_MS : REQUEST_MS,
+    headers: { "Content-Type": "application/json", ...inSession(payload) },
+    body: JSON.stringify({
+      db: Number(db),
+      commands: commands.map(([command, ...words]) => [command, ...[name, ...words].map(encode)]),
+      // A condition can only name a key that is text.
+      if_match: etag && fromUtf8(name) !== null ? { [fromUtf8(name)]: etag } : {},
+    }),
+  }).catch((error) => {
+    if (error instanceof Refusal) error.message = error.message.replace(/^commands\[\d+\]: /, "");
+    throw error;
+  });
+  if (isWrite && payload === undefined) session = answer.causal_payload;
+  return decode(answer.results);
+}
+const runWrites = (key, commands, options) => runCommands(key, commands, { ...options, isWrite: true });
 
 // Runs a part of the page, and shows in its section why it failed.  The work returns what
 // draws the answer: if the same part was run again meanwhile, the answer is too old.

@@ -7,6 +7,9 @@ const NO_COPY = { name: "has no copy" }; // a proxy that reaches no replica
 const LARGE = { name: "(not loaded)", preview: "(not loaded)" }; // It, or its neighbour, is large.
 const NAME_LETTERS = 18; // of a value in a sentence
 const PREVIEW_LETTERS = 80; // in a list
+const BYTES_SHOWN = 4096;
+// Recognized by their first bytes, since Redis clients give no media type.  Not SVG, which is markup.
+const PICTURES = { png: /^\x89PNG/, jpeg: /^\xff\xd8\xff/, gif: /^GIF8[79]a/, webp: /^RIFF.{4}WEBP/s };
 
 const values = new Map(); // by ETag: what lists show of a value
 
@@ -14,29 +17,51 @@ const values = new Map(); // by ETag: what lists show of a value
 const parseExactly = (text) =>
   JSON.parse(text, (_, value, at) => (typeof value === "number" ? JSON.rawJSON(at.source) : value));
 
+// Returns the beginning of raw bytes as text, without half a character at its end.
+const previewBytes = (raw, length) => (raw.length <= length ? escapeLines(raw)
+  : `${escapeLines(raw.slice(0, length).replace(/[\xc2-\xf4][\x80-\xbf]{0,2}$/, ""))}...`);
+
+// Lets the browser save content as a file.  With this media type it never shows or runs it.
+function download(name, content) {
+  const href = URL.createObjectURL(new Blob([content], { type: "application/octet-stream" }));
+  html("a", { href, download: name.slice(-PREVIEW_LETTERS) || "value" }).click();
+  setTimeout(() => URL.revokeObjectURL(href), SLOW_MS);
+}
+
 // Describes a value of a JSON answer: how it is shown, and the fields that write it.
-function describeValue({ value, base64, content_type, deleted, kind }) {
+function describeValue({ value, base64, content_type, deleted, kind, length }) {
   if (deleted) return { kind: "deleted", text: "(deleted)", name: "the delete", preview: "(deleted)" };
   if (base64 !== undefined) {
-    const bytes = Math.floor((base64.length * 3) / 4) - (base64.match(/=*$/)[0].length);
-    const text = `${count(bytes, "byte")}, ${content_type}`;
-    return { kind: "bytes", text, name: text, preview: text, fields: { base64, content_type } };
+    const bytes = Math.floor((base64.length * 3) / 4) - (base64.slice(-2).match(/=*$/)[0].length);
+    const start = atob(base64.slice(0, 2 * BYTES_SHOWN));
+    const format = Object.keys(PICTURES).find((one) => PICTURES[one].test(start));
+    return { kind: "bytes", name: `${count(bytes, "byte")}, ${content_type}`, fields: { base64, content_type },
+      preview: `${count(bytes, "byte")}: ${clip(escapeBytes(start.slice(0, PREVIEW_LETTERS)), PREVIEW_LETTERS)}`,
+      picture: format && `data:image/${format};base64,${base64}`,
+      get text() { return previewBytes(start, format ? PREVIEW_LETTERS : BYTES_SHOWN); } };
   }
-  const json = JSON.stringify(value);
+  const json = JSON.stringify(value ?? null);
   // Isolated, so that its direction does not change that of the text around it.
   const described = { name: `\u2068${clip(json, NAME_LETTERS)}\u2069`, preview: clip(json, PREVIEW_LETTERS),
     fields: { json } };
   if (kind) {
-    const name = `${kind} ${described.name}`;
-    return { ...described, kind, merges: true, text: JSON.stringify(value, null, 2), name, short: described.name,
-      fields: { json, kind } };
+    const plain = kind.replace("+base64", "");
+    // A list or stream comes without its elements, and base64 tells a reader nothing.
+    const size = TABLES[plain] && (length || plain !== kind) &&
+      count(length ? Number(length.rawJSON) : Object.keys(value).length, TABLES[plain].noun);
+    const short = size || described.name;
+    return { kind: plain, merges: true, text: json, name: `${plain} ${size ? "of " : ""}${short}`, short,
+      preview: size || described.preview,
+      fields: length ? null : { json, kind } };
   }
   if (typeof value === "string") return { kind: "text", text: value, ...described };
   return { kind: "JSON", text: JSON.stringify(value, null, 2), ...described };
 }
 
-function keepValue(etag, { name, short, preview, kind, text, merges }) {
-  const colour = kind === "text" && /^[a-z]{3,20}$/.test(text) && CSS.supports("color", text) ? text : null;
+function keepValue(etag, value) {
+  const { name, short, preview, kind, merges } = value;
+  const text = kind === "text" ? value.text : "";
+  const colour = /^[a-z]{3,20}$/.test(text) && CSS.supports("color", text) ? text : null;
   values.set(etag, { name, short, preview, kind, colour, merges });
   if (values.size > VALUES_KEPT) values.delete(values.keys().next().value);
 }
@@ -49,6 +74,14 @@ async function withValues(states, node) {
   const newest = (entry) => fetched.find(({ key, timestamp }) =>
     key === entry.key && Number(timestamp) > Number(entry.timestamp)) ?? entry;
   return entries.map(newest).map((entry) => ({ ...entry, shown: entry.deleted ? DELETED : values.get(entry.etag) }));
+}
+
+// Returns the entries of keys as they are now, without their values.
+async function fetchStates(keys) {
+  if (!keys.length) return [];
+  const [query, half] = [queryOf({ values: false }, keys), Math.ceil(keys.length / 2)];
+  if (query.length <= QUERY_MAX || keys.length === 1) return (await fetchJson(`/v1/keys?${query}`, { headers: inSession() })).keys;
+  return (await Promise.all([keys.slice(0, half), keys.slice(half)].map(fetchStates))).flat();
 }
 
 // Fetches values that are not large; returns their entries as they are now.
