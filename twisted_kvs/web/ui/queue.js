@@ -37,6 +37,7 @@ async function work(worker, side) {
     try {
       if (worker.length && !queue.isPaused) {
         const [job] = await runWrites(QUEUE_KEY, [["LPOP"]], atSide(side));
+        await lookAtQueue(worker, side).catch(() => {}); // so that the job is not shown as waiting and done
         if (job !== null) worker.done = [...worker.done, job].slice(-JOBS_KEPT);
       }
       worker.trouble = "";
@@ -59,6 +60,7 @@ function drawQueue() {
     const { length, waiting, done, trouble } = workers[side];
     $(`push-${side}`).disabled = node === undefined;
     if (node !== undefined) say(`push-${side}`, `Add ${JOBS_ADDED} jobs at node ${node}`);
+    $(`worker-${side}`).hidden = !queue.isStarted;
     show($(`worker-${side}`), html("h3", {}, node === undefined ? "This worker's node is down" : `Worker at node ${node}`),
       html("dl", {}, ...drawJobs("waiting", length, waiting), ...drawJobs("done", done.length, done.slice(-JOBS_SHOWN))),
       html("p", { class: "message" }, trouble));
