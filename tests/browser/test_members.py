@@ -150,7 +150,7 @@ class TableTests(OneNodeCase):
     def test_stream(self) -> None:
         """A stream is paged in both directions by its ids, and an entry is removed."""
         kvs = self.open()
-        kvs.run(*(["XADD", "s", f"{n}-0", "n", n, "m", MARKUP] for n in range(1, 51)))
+        kvs.run(*(("XADD", "s", f"{n}-0", "n", n, "m", MARKUP) for n in range(1, 51)))
         self.open_key("s")
         self.shows("#total", "Stream: 50 entries")
         for button, n in (("Next", 21), ("Last", 31), ("Previous", 11), ("First", 1)):

@@ -79,7 +79,7 @@ def welcome(
             to_try,
             "",
             "Count on both sides of a cut: after heal, all nodes have the sum.",
-            "The page also has a job queue, with a worker on each side of the cut.",
+            "The page also has a queue, the list demo-jobs, with a worker per side.",
             "",
             f"Logs: {nodes[0].log.parent}/*.log",
             "Stop all: Ctrl-C",

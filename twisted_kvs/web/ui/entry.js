@@ -75,7 +75,7 @@ function drawEntry() {
   $("editor").hidden = !editing || Boolean(editing.actions);
   $("member").hidden = !editing?.actions;
   $("key-field").hidden = editing?.key !== null;
-  $("new-key").required = editing?.key === null;
+  $("new-key").required = editing?.key === null && place.db === "0";
   $("db").disabled = Boolean(editing);
   $("view").hidden = $("versions").hidden = Boolean(editing) || !opened;
   show($("entry-title"), name === null ? "New key" : html("bdi", {}, name || "(empty)"));
