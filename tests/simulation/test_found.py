@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.simulation.fault_kinds import FAULTS
-from twisted_kvs.simulation.histories import Plan, draw_merging, run
+from twisted_kvs.simulation.group_histories import draw_groups
+from twisted_kvs.simulation.histories import Plan, draw, draw_merging, run
 
 
 class FoundTests(SynchronousTestCase):
@@ -238,3 +240,20 @@ class FoundTests(SynchronousTestCase):
     def test_renewal_beside_a_sibling_from_the_future(self) -> None:
         """A CRDT may be gone if its new TTL is over by the clock of another node."""
         run(draw_merging(719100079, tuple(FAULTS)))
+
+    def test_restart_long_after_the_only_copy_was_lost(self) -> None:
+        """No replica must catch up with writes whose only disk is gone (R15)."""
+        run(draw(719000131, tuple(FAULTS)))
+
+    def test_removal_is_confirmed_before_the_last_writes_arrive(self) -> None:
+        """Deleted increments do not return with a removed node's late change (R34)."""
+        plan = draw(803000122, tuple(FAULTS))
+        run(replace(plan, history=plan.history[:16], faults=(), brief=True))
+
+    def test_forwarded_write_at_a_stopped_node(self) -> None:
+        """A write that outlasts the stop of its replica logs no internal error."""
+        run(draw_groups(805001297, tuple(FAULTS), merging=False))
+
+    def test_value_is_moved_back_at_a_node_with_a_slow_clock(self) -> None:
+        """A value that leaves a key and returns in one microsecond is no renewal."""
+        run(draw(806000482, tuple(FAULTS)))
