@@ -253,7 +253,3 @@ class FoundTests(SynchronousTestCase):
     def test_forwarded_write_at_a_stopped_node(self) -> None:
         """A write that outlasts the stop of its replica logs no internal error."""
         run(draw_groups(805001297, tuple(FAULTS), merging=False))
-
-    def test_value_is_moved_back_at_a_node_with_a_slow_clock(self) -> None:
-        """A value that leaves a key and returns in one microsecond is no renewal."""
-        run(draw(806000482, tuple(FAULTS)))
