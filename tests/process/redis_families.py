@@ -1,4 +1,4 @@
-"""The forms of the commands for values that merge; ``redis_commands`` fills them."""
+"""The forms of the commands by type of value; ``redis_commands`` fills them."""
 
 from __future__ import annotations
 
@@ -107,9 +107,38 @@ _BY_NAME = (
     "ZRANGEBYLEX key name name range-option*",
     "ZREVRANGEBYLEX key name name range-option*",
 )
-FAMILIES = _COUNTERS, _FRACTIONS, _HASHES, _SETS, _SORTED_SETS, _COMBINED, _BY_NAME
+_BITS = (
+    *["SETBIT key offset bit", "BITFIELD key bit-field bit-field*", "GET key"] * 3,
+    *["APPEND key value", "SETRANGE key offset value"] * 2,
+    "GETBIT key offset",
+    "BITCOUNT key place?",
+    "BITCOUNT key bit-range",
+    "BITPOS key bit place?",
+    "BITPOS key bit bit-range",
+    "BITOP operator key key key?",
+    "BITFIELD_RO key bit-field?",
+)
+# They have keys of their own, because their bytes differ from those in Redis.
+_HYPERLOGLOGS = (
+    *["PFADD sketch member* value* seconds*", "PFCOUNT sketch sketch?"] * 3,
+    "PFMERGE sketch sketch* key?",
+    "PFCOUNT key sketch",
+    "EXPIRE sketch seconds",
+    "RENAME sketch sketch",
+    "TTL sketch",
+    "TYPE sketch",
+)
+FAMILIES = (
+    *(_COUNTERS, _FRACTIONS, _HASHES, _SETS, _SORTED_SETS, _COMBINED, _BY_NAME),
+    *(_BITS, _HYPERLOGLOGS),
+)
 
 CHOICES = {
+    "bit-range": "place place BYTE|place place BIT",
+    "bit-field": "GET width offset|overflow? SET bit-change|overflow? INCRBY bit-change",
+    "bit-change": "width offset step",
+    "overflow": "OVERFLOW WRAP|OVERFLOW SAT|OVERFLOW FAIL",
+    "operator": "AND|OR|XOR|NOT|NOR",
     "field": "member value|member amount",
     "scored": "score member",
     "sources": "1 key|2 key key|2 key key|3 key key key|picks key key",
@@ -125,6 +154,11 @@ CHOICES = {
 _ODD = "inf|-inf|+Infinity|nan|x|| 1|1 |1e|."
 _SCORES = "0|1|1|2|3|-1|1.5|0.1|-2.7e-3|1e3|+2|.5|010|-0|1e15|1.7e308|5e-324"
 LITERALS = {
+    "offset": "|".join([*["0|1|2|7|8|13|100"] * 4, "#0|#3|-1|x"]),
+    "bit": "0|1|0|1|0|1|1|2",
+    "width": "|".join([*["u1|i1|u4|i5|u8|i8|u63|i64"] * 4, "u64|i0|8"]),
+    "step": "0|1|-1|15|-128|255|4611686018427387904|-4611686018427387904",
+    "sketch": "x|y|z",
     "member": MEMBERS,
     "digits": "0|1|2|3",
     "amount": "0|1|2|-3|10|4611686018427387904|-9223372036854775807",

@@ -25,8 +25,8 @@ from .redis_servers import REPLY_S, SEED, Address, RedisServersCase
 HISTORIES, STEPS = int(os.environ.get("KVS_ORACLE_HISTORIES", "100")), 30
 _PER_SECOND = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
 _NOT_IN_MULTI = b"WAIT", b"SUBSCRIBE", b"PSUBSCRIBE"
-_REWRITE = b"SADD", b"ZADD", b"ZINCRBY", b"SMOVE", b"SPOP"
-"""They write a member that is there already, and WATCH notices that."""
+_REWRITE = b"SADD", b"ZADD", b"ZINCRBY", b"SMOVE", b"SPOP", b"APPEND"
+"""If they change nothing, WATCH notices them at only one of the two servers."""
 _LAST = "GET {}", "HGETALL {}", "SMEMBERS {}", "ZRANGE {} 0 -1 WITHSCORES", "TTL {}"
 OK = "+", b"OK"
 
@@ -229,6 +229,23 @@ class OracleTests(RedisServersCase):
                 if first[1] or command.startswith((b"z", b"sinter", b"eval")):
                     asked = [b"COMMAND", b"GETKEYS", command, *words[1:]]
                     self.assertEqual(node.ask([asked]), redis.ask([asked]), command)
+
+    def test_hyperloglogs(self) -> None:
+        """Both servers give the same estimates, and read each other's bytes."""
+        name, spare = free_names(2)
+        addresses = self.start_redis(spare), *self.start_nodes([name])
+        rng = Random(SEED)
+        with ExitStack() as stack:
+            lines = [stack.enter_context(closing(Line(at))) for at in addresses]
+            for count in 0, 1, 50, 400, 1000, 5000, 40_000, 40_000:
+                elements = [rng.randbytes(rng.randrange(40)) for _ in range(count)]
+                adding = [[b"PFADD", b"own", *elements], [b"GET", b"own"]]
+                estimates = {
+                    reader.ask([[b"SET", b"copy", content], [b"PFCOUNT", b"copy"]])[1]
+                    for _, content in [line.ask(adding)[1] for line in lines]
+                    for reader in lines
+                }
+                self.assertEqual([mark for mark, _ in estimates], [":"], estimates)
 
     def compare(self, seed: int, addresses: list[Address]) -> list[str]:
         """Run a history with two clients of each kind; return where it differs."""

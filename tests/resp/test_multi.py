@@ -34,7 +34,7 @@ class TransactionTests(OneNodeCase):
 
     def test_errors(self) -> None:
         """A command that is refused ends the transaction; a failed one does not."""
-        for bad in ("SETRANGE a 0 1", "GET", "SET " + "k" * 5000 + " 1", "LPUSH a 1"):
+        for bad in ("DUMP a", "GET", "SET " + "k" * 5000 + " 1", "LPUSH a 1"):
             self.ask("MULTI")
             self.ask("SET", "a", "1")
             self.assertIsInstance(self.ask(*bad.split()), RefusedCommand)

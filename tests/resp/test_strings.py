@@ -128,14 +128,6 @@ class StringTests(OneNodeCase):
         self.assertEqual([self.ask("APPEND", key, "") for key in "ab"], [3, 0])
         self.assert_replies(("MGET a b", [b"abc", b""]), ("TTL a", 100))
 
-    def test_append_in_transaction(self) -> None:
-        """Appending a text is refused, with all other writes of its transaction."""
-        self.assert_replies(
-            ("MULTI", "OK"), ("SET a 1", "QUEUED"), ("APPEND b 1", "QUEUED")
-        )
-        self.assert_refused(self.ask("EXEC"), "APPEND is not supported")
-        self.assert_replies(("DBSIZE", 0))
-
     def test_errors(self) -> None:
         """A command that cannot be done says what is expected, and writes nothing."""
         for command, text in (
@@ -148,7 +140,6 @@ class StringTests(OneNodeCase):
             ("SET a 1 EX 99999999999999999", "invalid expire time"),
             ("MSET a 1 b", "wrong number of arguments for 'mset'"),
             ("EXPIRE a 1 SOON", "Unsupported option"),
-            ("APPEND a b", "APPEND is not supported: concurrent changes of parts"),
             ("LPUSH a 1", "both sides would take the same item"),
             ("NONSENSE a", "unknown command 'NONSENSE'"),
             ("GET " + "k" * 4097, "the limit is 4096"),

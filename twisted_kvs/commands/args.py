@@ -82,7 +82,7 @@ class Args:
         """
         self.name, self.quota, self.database = name, quota, database
         self._words, self._at = words, 0
-        self._value_bytes_max = value_bytes_max
+        self.value_bytes_max = value_bytes_max
 
     def __len__(self) -> int:
         """Return how many arguments are left."""
@@ -91,7 +91,7 @@ class Args:
     def of(self, name: str, words: Sequence[bytes]) -> Args:
         """Return the arguments of a nested command, which shares this one's quota."""
         return Args(
-            name, words, self._value_bytes_max, self.quota, database=self.database
+            name, words, self.value_bytes_max, self.quota, database=self.database
         )
 
     def take(self) -> bytes:
@@ -114,7 +114,7 @@ class Args:
 
     def value(self) -> bytes:
         """Consume the next argument as a string value; return its stored encoding."""
-        return to_stored(self.take(), self._value_bytes_max)
+        return to_stored(self.take(), self.value_bytes_max)
 
     def integer(self) -> int:
         return integer(self.take())

@@ -10,11 +10,6 @@ _QUEUES = (
     "same item; use a message broker"
 )
 _BLOCKING = "no command waits for a key; use the form without B, or notifications"
-PARTS = (
-    "concurrent changes of parts of a string cannot be merged, so one would be lost; "
-    "use a hash or a set, or SET the whole value"
-)
-_BITS = "there are no bitmaps or HyperLogLogs, since these do not merge here; use a set"
 _FIELD_TIMES = "only a whole key has a time to live, as in Redis 7.0"
 _NOT_BUILT = (
     "this store does not have it; read the values, and compute that in the client"
@@ -40,11 +35,6 @@ _GROUPS = {
         b"XAUTOCLAIM XPENDING XINFO XSETID"
     ),
     _BLOCKING: b"BZPOPMIN BZPOPMAX BZMPOP",
-    PARTS: b"SETRANGE",
-    _BITS: (
-        b"SETBIT GETBIT BITCOUNT BITPOS BITOP BITFIELD BITFIELD_RO PFADD PFCOUNT "
-        b"PFMERGE PFDEBUG PFSELFTEST"
-    ),
     _FIELD_TIMES: (
         b"HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME "
         b"HPERSIST HGETEX HSETEX"
@@ -62,7 +52,7 @@ _GROUPS = {
     _REPLICATION: b"REPLICAOF SLAVEOF FAILOVER PSYNC SYNC REPLCONF",
     _USERS: b"ACL",
     _MONITOR: b"MONITOR",
-    _DEBUG: b"DEBUG",
+    _DEBUG: b"DEBUG PFDEBUG PFSELFTEST",
     _MOVING: b"SWAPDB MIGRATE",
 }
 REASONS = {name: why for why, names in _GROUPS.items() for name in names.split()}

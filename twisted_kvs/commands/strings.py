@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.core.values import from_stored
 
 from .args import Args, wrong_count
 from .expiry import TIME_OPTIONS, TimeUnit, due, due_of, renew
 from .keyspace import Held, Keyspace
-from .refusals import PARTS
 from .replies import OK, Reply
 
 _OF_SET = {b"NX": 0, b"XX": 0}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
@@ -40,21 +38,6 @@ def mget(keyspace: Keyspace, args: Args) -> Reply:
 def _string(keyspace: Keyspace, key: str) -> Held | None:
     kind = keyspace.kind(key)
     return keyspace.get(key) if kind is not None and kind.is_string else None
-
-
-def strlen(keyspace: Keyspace, args: Args) -> Reply:
-    """STRLEN: return the length of a string value."""
-    return len(_shown(args, keyspace.get(args.key())) or b"")
-
-
-def getrange(keyspace: Keyspace, args: Args) -> Reply:
-    """GETRANGE, SUBSTR: return a substring; negative offsets count from the end."""
-    key, first, last = args.key(), args.integer(), args.integer()
-    content = _shown(args, keyspace.get(key)) or b""
-    if last < first < 0:
-        return b""
-    first, last = (max(at + len(content), 0) if at < 0 else at for at in (first, last))
-    return content[first : last + 1]
 
 
 def set_(keyspace: Keyspace, args: Args) -> Reply:
@@ -93,22 +76,6 @@ def getset(keyspace: Keyspace, args: Args) -> Reply:
     before = keyspace.get(key)
     keyspace.put(key, value)
     return _shown(args, before)
-
-
-def append(keyspace: Keyspace, args: Args) -> Reply:
-    """
-    APPEND, of the empty string only: create the key if it is missing.
-
-    Spring Session uses APPEND in this way.
-    """
-    key, empty = args.key(), args.value()
-    if from_stored(empty):
-        # No RedisError: the rest of a transaction or script must not be written.
-        raise BadRequest(f"APPEND is not supported: {PARTS}")
-    held = keyspace.get(key)
-    if held is None:
-        keyspace.put(key, empty)
-    return len(_shown(args, held) or b"")
 
 
 def getdel(keyspace: Keyspace, args: Args) -> Reply:

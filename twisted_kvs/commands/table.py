@@ -12,15 +12,18 @@ from twisted_kvs.metrics import Kind
 
 from . import (
     algebra,
+    bits,
     counters,
     expiry,
     hashes,
+    hyperloglogs,
     items,
     keys,
     objects,
     ranges,
     sets,
     strings,
+    substrings,
     zsets,
 )
 from .algebra import Combination
@@ -96,15 +99,16 @@ def _combinations(how: Combination) -> list[_Row]:
 KEY_COMMANDS = by_name(
     Command("get", 2, strings.get, Kind.GET, ONE),
     Command("mget", -2, strings.mget, Kind.GET, ALL),
-    Command("strlen", 2, strings.strlen, Kind.GET, ONE),
-    Command("getrange", 4, strings.getrange, Kind.GET, ONE),
-    Command("substr", 4, strings.getrange, Kind.GET, ONE),
+    Command("strlen", 2, substrings.strlen, Kind.GET, ONE),
+    Command("getrange", 4, substrings.getrange, Kind.GET, ONE),
+    Command("substr", 4, substrings.getrange, Kind.GET, ONE),
     Command("set", -3, strings.set_, PUT, ONE, strings.needs_of_set),
     Command("setnx", 3, strings.msetnx, PUT, ONE, DECISION),
     Command("setex", 4, partial(strings.setex, unit=EX), PUT, ONE, WRITES),
     Command("psetex", 4, partial(strings.setex, unit=PX), PUT, ONE, WRITES),
     Command("getset", 3, strings.getset, PUT, ONE, DECISION),
-    Command("append", 3, strings.append, PUT, ONE, DECISION),
+    Command("append", 3, substrings.append, PUT, ONE, DECISION),
+    Command("setrange", 4, substrings.setrange, PUT, ONE, DECISION),
     Command("getex", -2, strings.getex, PUT, ONE, WRITES),
     Command("getdel", 2, strings.getdel, Kind.DELETE, ONE, DECISION),
     Command("mset", -3, strings.mset, BATCH, PAIRS, WRITES),
@@ -130,6 +134,18 @@ KEY_COMMANDS = by_name(
     Command("persist", 2, expiry.persist, PUT, ONE, WRITES),
     _reads("object", -2, objects.object_, KeyPlaces(2, 2)),
     _reads("memory", -2, objects.memory, KeyPlaces(2, 2)),
+    # Bitmaps.
+    Command("setbit", 4, bits.setbit, PUT, ONE, DECISION),
+    Command("bitfield", -2, bits.bitfield, PUT, ONE, DECISION),
+    Command("bitop", -4, bits.bitop, PUT, KeyPlaces(2, -1), DECISION),
+    _reads("getbit", 3, bits.getbit),
+    _reads("bitcount", -2, bits.bitcount),
+    _reads("bitpos", -3, bits.bitpos),
+    _reads("bitfield_ro", -2, bits.bitfield, may_write=False),
+    # HyperLogLogs.
+    _merges("pfadd", -2, hyperloglogs.pfadd),
+    _merges("pfmerge", -2, hyperloglogs.pfmerge, ALL),
+    _reads("pfcount", -2, hyperloglogs.pfcount, ALL),
     # Counters.
     _counts("incr", 2, counters.incr, sign=1),
     _counts("decr", 2, counters.incr, sign=-1),

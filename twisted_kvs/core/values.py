@@ -124,6 +124,12 @@ def is_readable(content: bytes) -> bool:
     return not _UNREADABLE.search(content)
 
 
+def check_size(size: int, bytes_max: int) -> None:
+    """Raise ``TooLarge`` if a value of ``size`` bytes exceeds a limit."""
+    if size > bytes_max:
+        raise TooLarge(f"the value has {size} bytes; the limit is {bytes_max}")
+
+
 def to_stored(content: bytes, bytes_max: int) -> bytes:
     """
     Return a value as it is stored: readable text as a JSON string, the rest as bytes.
@@ -131,8 +137,7 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
     :raises TooLarge: if it has more than ``bytes_max`` bytes, or than the protocol's
         limit when it is stored.
     """
-    if len(content) > bytes_max:
-        raise TooLarge(f"the value has {len(content)} bytes; the limit is {bytes_max}")
+    check_size(len(content), bytes_max)
     if not _UNREADABLE.search(content):
         try:
             text = _to_json(content.decode())
@@ -154,6 +159,18 @@ def from_stored(value: bytes) -> bytes:
         return _text_of(value).encode() if b"\\" in value else value[1:-1]
     binary = unpack(value)
     return value if binary is None else binary.content
+
+
+def is_binary(value: bytes) -> bool:
+    """Return whether a stored value is binary: neither JSON text nor a CRDT."""
+    return value.startswith(_BINARY)
+
+
+def content_view(value: bytes) -> memoryview:
+    """Return what ``from_stored`` does for an intact value; binary is not copied."""
+    if is_binary(value):
+        return memoryview(value)[value.index(_BINARY, 1) + 1 :]
+    return memoryview(from_stored(value))
 
 
 def media_type_of(value: bytes) -> str:

@@ -15,6 +15,7 @@ import msgspec
 from twisted_kvs.core.values import from_stored
 
 from .contents import ValueKind
+from .hyperloglog import join_strings
 from .numbers import TEXT_BYTES_MAX, Number, minus, parse, plus, spell, spell_score
 
 STAMP_BYTES, TAG_BYTES = 8, 16
@@ -112,6 +113,8 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
         amount = self.amount()
         base = None if amount is None else self.base(kind)
         if amount is None or base is None:
+            if kind.is_string and len(self.entries) > 1:
+                return join_strings([one[TAG_BYTES:] for one in self.entries]), False
             return self.entries[0][TAG_BYTES:] if self.entries else None, False
         total = plus(base, amount)
         return spell_score(float(total)) if kind is _ZSET else spell(total), True

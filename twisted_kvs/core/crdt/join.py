@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from .cells import FOLDED, TAG_BYTES, Cell, WriterShare, is_process, pack_cell
 from .contents import ONLY, ValueKind, kind_of
+from .hyperloglog import is_hyperloglog
 from .state import History, Lifetime, State
 
 
@@ -305,7 +306,9 @@ def _join_lifetimes(joined: State, states: list[State]) -> None:
     Set the TTL of a merged CRDT: the longest one that no sibling has seen and changed,
     as for plain values (R31).
     """
-    if joined.kind.is_string:
+    if joined.kind.is_string and is_hyperloglog(joined.items.get(ONLY, b"")):
+        alive = [s for s in states if is_hyperloglog(s.items.get(ONLY, b""))]
+    elif joined.kind.is_string:
         shown = joined.cell(ONLY).entries[:1]
         cells = [(state, state.cell(ONLY)) for state in states if state.items]
         alive = [s for s, cell in cells if cell.shares or cell.entries[:1] == shown]

@@ -1,0 +1,161 @@
+"""
+HyperLogLogs, which estimate how many different elements they were given (R32).
+
+A HyperLogLog is a binary value in the format of Redis, with the same hash function.  So
+it can be copied from and to a Redis, and both give the same estimate.  In memory it is
+one byte for each of its *registers*.  The union of two has the maximum of each
+register.
+
+After Flajolet et al., "HyperLogLog" (2007), with the estimator of Ertl, "New
+cardinality estimation algorithms for HyperLogLog sketches" (arXiv 1702.01284).
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import string
+import struct
+from base64 import b64decode, b64encode
+from collections.abc import Iterable
+from functools import lru_cache
+
+from twisted_kvs.core.values import Binary, pack
+
+MEDIA_TYPE = "application/x-hyperloglog"
+_STORED_HEAD = pack(Binary(MEDIA_TYPE, b""))
+_INDEX_BITS, _RANK_BITS = 14, 50
+"""How the hash of an element is divided: which register, and what it is raised to."""
+REGISTERS = 2**_INDEX_BITS
+SPARSE_MAX = 500
+"""The most used registers that are run-length encoded; more would take too long."""
+
+_DENSE, _SPARSE = b"HYLL\0", b"HYLL\1"
+_UNCOUNTED = bytes(10) + b"\x80"
+"""The rest of the header, which tells Redis that no estimate is cached there."""
+_HEAD_BYTES = 16
+_DENSE_BYTES = _HEAD_BYTES + REGISTERS * 6 // 8
+# The dense form has six bits for each register.  Read backwards, that is base64.
+_DIGITS = f"{string.ascii_uppercase}{string.ascii_lowercase}{string.digits}+/".encode()
+_TO_DIGITS = bytes.maketrans(bytes(range(64)), _DIGITS)
+_FROM_DIGITS = bytes.maketrans(_DIGITS, bytes(range(64)))
+# The sparse form has a code for each run of equal registers: 00nnnnnn or 01nnnnnn
+# nnnnnnnn for n + 1 zeros, and 1vvvvvnn for n + 1 times the value v + 1.
+_CODES = re.compile(rb"[\x40-\x7f]?.", re.DOTALL)
+_RUNS = re.compile(rb"\0+|.", re.DOTALL)
+_SPARSE_RANKS = bytes(range(33))
+_HIGH_BITS = int.from_bytes(b"\x80" * REGISTERS)
+_MURMUR_SEED, _MURMUR_FACTOR, _MASK = 0xADC83B19, 0xC6A4A7935BD1E995, 2**64 - 1
+
+
+def is_hyperloglog(value: bytes) -> bool:
+    """Return whether a stored plain value has the media type of a HyperLogLog."""
+    return value.startswith(_STORED_HEAD)
+
+
+def has_header(content: bytes) -> bool:
+    """Return whether bytes begin as a HyperLogLog does, and have a possible length."""
+    if content.startswith(_DENSE):
+        return len(content) == _DENSE_BYTES
+    return content.startswith(_SPARSE) and len(content) >= _HEAD_BYTES
+
+
+def decode(content: bytes) -> bytes | None:
+    """Return the registers of a HyperLogLog in Redis's format; None if it is none."""
+    if not has_header(content) or len(content) > _HEAD_BYTES + 2 * REGISTERS:
+        return None
+    body = content[_HEAD_BYTES:]
+    if content.startswith(_DENSE):
+        return b64encode(body[::-1]).translate(_FROM_DIGITS)[::-1]
+    runs = list(map(_run_of, _CODES.findall(body)))
+    if sum([length for _, length in runs]) != REGISTERS:
+        return None
+    return b"".join([rank * length for rank, length in runs])
+
+
+@lru_cache(maxsize=1024)
+def _run_of(code: bytes) -> tuple[bytes, int]:
+    if code[0] & 0x80:
+        return bytes([(code[0] >> 2 & 31) + 1]), (code[0] & 3) + 1
+    return b"\0", int.from_bytes(code) % REGISTERS + 1
+
+
+def to_value(registers: bytes) -> bytes:
+    """Return the HyperLogLog with these registers as a stored binary value."""
+    used = registers.translate(None, b"\0")
+    if len(used) > SPARSE_MAX or used.translate(None, _SPARSE_RANKS):
+        form, body = _DENSE, b64decode(registers[::-1].translate(_TO_DIGITS))[::-1]
+    else:
+        form, body = _SPARSE, b"".join(map(_code_of, _RUNS.findall(registers)))
+    return _STORED_HEAD + form + _UNCOUNTED + body
+
+
+def _code_of(run: bytes) -> bytes:
+    if run[0]:
+        return (0x80 | run[0] - 1 << 2).to_bytes()
+    more = len(run) - 1
+    return more.to_bytes() if more < 64 else (0x4000 | more).to_bytes(2)
+
+
+def add(registers: bytes, elements: Iterable[bytes]) -> bytes:
+    """Return the registers of a HyperLogLog after it was given more elements."""
+    raised = bytearray(registers)
+    for element in elements:
+        rest, index = divmod(_murmur(element) | 1 << 64, REGISTERS)
+        raised[index] = max(raised[index], (rest & -rest).bit_length())
+    return bytes(raised)
+
+
+def _murmur(element: bytes) -> int:
+    """Return Appleby's MurmurHash64A of an element."""
+    factor, words = _MURMUR_FACTOR, len(element) // 8
+    state = _MURMUR_SEED ^ len(element) * factor
+    for word in struct.unpack_from(f"<{words}Q", element):
+        mixed = word * factor & _MASK
+        state = (state ^ (mixed ^ mixed >> 47) * factor) * factor & _MASK
+    if tail := element[8 * words :]:
+        state = (state ^ int.from_bytes(tail, "little")) * factor & _MASK
+    state = (state ^ state >> 47) * factor & _MASK
+    return state ^ state >> 47
+
+
+def union(several: Iterable[bytes]) -> bytes:
+    """Return the maximum of each register of several HyperLogLogs."""
+    most = 0
+    for other in map(int.from_bytes, several):
+        # All registers at once: the high bit of a byte is borrowed if ``other`` wins.
+        kept = ((most | _HIGH_BITS) - other) & _HIGH_BITS
+        most = other ^ (most ^ other) & (kept - (kept >> 7))
+    return most.to_bytes(REGISTERS)
+
+
+def join_strings(values: list[bytes]) -> bytes:
+    """
+    Return what concurrent stored strings show: the latest, which comes first; or if
+    that is a HyperLogLog, its union with the other HyperLogLogs.
+    """
+    found = [
+        decode(value.removeprefix(_STORED_HEAD)) if is_hyperloglog(value) else None
+        for value in values
+    ]
+    if found[0] is None or not any(found[1:]):
+        return values[0]
+    return to_value(union(filter(None, found)))
+
+
+def estimate(registers: bytes) -> int:
+    """Return about how many different elements a HyperLogLog was given."""
+    counts, left = [0] * 64, REGISTERS
+    for rank in range(64):
+        counts[rank] = registers.count(rank) if left else 0
+        left -= counts[rank]
+    if counts[0] == REGISTERS:
+        return 0
+    # Both series are complete within the precision of a float after 60 terms.
+    empty, unsaturated = counts[0] / REGISTERS, 1 - counts[_RANK_BITS + 1] / REGISTERS
+    sigma = empty + sum([empty**2.0**k * 2.0 ** (k - 1) for k in range(1, 60)])
+    lost = sum([(1 - unsaturated**0.5**k) ** 2 * 0.5**k for k in range(1, 60)])
+    total = REGISTERS * (sigma + (1 - unsaturated - lost) / 3 * 0.5**_RANK_BITS)
+    total += sum([counts[rank] * 0.5**rank for rank in range(1, _RANK_BITS + 1)])
+    # Only registers that a client has made up reach these bounds.
+    return min(round(REGISTERS**2 / math.log(4) / max(total, 2.0**-64)), 2**63 - 1)
