@@ -42,7 +42,7 @@ class SettingsTests(SynchronousTestCase):
 
     def test_limits_may_be_reached(self) -> None:
         """The greatest allowed values are allowed."""
-        settings = Settings(value_bytes_max=16 * MIB, request_s=0.9)
+        settings = Settings(small_bytes_max=16 * MIB, request_s=0.9)
         self.assertEqual(settings.body_bytes_max, 48 * MIB + 128 * 1024)
 
     def test_the_promise_of_one_second_holds_by_arithmetic(self) -> None:

@@ -135,8 +135,8 @@ FAMILIES = (
 
 CHOICES = {
     "bit-range": "place place BYTE|place place BIT",
-    "bit-field": "GET width offset|overflow? SET bit-change|overflow? INCRBY bit-change",
-    "bit-change": "width offset step",
+    "bit-field": "GET width offset|overflow? SET change|overflow? INCRBY change",
+    "change": "width offset step",
     "overflow": "OVERFLOW WRAP|OVERFLOW SAT|OVERFLOW FAIL",
     "operator": "AND|OR|XOR|NOT|NOR",
     "field": "member value|member amount",

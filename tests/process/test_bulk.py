@@ -64,7 +64,9 @@ class BulkTests(ProcessCase):
                 self.assertEqual(kvs.get(f"k{LINES - 1:05}"), f"x{LINES - 1}")
         self.assertEqual(self.count(), LINES)
 
-        too_long = b'{"key":"long","value":"%b"}' % (b"x" * Settings().body_bytes_max)
+        too_long = b'{"key":"long","value":"%b"}' % (
+            b"x" * Settings().small_body_bytes_max
+        )
         for bad, status in ((b'{"key":"k0', 400), (too_long, 413)):
             with self.subTest(status=status):
                 value = f"{status} "

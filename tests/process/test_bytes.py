@@ -17,7 +17,7 @@ class BytesTests(ProcessCase):
         """12 MiB come back as they were sent; the next byte is refused."""
         names = free_names(3)
         self.cluster(names, 2, value_bytes_max=16 * MIB)
-        content = random.Random(1).randbytes(12 * MIB)
+        content = random.Random(1).randbytes(16 * MIB)
         proxy = HTTPConnection(names[-1], timeout=5)
         self.addCleanup(proxy.close)
         payloads = []

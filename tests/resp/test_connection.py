@@ -199,7 +199,7 @@ class LimitTests(OneNodeCase):
         self.ask("SET", "a", "x" * 2**20)
         self.assert_refused(self.ask("MGET", *["a"] * 33), "the limit for what one")
         self.assertEqual(self.ask("EXISTS", *["a"] * 33), 33)
-        for command in ("GET a", "STRLEN a", "COPY a b REPLACE"):
+        for command in ("GET a", "BITCOUNT a", "COPY a b REPLACE"):
             self.assert_replies(("MULTI", "OK"), *[(command, "QUEUED")] * 33)
             self.assert_refused(self.ask("EXEC"), "the limit for what one")
         self.assertEqual(self.ask("EXISTS", "b"), 0)

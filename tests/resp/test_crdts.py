@@ -76,11 +76,11 @@ class LimitTests(OneNodeCase):
         self.assert_replies(("SREM k 1", 1), ("SADD k x", 1), ("SCARD k", ITEMS_MAX))
 
     def test_bytes(self) -> None:
-        """The limit for values counts for all fields together."""
-        self.assertEqual(self.ask("HSET", "k", "a", bytes(600_000)), 1)
+        """The limit for bytes counts for all fields together."""
+        self.assertEqual(self.ask("HSET", "k", "a", bytes(2_100_000)), 1)
         self.assert_replies(("MULTI", "OK"), ("INCR other", "QUEUED"))
-        self.ask("HSET", "k", "b", bytes(600_000))
-        self.assert_refused(self.ask("EXEC"), "1200002 bytes; the limit is 1048576")
+        self.ask("HSET", "k", "b", bytes(2_100_000))
+        self.assert_refused(self.ask("EXEC"), "4200002 bytes; the limit is 4194304")
         self.assert_replies(("HLEN k", 1), ("EXISTS other", 0))
 
     def test_work(self) -> None:

@@ -25,7 +25,7 @@ CALL = "return redis.pcall(unpack(ARGV))"
 KEY = object()
 _ENDINGS = {"append": [""], "zmpop": ["MIN"], "zremrangebylex": ["-", "+"]}
 """Of the commands that do not take 1 for every argument."""
-_SUBCOMMANDS = {"object": "ENCODING", "memory": "USAGE"}
+_SUBCOMMANDS = {"object": "ENCODING", "memory": "USAGE", "bitop": "OR"}
 
 
 def example(command: Command[Any, Any]) -> list[Any]:

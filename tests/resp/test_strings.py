@@ -145,7 +145,7 @@ class StringTests(OneNodeCase):
             ("GET " + "k" * 4097, "the limit is 4096"),
         ):
             self.assert_refused(self.ask(*command.split()), text)
-        self.assert_refused(self.ask("SET", "a", "x" * 2**20 + "x"), "the limit is")
+        self.assert_refused(self.ask("SET", "a", "x" * 2**24 + "x"), "the limit is")
         self.assert_replies(("DBSIZE", 0))
 
     def test_http_sees_the_same(self) -> None:

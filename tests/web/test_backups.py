@@ -381,7 +381,7 @@ class HiddenTests(BackupCase):
     def test_bad_lines(self) -> None:
         """An error names the hidden version that is wrong."""
         deeper = json.loads(b"[%b]" % DEEP)
-        half = "x" * (VALUE_BYTES_MAX // 2)
+        half = "x" * (VALUE_BYTES_MAX // 2 + 100)
         for bad, words in (
             (line("k", RED, {}, value=1), "hidden[1]: there is neither"),
             (line("k", 1, value=1), "hidden[0]: it is not a JSON object"),
@@ -453,7 +453,7 @@ class SizeTests(BackupCase):
 
     def test_bytes(self) -> None:
         """They return although HTTP clients cannot write so many."""
-        content = b"\xff" * (VALUE_BYTES_MAX - 26)
+        content = b"\xff" * VALUE_BYTES_MAX
         self.start(1, k=1, value_bytes_max=VALUE_BYTES_MAX)
         self.assertEqual(self.connect().ask("SET", "k", content), "OK")
         saved, backup = self.stored(0, "k"), self.export(0)
@@ -463,10 +463,10 @@ class SizeTests(BackupCase):
 
     def test_stored_form(self) -> None:
         """No value is stored in a form that other nodes or an import would refuse."""
-        quotes = b'"' * (VALUE_BYTES_MAX // 2)
+        quotes = b'"' * (VALUE_BYTES_MAX * 2 // 3)
         stored = to_stored(quotes, VALUE_BYTES_MAX)
         self.assertTrue(
             len(stored) <= VALUE_BYTES_MAX and from_stored(stored) == quotes
         )
         with self.assertRaises(TooLarge):
-            to_stored(b"x" * VALUE_BYTES_MAX, VALUE_BYTES_MAX)
+            to_stored(b"x" * (VALUE_BYTES_MAX + 1), VALUE_BYTES_MAX)

@@ -256,10 +256,10 @@ class RefusedTests(BatchCase):
             self.assert_bad(write, "value", status=413, code="too_large")
 
     def test_large_bodies(self) -> None:
-        """A body over 16 MiB is refused, even if the operator's limit is higher."""
+        """A body over 22 MiB is refused, even if the operator's limit is higher."""
         self.node = FakeOperations(Settings(value_bytes_max=16 * MIB))
         self.client = RawClient(match_of(self.node))
-        received = self.post(b" " * (16 * MIB + 1))
+        received = self.post(b" " * (22 * MIB + 1))
         self.assert_detailed(received, 413, "too_large")
 
     def test_conditions_in_headers(self) -> None:

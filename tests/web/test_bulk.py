@@ -22,7 +22,6 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web import loads
 from twisted_kvs.web.bulk_lines import LINE_BYTES_MAX, LineSplitter, parse_line
 from twisted_kvs.web.loads import BATCH_WAIT_S, LONG_BYTES, RETRY_S
-from twisted_kvs.web.parsing import BINARY_BYTES_MAX
 from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.site import Site
 
@@ -199,7 +198,7 @@ class RestoreTests(BulkCase):
             with self.subTest(value=value[:10]):
                 self.assert_loaded(self.load(self.line(f'"value":{value}')), 1, 0)
                 self.assertEqual(self.value("a"), json.loads(value))
-        content = b64encode(b"x" * BINARY_BYTES_MAX).decode()
+        content = b64encode(b"x" * 2**24).decode()
         line = self.line(f'"base64":"{content}","content_type":"a/b"')
         self.assert_loaded(self.load(line), 1, 0)
 
@@ -236,7 +235,7 @@ class EndTests(BulkCase):
                 (put("a") | {"ttl": 0}, 400, "ttl"),
                 (put("a") | {"if_match": "*"}, 400, "if_match"),
                 (put("a", "x" * 1001), 413, "1000"),
-                (put("a", "x" * Settings().body_bytes_max), 413, "line"),
+                (put("a", "x" * Settings().small_body_bytes_max), 413, "line"),
             )
         ):
             with self.subTest(bad=bad):

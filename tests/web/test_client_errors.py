@@ -109,7 +109,7 @@ class ErrorTests(ClientApiTestCase):
 
     def test_large_values(self) -> None:
         """A value of 1 MiB of UTF-8 is accepted, one byte more is not."""
-        limit = self.node.settings.value_bytes_max
+        limit = 1024 * KIB
         for start, end, type_ in [
             ("val=", "", FORM),
             ('{"val":"', '"}', JSON),

@@ -128,7 +128,7 @@ class WriteTests(KindCase):
             ("hash", '{"f": 1}', "values are strings"),
             ("hash", "{}", "cannot be empty"),
             ("hash", '{"f": "1", "f": "2"}', "the same name"),
-            ("hash", json.dumps({"f": "x" * 2**20}), "the limit is 1048576"),
+            ("hash", json.dumps({"f": "x" * 2**22}), "the limit is 4194304"),
             ("hash+base64", '{"f": "é"}', "are base64"),
             ("set", '{"a": "b"}', "a list of strings"),
             ("zset", '{"m": "nan"}', "doubles"),

@@ -165,7 +165,7 @@ class RawTests(V1Case):
         self.assert_refused(415, "PUT", path, b"x", content_encoding="gzip")
         self.assert_refused(400, "PUT", path, b"x", content_type="x" * 101)
         self.assert_refused(400, "PUT", path, b"x", content_type="text/\xe4")
-        self.assert_refused(413, "PUT", path, bytes(2**20 + 1))
+        self.assert_refused(413, "PUT", path, bytes(2**24 + 1))
         self.assert_refused(400, "PUT", f"{path}?val=x", b"x")
         self.assert_refused(400, "PUT", "/v1/raw/update_view", b"x")
         self.assert_refused(400, "PUT", "/v1/raw/", b"x")

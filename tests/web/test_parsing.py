@@ -426,8 +426,8 @@ class ValueTests(SynchronousTestCase):
     def test_limit_of_the_protocol(self) -> None:
         """No setting of the operator allows a value above the protocol's limit."""
         largest = Settings(value_bytes_max=16 * MIB).value_bytes_max
-        fits = "a" * (VALUE_BYTES_MAX - 2)
-        self.assertEqual(len(self.form_value(fits, largest)), VALUE_BYTES_MAX)
+        fits = "a" * VALUE_BYTES_MAX
+        self.assertEqual(len(self.form_value(fits, largest)), VALUE_BYTES_MAX + 2)
         self.assertRaises(TooLarge, self.form_value, fits + "a", largest)
         self.assertRaises(TooLarge, self.form_value, "\0" * (3 * MIB), largest)
 

@@ -13,6 +13,15 @@ from dataclasses import dataclass, fields
 from .errors import BadConfiguration
 
 MIB = 2**20
+LARGE_BYTES = 2 * MIB
+"""Above this size, a value or a message takes a noticeable time to copy and to send."""
+LARGE_BYTES_PER_S = 4 * MIB
+"""The lowest rate between nodes at which large values arrive within their limits."""
+
+
+def transfer_s(size: int) -> float:
+    """Return what the size of a request or a message adds to its time limits (R13)."""
+    return size / LARGE_BYTES_PER_S if size > LARGE_BYTES else 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,8 +29,11 @@ class Settings:
     """Limits and times of one node."""
 
     # What clients may send.
-    value_bytes_max: int = 1 * MIB
-    """Limit for a client's value, in bytes.  Operators can set it, up to 16 MiB."""
+    value_bytes_max: int = 16 * MIB
+    """Limit for a client's value, in bytes."""
+    small_bytes_max: int = 1 * MIB
+    """A further limit for values at ``/kv-store/``, and for pub/sub messages.  The
+    option for ``value_bytes_max`` sets both."""
     payload_bytes_max: int = 64 * 1024
     """Limit for a causal payload in a request body, in bytes."""
     payload_header_bytes_max: int = 8 * 1024
@@ -142,7 +154,7 @@ class Settings:
     push_batch_versions_max: int = 500
     push_batch_bytes_max: int = 1 * MIB
     push_queue_versions_max: int = 5000
-    push_queue_bytes_max: int = 16 * MIB
+    push_queue_bytes_max: int = 64 * MIB
     """Limit for the writes that wait to be pushed to one peer, in bytes.  A queue over
     its limit is dropped, and the peer pulls these writes later."""
     fold_versions: int = 500
@@ -235,6 +247,16 @@ class Settings:
                 raise BadConfiguration(rule)
 
     @property
+    def small_value_bytes_max(self) -> int:
+        """Limit for a value at ``/kv-store/``, and for a pub/sub message."""
+        return min(self.value_bytes_max, self.small_bytes_max)
+
+    @property
+    def small_body_bytes_max(self) -> int:
+        """Limit for a body at ``/kv-store/``: an escaped value and the other fields."""
+        return 3 * self.small_value_bytes_max + 128 * 1024
+
+    @property
     def body_bytes_max(self) -> int:
-        """Limit for a client's request body: an escaped value and the other fields."""
-        return 3 * self.value_bytes_max + 128 * 1024
+        """Limit for a body at ``/v1/``, and for a Redis command or transaction."""
+        return max(self.small_body_bytes_max, 2 * self.value_bytes_max)

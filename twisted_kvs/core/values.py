@@ -19,7 +19,10 @@ import msgspec
 from .errors import TooLarge, ValueDamaged
 
 VALUE_BYTES_MAX = 16 * 2**20
-"""Limit of the protocol for one value.  The limit for clients is an option."""
+"""Limit for the content of one value.  An option can lower it for clients."""
+STORED_BYTES_MAX = VALUE_BYTES_MAX + 128
+"""Limit of the protocol for one value with its quotes or its media type.  Before
+``LARGE_VALUES_PROTOCOL`` it is ``VALUE_BYTES_MAX``."""
 
 UNREAD = b"null"
 """Placeholder for a value that was not read from disk, because only keys are listed."""
@@ -42,13 +45,15 @@ counts as deleted and compaction removes it."""
 DAMAGED = _BINARY
 """Placeholder for a stored value that fails its checksum; equal to no valid value."""
 
-_UNREADABLE = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
+_CONTROLS = bytes([*range(9), 11, 12, *range(14, 32), 127])
 """Control characters.  Text that has one is stored as binary: JSON would need six
 characters for each."""
+_UNREADABLE = re.compile(b"[%b]" % _CONTROLS)
+_SHORT_BYTES, _PIECE_BYTES = 512, 128 * 1024
 _to_json, _text_of = msgspec.json.encode, msgspec.json.Decoder(str).decode
 
 Value: TypeAlias = Annotated[
-    bytes, msgspec.Meta(min_length=1, max_length=VALUE_BYTES_MAX)
+    bytes, msgspec.Meta(min_length=1, max_length=STORED_BYTES_MAX)
 ]
 
 
@@ -66,20 +71,7 @@ def merges(value: bytes | None) -> bool:
 
 def pack(binary: Binary) -> bytes:
     """Return a binary value as it is stored."""
-    return b"%b%b%b%b" % (_BINARY, binary.media_type.encode(), _BINARY, binary.content)
-
-
-def pack_checked(binary: Binary) -> bytes:
-    """
-    Return a binary value as it is stored; raise ``TooLarge`` if the result exceeds the
-    protocol's limit, so that other nodes would refuse it.
-    """
-    value = pack(binary)
-    if len(value) > VALUE_BYTES_MAX:
-        size = len(binary.content)
-        limit = VALUE_BYTES_MAX - (len(value) - size)
-        raise TooLarge(f"the value has {size} bytes; the limit is {limit}")
-    return value
+    return _BINARY.join([b"", binary.media_type.encode(), binary.content])
 
 
 def unpack(value: bytes) -> Binary | None:
@@ -95,8 +87,8 @@ def unpack(value: bytes) -> Binary | None:
         return None
     if value == DAMAGED:
         raise ValueDamaged("a value is damaged on the disk of this node")
-    media_type, _, content = value[1:].partition(_BINARY)
-    return Binary(media_type.decode(), content)
+    head, _, _ = value[1 : MEDIA_TYPE_MAX + 2].partition(_BINARY)
+    return Binary(head.decode(), value[len(head) + 2 :])
 
 
 def shown_bytes(value: bytes | None) -> int:
@@ -121,7 +113,18 @@ def is_readable(content: bytes) -> bool:
         content.decode()
     except UnicodeDecodeError:
         return False
-    return not _UNREADABLE.search(content)
+    return not _has_controls(content)
+
+
+def _has_controls(content: bytes) -> bool:
+    if len(content) <= _SHORT_BYTES:
+        return _UNREADABLE.search(content) is not None
+    # A search for each character, in pieces that stay in the CPU's cache, is over ten
+    # times as fast as the regular expression.
+    return any(
+        any(map(content[at : at + _PIECE_BYTES].__contains__, _CONTROLS))
+        for at in range(0, len(content), _PIECE_BYTES)
+    )
 
 
 def check_size(size: int, bytes_max: int) -> None:
@@ -134,20 +137,19 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
     """
     Return a value as it is stored: readable text as a JSON string, the rest as bytes.
 
-    :raises TooLarge: if it has more than ``bytes_max`` bytes, or than the protocol's
-        limit when it is stored.
+    :raises TooLarge: if it has more than ``bytes_max`` bytes.
     """
-    check_size(len(content), bytes_max)
-    if not _UNREADABLE.search(content):
+    check_size(len(content), min(bytes_max, VALUE_BYTES_MAX))
+    if not _has_controls(content):
         try:
             text = _to_json(content.decode())
         except UnicodeDecodeError:
             pass
         else:
             # Escapes can double its size.
-            if len(text) <= VALUE_BYTES_MAX:
+            if len(text) <= STORED_BYTES_MAX:
                 return text
-    return pack_checked(Binary(OCTETS, content))
+    return pack(Binary(OCTETS, content))
 
 
 def from_stored(value: bytes) -> bytes:

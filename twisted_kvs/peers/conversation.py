@@ -34,6 +34,7 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.names import split_name
+from twisted_kvs.core.settings import transfer_s
 from twisted_kvs.metrics import Traffic
 
 from .addresses import AddressBook
@@ -157,6 +158,7 @@ class Conversation:
             self._deadlines.connecting(question.connect_s)
             connection = await self.pool.wait(self._connect)
         connection.user = self
+        self._deadlines.extend(transfer_s(len(question.body)))
         self._deadlines.connected()
         self._upload = upload = Upload(question.body, connection)
         self._sent, header = wiring.signer.sign_request(
@@ -207,6 +209,7 @@ class Conversation:
         self._answer = self._wiring.signer.verify_answer(seals, self._sent)
         if length != self._answer.length:
             raise BadPeerMessage("the Content-Length is not the signed length")
+        self._deadlines.extend(transfer_s(length))
 
     # The connection.
 

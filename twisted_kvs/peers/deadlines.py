@@ -105,6 +105,11 @@ class Deadlines:
         self.progress()
         self._alarm.watch(self)
 
+    def extend(self, more_s: float) -> None:
+        """Allow more time for the whole request, because a large body is on its way."""
+        self._total_s += more_s
+        self._total_at += more_s
+
     def progress(self) -> None:
         self._progress_at = self._alarm.clock.seconds() + self._progress_s
 

@@ -22,7 +22,7 @@ from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, join
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import Push, PushAnswer
 from twisted_kvs.core.replica.cuts import cuts_id
-from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.settings import LARGE_BYTES, Settings
 from twisted_kvs.core.versions import Version
 
 from .messenger import Messenger
@@ -168,7 +168,11 @@ class Pushes:
     async def _send(self, peer: Name, queue: _Queue) -> None:
         replica_set, settings = self._replica_set, self._runtime.settings
         while queue.versions:
+            queued_bytes = queue.size_bytes
             batch = _next_batch(queue, settings)
+            if queued_bytes - queue.size_bytes > LARGE_BYTES:
+                # Else the messages for all peers would be encoded in one turn.
+                await self._runtime.turn.keep()
             replica = replica_set.replica
             push = Push(
                 lamport=replica.durable.lamport,

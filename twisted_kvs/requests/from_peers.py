@@ -23,7 +23,7 @@ from twisted_kvs.core.messages.requests import Operation, meets
 from twisted_kvs.core.messages.results import Read, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.values import UNREAD, VALUE_BYTES_MAX
+from twisted_kvs.core.values import STORED_BYTES_MAX, UNREAD
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.standing import OwnStanding
 
@@ -62,7 +62,7 @@ class ForwardedRequests:
         results: list[Result | None] = [None] * len(message.gets)
         # Without a view, this node would answer as if it was the only member.
         if self.standing.serves and self.members.view.entries:
-            room = GETS_BYTES_MAX if len(message.gets) > 1 else VALUE_BYTES_MAX
+            room = GETS_BYTES_MAX if len(message.gets) > 1 else STORED_BYTES_MAX
             for place, get in enumerate(message.gets):
                 read = self.reads.at_once(get.key, Payload(get.vector, get.lamport))
                 if read is None:
@@ -108,6 +108,8 @@ class ForwardedRequests:
             # A Redis client waits for a busy node, but not long for missing writes.
             fetch_s = settings.write_try_s[0] + 2 * self.members.longest_delay_s()
             request = replace(request, deadline=now + fetch_s)
+        if waits:
+            request = request.with_time_for_size(settings)
         self._unanswered[options.id] += 1
         try:
             result = await self._refusal(request) or await self._run(request, sender)

@@ -198,14 +198,19 @@ class ReadRequests:
             payload=result.payload,
             deadline=self._runtime.now() + self._runtime.settings.request_s,
         )
-        if self._standing.serves:
+        lacks = self._replica_set.replica.lacks(request.key, result.payload.vector)
+        if self._standing.serves and not lacks:
             return await self.read(request)
-        for name in self._forwarder.targets()[:1]:
+        # A large value may reach the other replicas later than a read waits for it.
+        primary = self._router.policy.find_primary(request.options.site)
+        for name in sorted(self._forwarder.targets(), key=lambda n: n != primary)[:1]:
             with suppress(PeerError):
                 limit_s = self._runtime.settings.long_read_s
                 answer = await self._forwarder.try_one(name, request, limit_s)
                 if isinstance(answer, Replied):
                     return answer
+        if self._standing.serves:
+            return await self.read(request)
         raise Overloaded("no replica has sent these values in time; ask for fewer")
 
     def _begin(

@@ -15,6 +15,7 @@ from twisted_kvs.core.messages.requests import (
     Write,
 )
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.settings import Settings, transfer_s
 
 _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
 TOO_BUSY = "overloaded: this node is too busy to begin the request in time"
@@ -91,6 +92,28 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         """
         is_own = self.asker_left is None
         return self.limit - (_OWN_RESERVE_S if is_own else _FORWARDED_RESERVE_S)
+
+    @property
+    def transfer_s(self) -> float:
+        """What large values add to the request's time limits; 0 for most requests."""
+        size = 0
+        for write in self.writes:
+            size += len(write.value or b"")
+        for step in self.options.steps:
+            for _, words, _ in step.commands:
+                size += sum(map(len, words))
+        return transfer_s(size)
+
+    def with_time_for_size(self, settings: Settings) -> KeyRequest:
+        """
+        Return a write request with more time if it is large.  Any client then waits for
+        a busy replica and for the disk, as Redis clients do (R13).
+        """
+        if not (more_s := self.transfer_s):
+            return self
+        until = self.waits_until or self.deadline + settings.redis_wait_s
+        deadline = min(self.deadline + more_s, until)
+        return msgspec.structs.replace(self, deadline=deadline, waits_until=until)
 
     def with_options(self, **options: object) -> KeyRequest:
         """Return a copy of the request with these options changed."""

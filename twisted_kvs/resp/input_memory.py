@@ -19,10 +19,14 @@ class InputMemory:
         self._state = state
         self.reserved = 0
 
-    def reserve(self, length: int) -> None:
+    def reserve(self, length: int, *, keeps: bool = False) -> None:
         """
         Set the connection's reserved memory to ``length``, or raise ``Overloaded``.
+
+        :param keeps: release nothing, because a parsed command still waits or runs.
         """
+        if keeps and length <= self.reserved:
+            return
         body_bytes = self._state.clients.body_bytes
         length = length if length > FREE_BYTES else 0
         if length > self.reserved:

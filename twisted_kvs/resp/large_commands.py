@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from twisted_kvs.commands.args import Quota, wrong_count
+from twisted_kvs.commands.args import QUOTA_BYTES, Quota, wrong_count
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.replies import Encoded, Reply
 from twisted_kvs.commands.steps import DIVIDE, StepPlan, plan
@@ -31,13 +31,18 @@ request early when it has met large values."""
 
 
 def is_long(call: RedisCall) -> bool:
-    """Return whether a command has so many keys that it must run in parts."""
+    """Return whether a command has so many keys or bytes that it runs in parts."""
     keys = call.command.keys
     return (
         keys is not None
-        and len(call.words) > WRITES_MAX * keys.step
+        and (len(call.words) > WRITES_MAX * keys.step or _exceeds_message(call))
         and call.command.name.upper().encode() in DIVISIBLE
     )
+
+
+def _exceeds_message(call: RedisCall) -> bool:
+    """Return whether a command is an MSET that may not fit into one peer message."""
+    return call.command.name == "mset" and sum(map(len, call.words)) > QUOTA_BYTES
 
 
 async def run_whole_or_in_parts(client: RedisClient, call: RedisCall) -> Reply:
@@ -67,7 +72,8 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     count, texts, quota = 0, list[bytes](), Quota()
     reply: Reply = 0
     for part in _divide(call, WRITES_MAX * width):
-        plans = _plan_steps(client, part, STEP_KEYS * width)
+        step_keys = 1 if _exceeds_message(part) else STEP_KEYS
+        plans = _plan_steps(client, part, step_keys * width)
         while plans:
             await client.shared.turn.keep()
             replies = await _run_some(client, plans)

@@ -150,7 +150,8 @@ class CommandReader:
 
     def _join(self) -> None:
         taken = max(self._needed, WINDOW_BYTES)
-        self._input = self._input[self._at :] + self._later[:taken]
+        with memoryview(self._later) as later:
+            self._input = self._input[self._at :] + later[:taken]
         del self._later[:taken]
         self._at = self._needed = 0
 

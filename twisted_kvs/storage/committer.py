@@ -318,7 +318,7 @@ class Committer:
     def _try_space(self) -> None:
         if self._dead:
             return
-        replica, value_bytes = self.replica, self.settings.value_bytes_max
+        replica, value_bytes = self.replica, self.settings.small_value_bytes_max
         number = replica.staging.try_space(replica.actor, value_bytes)
         self.durable(number).addCallbacks(self._has_space, lambda _: None)
 

@@ -17,6 +17,7 @@ from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.replica.state import CommitResult, ReplicaState
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, key_hash
 
@@ -35,7 +36,10 @@ from .rows import Columns
 from .schema import Record
 from .tally import Tally
 
-_COLUMNS = "key, dot, value, ts, past, expires, hash, key_hash"
+# A large value is read only when it is known to fit into the part.
+_SMALL = f"CASE WHEN length(value) <= {LARGE_BYTES} THEN value END"
+_COLUMNS = f"key, dot, {_SMALL}, ts, past, expires, hash, key_hash"
+_VALUE = select_stored("value", "dot = ?1")
 
 
 class Source(DatabaseReader, Protocol):
@@ -116,7 +120,11 @@ class SqliteSnapshot(Snapshot):
                 if not looks:
                     return found, Cursor(row[1])
                 continue
-            version = unpack(row[0], row[1:7])
+            if (value := row[2]) is None:
+                if found and room <= LARGE_BYTES:
+                    return found, last
+                [(value,)] = self._opened.execute(_VALUE, (row[1],))
+            version = unpack(row[0], (row[1], value, *row[3:7]))
             if version.value == DAMAGED or key_hash(row[0]) != row[7]:
                 # Skipping the version is no option: a delta claims to have all writes
                 # up to its version vector (R7).
@@ -174,7 +182,7 @@ class SqliteSnapshot(Snapshot):
 
     def _rows(
         self, base: VersionVector, after: Cursor, limit: int
-    ) -> Iterator[tuple[str, int, bytes, int, bytes | None, int, int, int]]:
+    ) -> Iterator[tuple[str, int, bytes | None, int, bytes | None, int, int, int]]:
         if self._tally.active_fences:
             # No limit: a full join hides an unknown number of rows, which are skipped.
             limit = -1

@@ -19,8 +19,9 @@ from . import parsing
 from .kinds import KindName, parse_content
 from .names import Database, key_of
 
-BODY_BYTES_MAX = 16 * 2**20
-"""Limit for the body of a batch, whatever the limit of values."""
+BODY_BYTES_MAX = 22 * 2**20
+"""Limit for the body of a batch, whatever the limit of values; the largest value fits
+in base64."""
 DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
 """Limit for JSON nesting in a batch, whose values are two levels deeper."""
 _ETAG = re.compile("[!#-~]+")

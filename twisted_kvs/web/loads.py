@@ -174,7 +174,7 @@ class Load:
 
     async def _read(self) -> None:
         """Read to the end, or raise an error that names a line."""
-        splitter, usual = LineSplitter(), self._settings.body_bytes_max
+        splitter, usual = LineSplitter(), self._settings.small_body_bytes_max
         bytes_max = max(usual, LINE_BYTES_MAX)
         while True:
             limit_s = None

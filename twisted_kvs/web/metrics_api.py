@@ -112,6 +112,13 @@ class NodeCollector(Collector):
                 _add(seconds, [kind.value], counted.seconds)
         yield total
         yield seconds
+        yield _labelled(
+            CounterMetricFamily,
+            "kvs_writes_refused",
+            "Writes of this node's clients that were refused, on both ports.",
+            "cause",
+            port.refused_writes.counts,
+        )
         budgets = {"clients": port.clients, "peers": port.peers}
         yield _labelled(
             GaugeMetricFamily,

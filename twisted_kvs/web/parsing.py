@@ -26,15 +26,15 @@ from twisted_kvs.core.errors import BadRequest, TooLarge, UnsupportedBody
 from twisted_kvs.core.keys import check_key
 from twisted_kvs.core.values import (
     MEDIA_TYPE_MAX,
+    STORED_BYTES_MAX,
     VALUE_BYTES_MAX,
     Binary,
-    pack_checked,
+    check_size,
+    pack,
 )
 
 FIELDS_MAX = 100
 """Limit for the number of fields in a form, a query or the JSON object of a body."""
-BINARY_BYTES_MAX = 12 * 2**20
-"""Limit for a binary value; as base64 it still fits into a message between nodes."""
 JSON_ENDS_MAX = 2_000_000
 """Limit for the brackets and braces of a body, without the innermost ones: to count
 them takes 0.1 s."""
@@ -306,7 +306,7 @@ def value_field(fields: Fields, *, bytes_max: int) -> bytes:
     :param bytes_max: limit for a string without quotes and escapes, or for the JSON
         text of any other value.
     :raises BadRequest: if ``val`` is missing.
-    :raises TooLarge: if it exceeds ``bytes_max``, or as JSON ``VALUE_BYTES_MAX``.
+    :raises TooLarge: if it exceeds ``bytes_max``, or as JSON ``STORED_BYTES_MAX``.
     """
     field = fields.get("val")
     if field is None:
@@ -330,9 +330,9 @@ def check_value(text: bytes, name: str, *, bytes_max: int) -> bytes:
             length = len(_TEXT.decode(text).encode())
     if length > bytes_max:
         raise TooLarge(f"{name} has {length} bytes; the limit is {bytes_max}")
-    if len(text) > VALUE_BYTES_MAX:
+    if len(text) > STORED_BYTES_MAX:
         raise TooLarge(
-            f"{name} has {len(text)} bytes as JSON; the limit is {VALUE_BYTES_MAX}"
+            f"{name} has {len(text)} bytes as JSON; the limit is {STORED_BYTES_MAX}"
         )
     return text
 
@@ -431,7 +431,7 @@ def binary_value(
     :param bytes_max: None for a value that a cluster has stored: only the limit of the
         protocol applies.
     :raises BadRequest: if the media type is longer than ``MEDIA_TYPE_MAX`` characters.
-    :raises TooLarge: if the content exceeds ``bytes_max`` or ``BINARY_BYTES_MAX``.
+    :raises TooLarge: if the content exceeds ``bytes_max``.
     :raises UnsupportedBody: if it is compressed.
     """
     _check_encoding(content_encoding)
@@ -440,10 +440,8 @@ def binary_value(
         raise BadRequest(
             f"Content-Type must have 1 to {MEDIA_TYPE_MAX} visible ASCII characters"
         )
-    limit = VALUE_BYTES_MAX if bytes_max is None else min(bytes_max, BINARY_BYTES_MAX)
-    if len(content) > limit:
-        raise TooLarge(f"the value has {len(content)} bytes; the limit is {limit}")
-    return pack_checked(Binary(media_type, content))
+    check_size(len(content), VALUE_BYTES_MAX if bytes_max is None else bytes_max)
+    return pack(Binary(media_type, content))
 
 
 def _check_encoding(header: bytes | None) -> None:

@@ -16,6 +16,7 @@ import zstandard
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc.retired_actors import is_marker
 from twisted_kvs.core.names import is_actor
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Version
 
 from .forwards import Forward, Forwarded, ForwardGets
@@ -26,10 +27,10 @@ from .results import Changed, Read
 COMPRESS_ABOVE_BYTES = 1024
 SAMPLE_BYTES = 32 * 1024
 SAMPLE_SHARE_MAX = 2 / 3
-"""The compression ratio that a sample of a forwarded message must reach, or the message
-is sent uncompressed; so is one shorter than a sample.  A client waits for the message,
-and on a fast link compression costs more time than it saves: 70 ms to save a quarter of
-16 MiB of base64."""
+"""The compression ratio that a sample of a forwarded or large message must reach, or
+the message is sent uncompressed; so is one shorter than a sample.  Clients wait
+meanwhile, and on a fast link compression costs more time than it saves: 70 ms to save a
+quarter of 16 MiB of base64."""
 _FORWARDED = Forward, Forwarded, ForwardGets
 _PLAIN, _ZSTD = b"\0", b"\1"
 # ValueError: a text is not valid UTF-8.
@@ -64,7 +65,8 @@ class Codec:
         """Return a message as bytes; compressed if that is worth the time."""
         packed = self._encoder.encode(message)
         if len(packed) <= COMPRESS_ABOVE_BYTES or (
-            isinstance(message, _FORWARDED) and not self._shrinks(packed)
+            (isinstance(message, _FORWARDED) or len(packed) > LARGE_BYTES)
+            and not self._shrinks(packed)
         ):
             return _PLAIN + packed
         return _ZSTD + self._compressor.compress(packed)

@@ -249,7 +249,7 @@ class Forwarder:
         """
         settings = self.runtime.settings
         silence_s = settings.dead_after_s if request.once else settings.write_try_s[0]
-        travel_s = ANSWER_TRIPS * self.sites.delay_s(name)
+        travel_s = ANSWER_TRIPS * self.sites.delay_s(name) + request.transfer_s
         if not request.waits:
             limit_s = min(self.left(request), silence_s + travel_s)
             return await self.try_one(name, request, limit_s)

@@ -403,6 +403,11 @@ class RoutingPolicy:
                 return RETRY_S
             if request.options.tried and not request.operation.reads:
                 raise Unanswered(MAYBE_EXECUTED) from None
+        elif type(error) is Overloaded and not request.operation.reads:
+            # A few large values fill the queue for the disk, until the next commit.
+            if now + RETRY_S < request.waits_until and not self.in_flight.stopping:
+                route.ends_at += now - route.tried_at + RETRY_S
+                return RETRY_S
         elif isinstance(error, NotPrimary) or (
             isinstance(error, StorageFull) and not route.was_full
         ):

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import (
     NotPrimary,
+    Overloaded,
     StorageFull,
     Unanswered,
 )
@@ -115,7 +116,7 @@ class WriteRequests:
             deadline=deadline or now + settings.request_s,
             waits_until=now + settings.redis_wait_s if waits else 0.0,
             client_left=client_left,
-        )
+        ).with_time_for_size(settings)
         if (
             self._forwarder.answers_alone
             and self._replica_set.committer.prevented is None
@@ -146,10 +147,12 @@ class WriteRequests:
 
     def _reroute(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
         """
-        Route a write anew that failed here because the disk is full, or because this
-        node is no longer the primary.
+        Route a write anew that failed here because the disk is full or behind, or
+        because this node is no longer the primary.
         """
-        failure.trap(StorageFull, NotPrimary)
+        may_wait = request.waits and self._runtime.now() < request.starts_by
+        if not (may_wait and failure.type is Overloaded):
+            failure.trap(StorageFull, NotPrimary)
         return self._in_flight.run(self._answer_once(request))
 
     async def _answer_once(self, request: KeyRequest) -> Result:

@@ -48,8 +48,8 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
     words = client.queued_words + len(call.words)
     limit = client.shared.node.settings.body_bytes_max
     if len(client.queue) >= QUEUED_MAX or words > QUEUED_WORDS_MAX or size > limit:
-        raise RedisError(
-            f"ERR the limits for a transaction are {QUEUED_MAX} commands, "
+        raise TooLarge(
+            f"the limits for a transaction are {QUEUED_MAX} commands, "
             f"{QUEUED_WORDS_MAX} arguments and {limit} bytes"
         )
     if call.command.name == "select":

@@ -27,10 +27,10 @@ def check_message(client: RedisClient, words: Sequence[bytes]) -> None:
     """Raise an error unless the client may publish with these arguments."""
     (channel, text), node = words, client.shared.node
     check_speaker(client.token(), channel)
-    if len(text) > node.settings.value_bytes_max:
+    if len(text) > node.settings.small_value_bytes_max:
         raise TooLarge(
             f"the message has {len(text)} bytes; the limit is "
-            f"{node.settings.value_bytes_max}, as for values"
+            f"{node.settings.small_value_bytes_max}"
         )
     node.pubsub.check()
 

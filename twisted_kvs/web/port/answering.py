@@ -8,6 +8,7 @@ under ``/v1/`` add a code.  A 503 says when to retry, a 405 which methods the pa
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
 
 from twisted.internet.defer import Deferred
@@ -29,6 +30,7 @@ DETAILED = b"/v1/"
 NOT_MODIFIED = 304
 # Attributes of an enum are slow before Python 3.12.
 _WRITE = Right.WRITE
+_MESSAGE = re.compile(rb'"msg": ?"((?:[^"\\]|\\.){1,300})')
 _log = Logger()
 
 
@@ -73,6 +75,12 @@ def refusal(request: HttpRequest, error: KVSError) -> Answer:
     if request.envelope is None:
         return error_answer(error, detailed=request.path.startswith(DETAILED))
     return signed_answer(request, Refused(error.status, str(error)))
+
+
+def error_text(answer: Answer) -> str:
+    """Return the message of an error answer, still escaped as JSON, for the log."""
+    found = _MESSAGE.search(answer.body)
+    return found[1].decode(errors="replace") if found else f"status {answer.status}"
 
 
 def signed_answer(request: HttpRequest, message: PeerAnswer) -> Answer:

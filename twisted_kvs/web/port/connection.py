@@ -33,12 +33,13 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
 from twisted_kvs.limits.connection_limit import Activity
 from twisted_kvs.limits.outbox import BYTES_PER_S_MIN, CLOSE_S, Outbox
+from twisted_kvs.limits.refused_writes import CAUSES
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.tls import HANDSHAKE
 from twisted_kvs.web.answers import UNAVAILABLE
 from twisted_kvs.web.api import Answer, Stream
 
-from .answering import head_of, refusal, respond
+from .answering import error_text, head_of, refusal, respond
 from .connections import Connections
 from .incoming import IncomingBody
 from .open_stream import TOKEN_CHECK_S, OpenStream
@@ -346,6 +347,9 @@ class Connection(Protocol):
             and self not in state.connection_limit.surplus
         )
         self._count(request, answer.status)
+        if answer.status in CAUSES and request.route is not None:
+            kind, reason = request.route.kind, error_text(answer)
+            state.refused_writes.note(kind, answer.status, reason, client=self.asker())
         head = head_of(answer, lines=site.lines(request), keeps=keeps)
         self._put(head, body, counted=0 if of_peer else len(body))
         if keeps and self.stage is _IDLE:

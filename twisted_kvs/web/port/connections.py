@@ -116,7 +116,10 @@ class Connections(Port):
 
     def check_length(self, request: HttpRequest, length: int) -> None:
         """Raise ``TooLarge`` if the body of a client exceeds its limit."""
-        usual = self.state.settings.body_bytes_max
+        settings = self.state.settings
+        usual = settings.small_body_bytes_max
+        if length > usual and request.method in (b"PUT", b"POST"):
+            usual = settings.body_bytes_max if request.path[:4] == b"/v1/" else usual
         limit = (request.route and request.route.body_bytes_max) or usual
         if length > limit:
             raise TooLarge(f"the body is too large; the limit is {limit} bytes")
