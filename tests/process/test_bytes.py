@@ -14,7 +14,7 @@ class BytesTests(ProcessCase):
     """Any bytes, over real connections."""
 
     def test_largest_binary_value(self) -> None:
-        """12 MiB come back as they were sent; the next byte is refused."""
+        """16 MiB come back as they were sent; the next byte is refused."""
         names = free_names(3)
         self.cluster(names, 2, value_bytes_max=16 * MIB)
         content = random.Random(1).randbytes(16 * MIB)

@@ -38,7 +38,7 @@ class PipelineTests(OneNodeCase):
         """Commands before a fault are executed, and their replies come before it."""
         self.ask("GET", "a")
         for bad, closes in (
-            (encode_command("SET", "b", "x" * 2**22), False),
+            (encode_command("SET", "b", "x" * 2**25), False),
             (b"*x\r\n", True),
         ):
             self.line.write(

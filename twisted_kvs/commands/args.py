@@ -139,6 +139,25 @@ class Args:
             raise RedisError(few if count < 1 else many)
         return [self.key() for _ in range(count)]
 
+    def multi_pop(self, ends: tuple[bytes, bytes]) -> tuple[list[str], bool, int]:
+        """
+        Consume ``numkeys key [key ...] end [COUNT count]``, as of LMPOP and ZMPOP.
+
+        :returns: the keys, whether the end is the first of ``ends``, and the count.
+        """
+        keys = self.counted_keys(
+            few="ERR numkeys should be greater than 0", many=SYNTAX
+        )
+        end, rest = self.take().upper() if self else b"", self.rest()
+        if end not in ends:
+            raise RedisError(SYNTAX)
+        count, error = 1, "ERR count should be greater than 0"
+        if len(rest) > 1 and rest[0].upper() == b"COUNT":
+            count, rest = integer(rest[1], error), rest[2:]
+        if rest or count < 1:
+            raise RedisError(error if count < 1 else SYNTAX)
+        return keys, end == ends[0], count
+
     def options(
         self,
         *groups: Mapping[bytes, int],

@@ -9,8 +9,9 @@ from __future__ import annotations
 from twisted_kvs.core.values import check_size, content_view, is_binary, to_stored
 
 from .args import Args
-from .keyspace import Held, Keyspace
+from .keyspace import Keyspace
 from .replies import RedisError, Reply
+from .store_view import Held
 
 _COPIED_BYTES, _CONVERTED_BYTES = 8192, 1024
 """How many bytes cost one visit of the work quota: if they are only copied, and if they
