@@ -319,6 +319,20 @@ class SlowPeerTests(PeerCase):
         self.net.flush()
         self.successResultOf(asked)
 
+    def test_large_messages_have_more_time(self) -> None:
+        """The limit for a whole request grows with its body, and with its answer."""
+        large = [version(1, size=4 * 2**20)]
+        answers: list[PeerAnswer] = [PartAnswer(versions=large, more=False), ANSWER]
+        self.peer.node.answer = lambda _: succeed(answers.pop())
+        for request in Push(lamport=0, versions=large), ASK:
+            asked = self.transport.ask(PEER, request, connect_s=1, total_s=0.4)
+            self.net.slow = True
+            self.net.advance(1)
+            self.assertNoResult(asked)
+            self.net.slow = False
+            self.net.flush()
+            self.successResultOf(asked)
+
     def test_upload_that_stalls_is_given_up(self) -> None:
         """A peer that takes only a part of a request is given up."""
         asked = self.transport.ask(

@@ -128,12 +128,24 @@ _HYPERLOGLOGS = (
     "TTL sketch",
     "TYPE sketch",
 )
+# Redis leaves the order open for a set that is not sorted, and for equal ALPHA weights.
+_SORTING = (
+    *["RPUSH key digits score digits", "SADD key digits digits"] * 2,
+    *["SORT key sort-option* sort-option?", "SORT_RO key sort-option*"] * 2,
+    "SORT key BY NOSORT LIMIT digits place DESC? STORE key",
+    "SORT key ALPHA DESC? STORE key",
+    "ZADD key score digits",
+    "SET digits score",
+    "HSET digits 1 score",
+    "LRANGE key 0 -1",
+)
 FAMILIES = (
     *(_COUNTERS, _FRACTIONS, _HASHES, _SETS, _SORTED_SETS, _COMBINED, _BY_NAME),
-    *(_BITS, _HYPERLOGLOGS),
+    *(_BITS, _HYPERLOGLOGS, _SORTING),
 )
 
 CHOICES = {
+    "sort-option": "ASC|DESC|LIMIT place place|BY lookup|GET lookup|GET #|STORE key",
     "bit-range": "place place BYTE|place place BIT",
     "bit-field": "GET width offset|overflow? SET change|overflow? INCRBY change",
     "change": "width offset step",
@@ -154,6 +166,7 @@ CHOICES = {
 _ODD = "inf|-inf|+Infinity|nan|x|| 1|1 |1e|."
 _SCORES = "0|1|1|2|3|-1|1.5|0.1|-2.7e-3|1e3|+2|.5|010|-0|1e15|1.7e308|5e-324"
 LITERALS = {
+    "lookup": "*|*|*->1|*->|x*",
     "offset": "|".join([*["0|1|2|7|8|13|100"] * 4, "#0|#3|-1|x"]),
     "bit": "0|1|0|1|0|1|1|2",
     "width": "|".join([*["u1|i1|u4|i5|u8|i8|u63|i64"] * 4, "u64|i0|8"]),

@@ -30,6 +30,7 @@ _EXAMPLES = {
         ("blpop", "brpop", "bzpopmin", "bzpopmax", "brpoplpush"), "k k 0.01"
     ),
     "bitop": "OR k k",
+    "sort": "k STORE k",
     "lmove": "k k LEFT LEFT",
     "blmove": "k k LEFT LEFT 0.01",
     "lmpop": "2 k k LEFT",
@@ -45,7 +46,7 @@ _SUBCOMMANDS = {"object": "ENCODING", "memory": "USAGE"}
 def example(command: Command[Any, Any]) -> list[Any]:
     """Return a valid call with two keys if the command takes them, each as ``KEY``."""
     assert command.keys is not None
-    first, last, step, counted, _ = command.keys
+    first, last, step, counted, *_ = command.keys
     if given := _EXAMPLES.get(command.name):
         return [command.name, *[KEY if word == "k" else word for word in given.split()]]
     words: list[Any] = [_SUBCOMMANDS[command.name]] if first > 1 else []

@@ -381,7 +381,7 @@ class HiddenTests(BackupCase):
     def test_bad_lines(self) -> None:
         """An error names the hidden version that is wrong."""
         deeper = json.loads(b"[%b]" % DEEP)
-        half = "x" * (VALUE_BYTES_MAX // 2 + 100)
+        half = "x" * (VALUE_BYTES_MAX // 2)
         for bad, words in (
             (line("k", RED, {}, value=1), "hidden[1]: there is neither"),
             (line("k", 1, value=1), "hidden[0]: it is not a JSON object"),

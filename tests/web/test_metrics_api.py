@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
+from twisted.logger import capturedLogs
 
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import RawClient, Received
@@ -83,6 +84,21 @@ class MetricsCase(ClusterCase):
     def value(self, name: str, *labels: str) -> float:
         """Read one value."""
         return self.samples(name)[labels]
+
+
+class RefusedWriteTests(MetricsCase):
+    """An operator sees the writes that clients could not make."""
+
+    def test_too_large(self) -> None:
+        """A value or a body above the limit is counted, and the log names the limit."""
+        self.open(value_bytes_max=3)
+        with capturedLogs() as events:
+            for size in 3, 4, 200_000:
+                self.ask(b"PUT", b"/v1/raw/k", bytes(size))
+        self.client_of_port = RawClient.of(self.port)
+        self.assertEqual(self.value("kvs_writes_refused_total", "too_large"), 2)
+        reasons = [one["reason"] for one in events if "cause" in one]
+        self.assertEqual(reasons, ["the value has 4 bytes; the limit is 3"])
 
 
 class FormatTests(MetricsCase):

@@ -38,6 +38,21 @@ class Runs(Flag):
     ALWAYS = BEFORE_LOGIN | IN_MULTI | SUBSCRIBED
 
 
+SORT_OPTIONS = {b"BY": 1, b"GET": 1, b"STORE": 1, b"LIMIT": 2}
+"""The options of SORT that have arguments, and how many."""
+
+
+def sort_target(words: Sequence[bytes]) -> Sequence[bytes]:
+    """Return the key of the last STORE among the arguments of SORT, if there is one."""
+    at, target = 1, words[:0]
+    while at < len(words):
+        name = words[at].upper()
+        if name == b"STORE":
+            target = words[at + 1 : at + 2]
+        at += 1 + SORT_OPTIONS.get(name, 0)
+    return target
+
+
 class KeyPlaces(NamedTuple):
     """
     The positions of the keys among a Redis command's arguments, counted from 1.
@@ -52,10 +67,14 @@ class KeyPlaces(NamedTuple):
     """Whether ``numkeys key [key ...]`` follows the keys at fixed positions."""
     streams: bool = False
     """Whether the keys are the first half of the arguments after ``STREAMS``."""
+    sorts: bool = False
+    """Whether the options of SORT follow, which name or describe more keys."""
 
     def find(self, words: list[bytes]) -> list[bytes]:
         """Return the keys among the arguments of a command."""
-        first, last, step, counted, streams = self
+        first, last, step, counted, streams, sorts = self
+        if sorts:
+            return [*words[:1], *sort_target(words)]
         if streams:
             rest = [*dropwhile(lambda word: word.upper() != b"STREAMS", words)][1:]
             return rest[: len(rest) // 2]

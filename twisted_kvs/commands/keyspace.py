@@ -31,8 +31,9 @@ from twisted_kvs.core.errors import (
     ValueDamaged,
 )
 from twisted_kvs.core.messages.requests import STEP_WRITES_MAX, Wait
+from twisted_kvs.core.protocol import NEED_UPDATE
 from twisted_kvs.core.rows import receipt_key
-from twisted_kvs.core.values import DAMAGED, merges
+from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 
 from .args import QUOTA_BYTES, Quota
@@ -145,6 +146,11 @@ class Keyspace:
         if self._store_view.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
 
+    def check_protocol(self, what: str) -> None:
+        """Raise ``BadRequest`` while a member may be too old for ``what`` (R29)."""
+        if not self._store_view.has_lists:
+            raise BadRequest(f"{what} {NEED_UPDATE}")
+
     # Any kind of value.
 
     def has(self, key: str) -> bool:
@@ -183,6 +189,8 @@ class Keyspace:
     def put(self, key: str, value: bytes, expires: int = 0) -> None:
         """Replace the value of a key."""
         self._write(key)
+        if len(value) > VALUE_BYTES_MAX:
+            self.check_protocol("values of this size")
         if self._store_view.editor is not None:
             # This node will create the new version, and must load the ones it replaces.
             self._load(key)
@@ -453,7 +461,7 @@ class Keyspace:
             self._token.check_right(right)
             self._token.check_key(key)
         if self._store_view.holds is not None and not self._store_view.holds(key):
-            # Only scripts get here.  Clients know the first words from Redis.
+            # Only scripts and SORT get here.  Clients know the first words from Redis.
             raise BadRequest(
                 "Script attempted to access a non local key in a cluster node: "
                 f"{in_words(key)}; nothing was written"

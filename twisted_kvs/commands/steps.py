@@ -23,7 +23,7 @@ from .receipts import MustLeaveSite, handed_out
 from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
 from .sequences.row_buffer import WRITE_VISITS, pack_internal
 from .store_view import Edit, StoreView
-from .table import KEY_COMMANDS, NODE_COMMANDS, UNNAMED
+from .table import KEY_COMMANDS, NODE_COMMANDS, SORTED, UNNAMED
 from .waiting import STILL_WAITING, WaitingRoom, WouldBlock
 
 WORK_BYTES_MAX = 4 * 2**20
@@ -82,7 +82,7 @@ def plan(
         keys += call.allowed(token)
         needs.add(call.needs())
         commands.append((command.name.encode(), call.words, call.database))
-        others |= command.keys is UNNAMED
+        others |= command.keys is UNNAMED or command.keys is SORTED
     limit = calls[0].value_bytes_max if calls else 0
     # Writes that go with reads are as good as conditional: the client acts on both.
     if len(needs) == 1:

@@ -24,6 +24,7 @@ from . import (
     pops,
     ranges,
     sets,
+    sorting,
     streams,
     strings,
     substrings,
@@ -42,6 +43,7 @@ UNNAMED = KeyPlaces(1, 0)
 """The key positions of EVAL: none, since a script may use keys it has not declared."""
 ONE, TWO = KeyPlaces(1, 1), KeyPlaces(1, 2)
 ALL, PAIRS = KeyPlaces(1, -1), KeyPlaces(1, -1, 2)
+SORTED = KeyPlaces(1, 1, sorts=True)
 WRITES, DECISION = Needs.WRITES, Needs.DECISION
 PUT, BATCH = Kind.PUT, Kind.BATCH
 COUNTED, ONE_AND_COUNTED = KeyPlaces(1, 0, counted=True), KeyPlaces(1, 1, counted=True)
@@ -152,6 +154,8 @@ KEY_COMMANDS = by_name(
     Command("persist", 2, expiry.persist, PUT, ONE, WRITES),
     _reads("object", -2, objects.object_, KeyPlaces(2, 2)),
     _reads("memory", -2, objects.memory, KeyPlaces(2, 2)),
+    Command("sort", -2, sorting.sort, PUT, SORTED, sorting.needs_of_sort),
+    _reads("sort_ro", -2, sorting.sort, SORTED, may_store=False),
     # Bitmaps.
     Command("setbit", 4, bits.setbit, PUT, ONE, DECISION),
     Command("bitfield", -2, bits.bitfield, PUT, ONE, DECISION),

@@ -28,6 +28,9 @@ SITES_PROTOCOL = 6
 """The first protocol version in which each site has a replica and a primary (R39)."""
 LISTS_PROTOCOL = 6
 """The first protocol version with lists, streams and blocking pops (R42 to R44)."""
+LARGE_VALUES_PROTOCOL = 6
+"""The first protocol version in which a stored value may have ``STORED_BYTES_MAX``."""
+NEED_UPDATE = "need release 0.4.0 on all members; kvs status names the older ones"
 
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]
 """A protocol version in a message or a store.  Versions below ``PROTOCOL_MIN`` are

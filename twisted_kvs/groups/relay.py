@@ -13,7 +13,7 @@ from typing import NamedTuple
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.settings import LARGE_BYTES, Settings
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.answering import refusal, respond
 from twisted_kvs.web.port.connections import Connections
@@ -36,7 +36,7 @@ HTTP: Procedure[Relayed, Answer] = Procedure("http", Relayed, Answer)
 LONG_HTTP: Procedure[Relayed, Answer] = Procedure(
     "long http", Relayed, Answer, limit_s=CALL_S + Settings().long_read_s
 )
-"""The HTTP relay with a longer time limit, for commands, which may read for longer."""
+"""The HTTP relay with a longer time limit, for commands and for large values."""
 
 
 def relay(
@@ -48,10 +48,11 @@ def relay(
     """
     Relay an HTTP request to a group; fail with a ``KVSError`` if it cannot answer.
     """
+    is_large = len(request.body) > LARGE_BYTES
     relayed = Relayed(
         request.method, request.path, request.query, request.headers, request.body
     )
-    return links.call(group, procedure, relayed)
+    return links.call(group, LONG_HTTP if is_large else procedure, relayed)
 
 
 def serve_relayed(links: Links, site: Connections) -> None:

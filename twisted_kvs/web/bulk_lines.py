@@ -18,7 +18,7 @@ import msgspec
 
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, UnsupportedBody
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden, Write
-from twisted_kvs.core.values import STORED_BYTES_MAX, VALUE_BYTES_MAX
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from . import parsing
 from .batches import KeyWrite, expiring, parse_value
@@ -141,9 +141,9 @@ def _hidden_of(item: BulkLine, won: Write) -> tuple[Hidden, ...]:
             raise kind(f"hidden[{at}]: {error}") from None
         hidden.append(Hidden(write.value, write.expires))
     size = len(won.value or b"") + sum(len(one.value or b"") for one in hidden)
-    if size > STORED_BYTES_MAX:
+    if hidden and size > VALUE_BYTES_MAX:
         raise TooLarge(
-            f"the versions have {size} bytes together; the limit is {STORED_BYTES_MAX}"
+            f"the versions have {size} bytes together; the limit is {VALUE_BYTES_MAX}"
         )
     return tuple(hidden)
 

@@ -18,6 +18,7 @@ from twisted_kvs.core.errors import (
     NotPrimary,
     Overloaded,
     StorageFull,
+    TooLarge,
     Unanswered,
 )
 from twisted_kvs.core.messages.requests import (
@@ -28,6 +29,8 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL, NEED_UPDATE
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -107,6 +110,10 @@ class WriteRequests:
         :param client_left: returns whether the client may have given up.
         """
         self._in_flight.check()
+        for write in writes:
+            is_large = len(write.value or b"") > VALUE_BYTES_MAX
+            if is_large and self._forwarder.version < LARGE_VALUES_PROTOCOL:
+                raise TooLarge(f"values of this size {NEED_UPDATE}")
         now, settings = self._runtime.now(), self._runtime.settings
         request = KeyRequest(
             operation=operation,

@@ -134,7 +134,7 @@ def _describe(known: Command[Any, Any] | None) -> Reply:
     if known.timeout:
         flags.append(Status("blocking"))
     keys = key_places(known)
-    if keys and (keys.counted or keys.streams):
+    if keys and (keys.counted or keys.streams or keys.sorts):
         flags.append(Status("movablekeys"))
     is_fixed = keys and not 0 <= keys.last < keys.first and known.keys is not UNNAMED
     places = keys[:3] if keys and is_fixed else (0, 0, 0)

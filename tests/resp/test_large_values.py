@@ -1,0 +1,94 @@
+"""Values of the largest size with default settings, and writes that are refused."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+
+from twisted.logger import capturedLogs, formatEvent
+
+from tests.web import test_backups
+from tests.web.test_backups import JSON, PROXY, REPLICA
+from twisted_kvs.core.settings import MIB
+from twisted_kvs.limits.refused_writes import LOG_INTERVAL_S
+
+from .redis_case import RedisCase
+
+LARGEST = 16 * MIB
+
+
+class LargeValueTests(test_backups.BackupCase):
+    """Three replicas and a proxy."""
+
+    def setUp(self) -> None:
+        self.begin()
+        self.cluster.advance(1)
+
+    def test_redis(self) -> None:
+        """Each kind of node takes 16 MiB of text or bytes, and another returns them."""
+        for at, other, byte in (0, 1, b"x"), (1, PROXY, b'"'), (PROXY, 0, b"\xff"):
+            self.assertEqual(self.connect(at).ask("SET", "k", byte * LARGEST), "OK")
+            self.assertTrue(self.connect(other).ask("GET", "k") == byte * LARGEST)
+        self.assert_refused(self.connect().ask("APPEND", "k", "x"), f"is {LARGEST}")
+
+    def test_several(self) -> None:
+        """A proxy takes an MSET that is larger than a message between nodes."""
+        ask, value = self.connect(PROXY).ask, bytes(13 * MIB)
+        self.assertEqual(ask("MSET", "a", value, "b", value, "c", value), "OK")
+        self.assertEqual(self.connect().ask("EXISTS", "a", "b", "c"), 3)
+
+    def test_http(self) -> None:
+        """``/v1/`` takes 16 MiB, even if the disks need more than a second for it."""
+        for disk in self.cluster.disks.values():
+            disk.delay_s = 1.2, 1.2
+        content = bytes(LARGEST)
+        batch = b'{"writes": [{"key": "b", "base64": "%b"}]}' % b64encode(content)
+        answer = self.http(REPLICA, "POST", "/v1/batch", batch, content_type=JSON)
+        self.assertEqual(answer.status, 200)
+        self.assertEqual(self.http(PROXY, "PUT", "/v1/raw/a", content).status, 201)
+        self.cluster.advance(3)
+        self.assertTrue(self.http(PROXY, "GET", "/v1/raw/a").body == content)
+
+
+class RefusalTests(RedisCase):
+    """Which writes a node refuses, and how its operator learns of them."""
+
+    def test_full_queue(self) -> None:
+        """Redis clients wait if their values do not fit into the queue for the disk."""
+        self.start(1, k=1, commit_bytes_max=1000)
+        self.cluster.advance(1)
+        lines = [self.connect() for _ in range(4)]
+        for line in lines:
+            line.ask("GET", "k")
+        for at, line in enumerate(lines):
+            line.send("SET", at, "x" * 900)
+        self.assertEqual([line.answer() for line in lines], ["OK"] * 4)
+
+    def test_older_members(self) -> None:
+        """What a node of the last release cannot read or merge waits for the update."""
+        self.older = True
+        self.start(2, k=2)
+        self.simulation.injector.update(0)
+        self.cluster.advance(5)
+        commands = ("PFADD", "h", "a"), ("SET", "k", bytes(LARGEST))
+        for line in self.connect(0), self.connect(1):
+            for command in commands:
+                self.assert_refused(line.ask(*command), "0.4.0 on all members")
+        self.simulation.injector.update(1)
+        self.cluster.advance(5)
+        self.assertEqual([self.connect().ask(*one) for one in commands], [1, "OK"])
+
+    def test_counted_and_logged(self) -> None:
+        """The client's node counts each refused write, and logs one in a minute."""
+        self.start(2, k=1, value_bytes_max=10)
+        self.cluster.advance(1)
+        ask = self.connect(1).ask
+        with capturedLogs() as events:
+            ask("SET", "k", "x" * 11)
+            ask("SET", "k", "x" * MIB)
+            ask("SET", "k", "x", "NONSENSE")
+            ask("GET", "k" * 5000)
+            self.cluster.advance(LOG_INTERVAL_S)
+            ask("EVAL", "redis.call('APPEND', 'k', ARGV[1])", 0, "x" * 12)
+        first, second = [formatEvent(one) for one in events if "cause" in one]
+        self.assertIn("11 bytes; the limit is 10 (too_large, 1 since", first)
+        self.assertIn("12 bytes; the limit is 10 (too_large, 3 since", second)
