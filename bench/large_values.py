@@ -23,12 +23,12 @@ OTHERS = {"GET": "GET missing", "SET": "SET small 1"}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """How many large values are written, one after the other, to two keys."""
+    """How many large values are written, one after the other, to four keys."""
 
     writes: int = 20
 
 
-QUICK = Plan(writes=6)
+QUICK = Plan(writes=8)
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
@@ -42,13 +42,14 @@ def _rows(nodes: list[Node], plan: Plan) -> Iterator[Row]:
     contents = os.urandom(VALUE_BYTES), os.urandom(VALUE_BYTES // 2).hex().encode()
     commands = [
         b"*3\r\n$3\r\nSET\r\n$1\r\n%d\r\n$%d\r\n%b\r\n" % (key, VALUE_BYTES, content)
-        for key, content in enumerate(contents)
+        # More keys than a node caches.
+        for key, content in enumerate(contents * 2)
     ]
     with closing(RedisLine(node.redis)) as line:
         line.succeed(pipeline(["SETNX primary found"]), 1)
     before_s = cpu_s(node.pid)
     with ThreadPoolExecutor(1 + len(OTHERS)) as pool:
-        writing = pool.submit(_write, node, commands * (plan.writes // 2))
+        writing = pool.submit(_write, node, commands * (plan.writes // len(commands)))
         others = {n: pool.submit(_ask, node, one, writing) for n, one in OTHERS.items()}
     spent_ms = (cpu_s(node.pid) - before_s) / plan.writes * 1000
     memory = rss_bytes(node.pid) / 2**20

@@ -48,3 +48,16 @@ class LruCacheTests(SynchronousTestCase):
         self.cache.put(0, "a")
         self.cache.clear()
         self.assertIsNone(self.cache.get(0))
+
+    def test_cache_for_large_entries(self) -> None:
+        """A second cache keeps a large value, but not once that was replaced."""
+        large = LruCache[str, int](100, size=lambda _, size: size)
+        cache = LruCache[str, int](10, size=lambda _, size: size, large=large)
+        cache.put("a", 50)
+        self.assertEqual(cache.get("a"), 50)
+        for key in "abc":
+            cache.put(key, 5)
+        self.assertIsNone(cache.get("a"))
+        cache.put("a", 50)
+        cache.clear()
+        self.assertIsNone(cache.get("a"))

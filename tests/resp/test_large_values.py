@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from random import Random
 
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.web import test_backups
 from tests.web.test_backups import JSON, PROXY, REPLICA
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.limits.refused_writes import LOG_INTERVAL_S
 
@@ -47,6 +49,20 @@ class LargeValueTests(test_backups.BackupCase):
         self.assertEqual(self.http(PROXY, "PUT", "/v1/raw/a", content).status, 201)
         self.cluster.advance(3)
         self.assertTrue(self.http(PROXY, "GET", "/v1/raw/a").body == content)
+
+    def test_slow_read(self) -> None:
+        """A proxy waits for a large value, and does not say that the key has none."""
+        self.connect().ask("SET", "k", Random(0).randbytes(3 * MIB))
+        self.cluster.advance(1)
+        network = self.cluster.network
+
+        def hold_up(link: tuple[Name, Name], packed: bytes, kind: str) -> None:
+            if len(packed) > MIB:
+                network.busy_until[link[0]] = self.cluster.clock.seconds() + 1.5
+
+        self.patch(network, "count", hold_up)
+        for path in "/v1/raw/k", "/v1/keys?key=k":
+            self.assertGreater(len(self.http(PROXY, "GET", path).body), MIB)
 
 
 class RefusalTests(RedisCase):

@@ -17,13 +17,20 @@ class LruCache(Generic[K, V]):
     every entry that was not used since the last swap is dropped.
     """
 
-    def __init__(self, bytes_max: int, *, size: Callable[[K, V], int]) -> None:
+    def __init__(
+        self,
+        bytes_max: int,
+        *,
+        size: Callable[[K, V], int],
+        large: LruCache[K, V] | None = None,
+    ) -> None:
         """
         :param bytes_max: limit for the size of all entries together.
         :param size: returns about how many bytes an entry takes.
+        :param large: takes the entries that are too large for this cache.
         """
         self._half = bytes_max // 2
-        self._size = size
+        self._size, self._large = size, large
         self.clear()
 
     def clear(self) -> None:
@@ -31,25 +38,34 @@ class LruCache(Generic[K, V]):
         self._old: dict[K, tuple[V, int]] = {}
         """The entries from before the last swap, each value with its size in bytes."""
         self._bytes = 0
+        if self._large is not None:
+            self._large.clear()
 
     def get(self, key: K) -> V | None:
         found = self._young.get(key)
         if found is None:
             found = self._old.get(key)
             if found is None:
-                return None
+                return None if self._large is None else self._large.get(key)
             self.put(key, found[0])
         return found[0]
+
+    def discard(self, key: K) -> None:
+        self._old.pop(key, None)
+        if key in self._young:
+            self._bytes -= self._young.pop(key)[1]
 
     def put(self, key: K, value: V) -> None:
         """Cache the value of a key, unless it is larger than half the cache's limit."""
         size = self._size(key, value)
         if size > self._half:
             # An earlier value must not come back.
-            self._old.pop(key, None)
-            if key in self._young:
-                self._bytes -= self._young.pop(key)[1]
+            self.discard(key)
+            if self._large is not None:
+                self._large.put(key, value)
             return
+        if self._large is not None:
+            self._large.discard(key)
         replaced = self._young.get(key)
         if replaced is not None:
             self._bytes -= replaced[1]

@@ -20,10 +20,12 @@ from twisted_kvs.core.messages.forwards import (
 )
 from twisted_kvs.core.messages.peer import DAMAGED_VALUE, NOT_SERVING, Refused, Standing
 from twisted_kvs.core.messages.requests import Operation, meets
-from twisted_kvs.core.messages.results import Read, Result
+from twisted_kvs.core.messages.results import Listed, Read, Replied, Result
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.values import STORED_BYTES_MAX, UNREAD
+from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.core.values import UNREAD
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.standing import OwnStanding
 
@@ -62,13 +64,13 @@ class ForwardedRequests:
         results: list[Result | None] = [None] * len(message.gets)
         # Without a view, this node would answer as if it was the only member.
         if self.standing.serves and self.members.view.entries:
-            room = GETS_BYTES_MAX if len(message.gets) > 1 else STORED_BYTES_MAX
+            room = GETS_BYTES_MAX if len(message.gets) > 1 else LARGE_BYTES
             for place, get in enumerate(message.gets):
                 read = self.reads.at_once(get.key, Payload(get.vector, get.lamport))
                 if read is None:
                     continue
                 read = _light(read, get.unless)
-                size = len(read.version.value or b"") if read.version else 0
+                size = _value_bytes(read)
                 if size <= room:
                     room -= size
                     results[place] = read
@@ -121,6 +123,13 @@ class ForwardedRequests:
             return result
         if isinstance(result, Read):
             result = _light(result, request.options.unless)
+        if (
+            not (options.patient or options.ordered)
+            and _value_bytes(result) > LARGE_BYTES
+            and self.router.forwarder.version >= LARGE_VALUES_PROTOCOL
+        ):
+            # The sender would give up on this node; it asks again with more time.
+            result = Replied(payload=result.payload, replies=[])
         return Forwarded(self.replica.applied.lamport, [result])
 
     async def _run(self, request: KeyRequest, sender: Name) -> Result | Refused:
@@ -160,6 +169,15 @@ class ForwardedRequests:
         if needs_all and not self.standing.serves:
             return Refused(NOT_SERVING, f"{me} may lack writes")
         return None
+
+
+def _value_bytes(result: Result) -> int:
+    """Return the size of the values that a GET or a listing has found; else 0."""
+    if isinstance(result, Read) and result.version:
+        return len(result.version.value or b"")
+    if isinstance(result, Listed):
+        return sum([len(entry.value or b"") for entry in result.entries])
+    return 0
 
 
 def _light(read: Read, unless: tuple[str, ...]) -> Read:

@@ -8,7 +8,6 @@ to a replica that serves.  Nothing is shown before it is durable.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TypeVar
 
 import msgspec
@@ -18,7 +17,6 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import (
     Overloaded,
-    PeerError,
     TooLarge,
     ValueDamaged,
 )
@@ -203,15 +201,13 @@ class ReadRequests:
             return await self.read(request)
         # A large value may reach the other replicas later than a read waits for it.
         primary = self._router.policy.find_primary(request.options.site)
-        for name in sorted(self._forwarder.targets(), key=lambda n: n != primary)[:1]:
-            with suppress(PeerError):
-                limit_s = self._runtime.settings.long_read_s
-                answer = await self._forwarder.try_one(name, request, limit_s)
-                if isinstance(answer, Replied):
-                    return answer
-        if self._standing.serves:
-            return await self.read(request)
-        raise Overloaded("no replica has sent these values in time; ask for fewer")
+        names = sorted(self._forwarder.targets(), key=lambda name: name != primary)
+        try:
+            return await self._forwarder.read_large(request, names)
+        except Overloaded:
+            if not self._standing.serves:
+                raise
+        return await self.read(request)
 
     def _begin(
         self,

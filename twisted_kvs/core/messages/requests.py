@@ -342,7 +342,7 @@ class RequestOptions(
     """The replicas that a request meant for the primary has bypassed, because they have
     just failed."""
     patient: bool = False
-    """For QUERY: whether the sender waits long enough for a reply of many megabytes."""
+    """For a read: whether the sender waits long enough for many megabytes."""
     repeats_after_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """For retried Redis commands: how long ago a replica got them and did not answer;
     None on the first try.  A retry runs only commands that cannot count twice (R33).

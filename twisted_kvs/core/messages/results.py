@@ -142,7 +142,8 @@ class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
 
     replies: list[bytes]
     """The packed outcome of each step (command or transaction) that has run; see
-    ``commands/steps.py``."""
+    ``commands/steps.py``.  Empty, for any read: the values are large, so ask again with
+    ``RequestOptions.patient``."""
 
 
 class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):

@@ -38,6 +38,8 @@ from twisted_kvs.core.versions import Antichain, Version, maximal
 from .reader import Change, VersionReader
 
 CACHE_BYTES_MAX = 16 * 2**20
+LARGE_CACHE_BYTES_MAX = 34 * 2**20
+"""Room for two values of the largest size: to read one from the store takes 60 ms."""
 _KEY_BYTES = 150
 _VERSION_BYTES = 330
 _ACTOR_BYTES = 80
@@ -88,7 +90,11 @@ class PendingSiblings:
         self._forgotten: int | None = None
         """The number of the commit in flight that drops all stored data, if there is
         one."""
-        self._recent: LruCache[str, Antichain] = LruCache(CACHE_BYTES_MAX, size=_size)
+        self._recent: LruCache[str, Antichain] = LruCache(
+            CACHE_BYTES_MAX,
+            size=_size,
+            large=LruCache(LARGE_CACHE_BYTES_MAX, size=_size),
+        )
 
     def __len__(self) -> int:
         """Return the number of keys with changes that are not durable."""

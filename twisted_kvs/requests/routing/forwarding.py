@@ -7,6 +7,7 @@ Sends a client's request to another replica, within the request's time budget (R
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 import msgspec
 from twisted.internet.defer import ensureDeferred
@@ -35,7 +36,8 @@ from twisted_kvs.core.messages.peer import (
     Refused,
     Standing,
 )
-from twisted_kvs.core.messages.results import Changed, Result
+from twisted_kvs.core.messages.requests import Operation
+from twisted_kvs.core.messages.results import Changed, Replied, Result
 from twisted_kvs.core.replica.executed import forwarding_id
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -161,19 +163,46 @@ class Forwarder:
         :returns: the first result; None if no replica has answered in time.
         :raises Overloaded: if all replicas refused an HTTP client because of overload.
         """
-        read = HedgedRead[Result](
+
+        async def ask(name: Name, limit_s: float) -> tuple[Name, Result] | Refused:
+            answer = await self.try_one(name, request, limit_s)
+            return answer if isinstance(answer, Refused) else (name, answer)
+
+        read = HedgedRead[tuple[Name, Result]](
             self.runtime,
-            lambda name, limit_s: self.try_one(name, request, limit_s),
+            ask,
             targets=targets,
             delay_s=self.sites.delay_s,
             within_s=self.left(request),
         )
         try:
-            return await read.answer()
+            found = await read.answer()
         except Overloaded:
             if request.waits:
                 return None
             raise
+        if found is None:
+            return None
+        name, result = found
+        if isinstance(result, Replied) and request.operation is not Operation.QUERY:
+            return await self.read_large(request, [name])
+        return result
+
+    async def read_large(self, request: KeyRequest, names: Sequence[Name]) -> Result:
+        """
+        Repeat a read that has found large values, with more time, at the first replica.
+
+        :raises Overloaded: if there is no answer.  A proxy must not then say that the
+            keys have no values.
+        """
+        request = request.with_options(patient=True)
+        limit_s = self.runtime.settings.long_read_s
+        for name in names[:1]:
+            with suppress(PeerError):
+                answer = await self.try_one(name, request, limit_s)
+                if not isinstance(answer, Refused):
+                    return answer
+        raise Overloaded("no replica has sent these values in time; ask for fewer")
 
     async def ask(
         self, name: Name, request: KeyRequest, limit_s: float | None = None
