@@ -139,12 +139,57 @@ _SORTING = (
     "HSET digits 1 score",
     "LRANGE key 0 -1",
 )
+_LISTS = (
+    *["LPUSH key element element*", "RPUSH key element element*"] * 4,
+    *["LRANGE key place place", "LINSERT key beside element element"] * 2,
+    *[
+        "LPUSHX key element*",
+        "RPUSHX key element",
+        "LPOP key picks?",
+        "RPOP key picks?",
+    ],
+    *[
+        "LLEN key",
+        "LINDEX key place",
+        "LSET key place element",
+        "LTRIM key place place",
+    ],
+    *["LREM key place element", "LPOS key element position-option*"],
+    *["LMOVE key key side side", "RPOPLPUSH key key", "LMPOP sources side pop-option?"],
+    "blocking",
+)
+_STREAMS = (
+    *["XADD key NOMKSTREAM? trimming? entry member element"] * 6,
+    *["XRANGE key id id pop-option?", "XREVRANGE key id id pop-option?"],
+    *["XLEN key", "XTRIM key trimming", "XDEL key entry entry*"],
+    *["XREAD pop-option? STREAMS key id", "XREAD STREAMS key key 0 id"],
+)
 FAMILIES = (
-    *(_COUNTERS, _FRACTIONS, _HASHES, _SETS, _SORTED_SETS, _COMBINED, _BY_NAME),
-    *(_BITS, _HYPERLOGLOGS, _SORTING),
+    _LISTS,
+    _LISTS,
+    _STREAMS,
+    _COUNTERS,
+    _FRACTIONS,
+    _HASHES,
+    _SETS,
+    _SORTED_SETS,
+    _COMBINED,
+    _BY_NAME,
+    _BITS,
+    _HYPERLOGLOGS,
+    _SORTING,
 )
 
 CHOICES = {
+    "blocking": (
+        "BLPOP key key* wait|BRPOP key wait|BLMOVE key key side side wait|BRPOPLPUSH "
+        "key key wait|BLMPOP wait sources side pop-option?|BZPOPMIN key key? wait|"
+        "BZPOPMAX key wait|BZMPOP wait sources end pop-option?"
+    ),
+    "side": "LEFT|RIGHT|LEFT|RIGHT|LEFT|RIGHT|UP",
+    "beside": "BEFORE|AFTER|BEFORE|AFTER|UP",
+    "position-option": "RANK digits|RANK -1|RANK -2|COUNT picks|MAXLEN picks",
+    "trimming": "MAXLEN picks|MAXLEN = 3|MINID entry|MAXLEN 2 LIMIT 1",
     "sort-option": "ASC|DESC|LIMIT place place|BY lookup|GET lookup|GET #|STORE key",
     "bit-range": "place place BYTE|place place BIT",
     "bit-field": "GET width offset|overflow? SET change|overflow? INCRBY change",
@@ -172,6 +217,11 @@ LITERALS = {
     "width": "|".join([*["u1|i1|u4|i5|u8|i8|u63|i64"] * 4, "u64|i0|8"]),
     "step": "0|1|-1|15|-128|255|4611686018427387904|-4611686018427387904",
     "sketch": "x|y|z",
+    # Of all sizes that have rows of their own kind.
+    "element": "|".join(["a", "b", "", "c" * 100, "d" * 1000, "e" * 2100]),
+    "wait": "0.01|0.01|0.01|-1|x",
+    "entry": "1|1-1|1-*|1-*|2-*|2-*|2-5|3-*|3-*|3-1|0-0|0-*|x",
+    "id": "-|+|-|+|0|1|2|(1|(2-0|3-1|(0-0|(-|$|x",
     "member": MEMBERS,
     "digits": "0|1|2|3",
     "amount": "0|1|2|-3|10|4611686018427387904|-9223372036854775807",
