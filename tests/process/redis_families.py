@@ -129,14 +129,15 @@ _HYPERLOGLOGS = (
     "TYPE sketch",
 )
 # Redis leaves the order open for a set that is not sorted, and for equal ALPHA weights.
+# After a score that is out of range, SORT of Redis 7.0 refuses valid numbers, too.
 _SORTING = (
-    *["RPUSH key digits score digits", "SADD key digits digits"] * 2,
+    *["RPUSH key digits fraction digits", "SADD key digits digits"] * 2,
     *["SORT key sort-option* sort-option?", "SORT_RO key sort-option*"] * 2,
     "SORT key BY NOSORT LIMIT digits place DESC? STORE key",
     "SORT key ALPHA DESC? STORE key",
-    "ZADD key score digits",
-    "SET digits score",
-    "HSET digits 1 score",
+    "ZADD key fraction digits",
+    "SET digits fraction",
+    "HSET digits 1 fraction",
     "LRANGE key 0 -1",
 )
 _LISTS = (

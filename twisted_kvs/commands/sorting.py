@@ -24,7 +24,7 @@ _LOOKUP_VISITS = 2
 
 
 @dataclass(slots=True)
-class _Options:
+class _SortOptions:
     """The options of one SORT."""
 
     by: bytes | None = None
@@ -38,8 +38,8 @@ class _Options:
     target: str | None = None
 
 
-def _parse(args: Args, *, may_store: bool) -> _Options:
-    options = _Options()
+def _parse(args: Args, *, may_store: bool) -> _SortOptions:
+    options = _SortOptions()
     while args:
         name = args.take().upper()
         if len(args) < SORT_OPTIONS.get(name, 0):
@@ -105,7 +105,7 @@ def _elements(keyspace: Keyspace, args: Args, key: str) -> list[bytes]:
 
 def _sorted(
     elements: list[bytes],
-    options: _Options,
+    options: _SortOptions,
     look_up: Callable[[bytes, bytes], bytes | None],
 ) -> list[bytes]:
     """Sort elements by their weights, and those with equal weights by their bytes."""

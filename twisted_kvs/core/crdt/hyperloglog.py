@@ -26,7 +26,7 @@ MEDIA_TYPE = "application/x-hyperloglog"
 _STORED_HEAD = pack(Binary(MEDIA_TYPE, b""))
 _INDEX_BITS, _RANK_BITS = 14, 50
 """How the hash of an element is divided: which register, and what it is raised to."""
-REGISTERS = 2**_INDEX_BITS
+REGISTERS = 1 << _INDEX_BITS
 SPARSE_MAX = 500
 """The most used registers that are run-length encoded; more would take too long."""
 
@@ -155,7 +155,7 @@ def estimate(registers: bytes) -> int:
     empty, unsaturated = counts[0] / REGISTERS, 1 - counts[_RANK_BITS + 1] / REGISTERS
     sigma = empty + sum([empty**2.0**k * 2.0 ** (k - 1) for k in range(1, 60)])
     lost = sum([(1 - unsaturated**0.5**k) ** 2 * 0.5**k for k in range(1, 60)])
-    total = REGISTERS * (sigma + (1 - unsaturated - lost) / 3 * 0.5**_RANK_BITS)
+    total: float = REGISTERS * (sigma + (1 - unsaturated - lost) / 3 * 0.5**_RANK_BITS)
     total += sum([counts[rank] * 0.5**rank for rank in range(1, _RANK_BITS + 1)])
     # Only registers that a client has made up reach these bounds.
     return min(round(REGISTERS**2 / math.log(4) / max(total, 2.0**-64)), 2**63 - 1)
