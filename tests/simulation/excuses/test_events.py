@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from typing import NoReturn
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -12,13 +13,16 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
 from twisted_kvs.core.replica.executed import ExecutedRequests
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.routing.router import Router
 from twisted_kvs.requests.write.writes import WriteRequests
 from twisted_kvs.simulation.checks.crdts import COUNTER
 from twisted_kvs.simulation.checks.monitor import CHECKERS
-from twisted_kvs.simulation.excuses.events import Event
+from twisted_kvs.simulation.checks.refusals import Requires
+from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
 from twisted_kvs.simulation.report import too_lenient, verdict_lines
 from twisted_kvs.simulation.runner import Totals
 from twisted_kvs.simulation.simulation import Simulation
@@ -276,3 +280,38 @@ class TableTests(SynchronousTestCase):
             ["order has judged only 47 % of its 40 cases, expected 50 %"],
         )
         self.assertEqual(too_lenient(self.totals, 0), [])
+
+
+class DistanceTests(ExcuseCase):
+    """Distance excuses only the requests that have to wait for a far node."""
+
+    def setUp(self) -> None:
+        """Start the primary, a replica beside it, and two far nodes."""
+        self.simulation = Simulation(Settings(), nodes=4, k=3, sites=Sites("aabb", 300))
+        self.cluster, self.names = self.simulation.cluster, self.simulation.names
+        self.timeline = self.simulation.monitor.timeline
+        self.cluster.advance(10)
+
+    def test_a_start_that_leaves_the_primary_alone(self) -> None:
+        """A conditional write may get 504 far from the primary, but not near it."""
+        self.timeline.note(Cause.START, self.names[3])
+        check = partial(
+            self.simulation.monitor.refusals.check,
+            result=Unanswered("too late"),
+            sent=self.timeline.now,
+            needs=Requires.DECISION | Requires.HASTE,
+            what="PUT",
+        )
+        self.assertIs(check(self.names[2]), Cause.START)
+        with self.caught("answers", "too late"):
+            check(self.names[1])
+
+    def test_time_for_a_new_primary(self) -> None:
+        """Redis replies get that time only after a fault, and not at the primary."""
+        limit_s = partial(
+            reply_limit_s, self.timeline, sent=self.timeline.now, plain=True
+        )
+        self.assertAlmostEqual(limit_s(self.names[2]), 1.9)
+        self.timeline.note(Cause.LOST_MESSAGE)
+        self.assertAlmostEqual(limit_s(self.names[2]), 3.4)
+        self.assertAlmostEqual(limit_s(self.names[0]), 1.9)

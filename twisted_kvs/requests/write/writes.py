@@ -14,7 +14,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.store_view import NO_LISTS_YET
 from twisted_kvs.core.errors import (
+    BadRequest,
     NotPrimary,
     Overloaded,
     StorageFull,
@@ -29,7 +31,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL, NEED_UPDATE
+from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL, LISTS_PROTOCOL, NEED_UPDATE
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -124,6 +126,8 @@ class WriteRequests:
             waits_until=now + settings.redis_wait_s if waits else 0.0,
             client_left=client_left,
         ).with_time_for_size(settings)
+        if request.has_lists:
+            return self._in_flight.run(self._write_lists(request))
         if (
             self._forwarder.answers_alone
             and self._replica_set.committer.prevented is None
@@ -135,6 +139,19 @@ class WriteRequests:
         ):
             return self.coalescer.execute(request).addErrback(self._reroute, request)
         return self._in_flight.run(self._answer_once(request))
+
+    async def _write_lists(self, request: KeyRequest) -> Result:
+        """
+        Route a batch with lists as a push is routed: if two replicas executed it, the
+        lists would have each element twice (R42).
+        """
+        await self._forwarder.ready()
+        if self._forwarder.version < LISTS_PROTOCOL:
+            raise BadRequest(NO_LISTS_YET)
+        if not request.conditional:
+            site = self._forwarder.sites.own
+            request = request.with_options(ordered=True, once=True, site=site)
+        return await self._answer_once(request)
 
     def _has_just_begun(self, deadline: float) -> bool:
         """
