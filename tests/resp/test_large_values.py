@@ -50,6 +50,12 @@ class LargeValueTests(test_backups.BackupCase):
         self.cluster.advance(3)
         self.assertTrue(self.http(PROXY, "GET", "/v1/raw/a").body == content)
 
+    def test_slow_replica(self) -> None:
+        """A large write is answered when each replica can show it."""
+        self.cluster.disks[self.names[2]].delay_s = 0.5, 0.5
+        self.assertEqual(self.connect().ask("SET", "k", bytes(3 * MIB)), "OK")
+        self.assertEqual(len(self.node(2).replica.antichains.durable("k")), 1)
+
     def test_slow_read(self) -> None:
         """A proxy waits for a large value, and does not say that the key has none."""
         self.connect().ask("SET", "k", Random(0).randbytes(3 * MIB))

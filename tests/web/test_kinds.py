@@ -129,7 +129,7 @@ class WriteTests(KindCase):
             ("list", "[]", "cannot be empty"),
             ("list", "[1]", "a list of strings"),
             ("list", json.dumps([""] * 1001), "more than 1000 elements"),
-            ("list", json.dumps(["x" * 2**20, "x"]), "the limit is 1048576"),
+            ("list", json.dumps(["x" * 2**23, "x"]), "the limit is 8388608"),
             ("list", '["a"], "last_id": "1-1"', "only a stream"),
             ("set", '["a"], "offset": 1', "only a list or stream"),
             ("stream", '[["*", ["f", "v"]]]', "the id of an entry"),

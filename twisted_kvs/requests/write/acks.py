@@ -146,6 +146,12 @@ class PendingAcks:
         :returns: how many replicas have the write.
         """
         runtime, wait_s, wanted = self.runtime, LOOK_S, request.options.copies
+        if request.transfer_s:
+            # A read at another replica would not wait long enough for a large value.
+            members, is_distant = self.members, self.members.sites.is_distant
+            others = [name for name in members.replicas() if name != members.me]
+            near = [n for n in others if not (members.skipped(n) or is_distant(n))]
+            wanted = max(wanted, len(near) + members.is_replica)
         if wanted == 1:
             # One copy exists, though a node that only forwarded it may not know that
             # yet.

@@ -31,6 +31,7 @@ from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.hidden_siblings import put_hidden
 from twisted_kvs.core.replica.outcomes import Minted
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -189,6 +190,7 @@ class BatchWriter:
     ) -> None:
         payload = with_rest(last.payload, batch.unread)
         fresh = self.standing.serves and not batch.unread
+        is_large = batch.size > LARGE_BYTES
         for accepted, executed in zip(batch.accepted, done, strict=True):
             changed = Changed(
                 executed=executed,
@@ -197,7 +199,8 @@ class BatchWriter:
                 copies=copies,
                 replies=accepted.replies or [],
             )
-            if accepted.request.options.copies > copies:
+            request = accepted.request
+            if request.options.copies > copies or (is_large and request.transfer_s):
                 self.in_flight.run(self._answer_later(accepted, changed, last))
             else:
                 accepted.result.callback(changed)
