@@ -38,7 +38,7 @@ class PipelineTests(OneNodeCase):
         """Commands before a fault are executed, and their replies come before it."""
         self.ask("GET", "a")
         for bad, closes in (
-            (encode_command("SET", "b", "x" * 2**22), False),
+            (encode_command("SET", "b", "x" * 2**25), False),
             (b"*x\r\n", True),
         ):
             self.line.write(
@@ -199,7 +199,7 @@ class LimitTests(OneNodeCase):
         self.ask("SET", "a", "x" * 2**20)
         self.assert_refused(self.ask("MGET", *["a"] * 33), "the limit for what one")
         self.assertEqual(self.ask("EXISTS", *["a"] * 33), 33)
-        for command in ("GET a", "STRLEN a", "COPY a b REPLACE"):
+        for command in ("GET a", "BITCOUNT a", "COPY a b REPLACE"):
             self.assert_replies(("MULTI", "OK"), *[(command, "QUEUED")] * 33)
             self.assert_refused(self.ask("EXEC"), "the limit for what one")
         self.assertEqual(self.ask("EXISTS", "b"), 0)

@@ -139,6 +139,6 @@ class ManyKeysTests(OneNodeCase):
         pairs = ["k", "v"] * 30_000
         self.assert_refused(self.ask("MSET", *pairs, "k"), "wrong number")
         self.assert_refused(self.ask("MSET", *pairs, "k" * 5000, "v"), "limit is 4096")
-        self.assert_refused(self.ask("MSET", *pairs, "k", bytes(2**21)), "limit is")
+        self.assert_refused(self.ask("MSET", *pairs, "k", bytes(2**24 + 1)), "limit is")
         self.assert_refused(self.ask("SADD", *pairs), "the limit is 50000")
         self.assertEqual(self.ask("DBSIZE"), 0)
