@@ -100,11 +100,11 @@ QUEUES = (
         "pass",
         sites=True,
     ),
-    _broken(
+    Mutation(
         "R44",
         "a new primary does not learn how long clients have waited",
-        "Wait(self._ticket, waited_s,",
-        "Wait(self._ticket, 0.0,",
+        (("Wait(self._ticket, waited_s,", "Wait(self._ticket, 0.0,"),),
+        test="tests.resp.test_queues.BlockingTests.test_a_failover",
     ),
     _broken(
         "R44",

@@ -59,7 +59,8 @@ class RowSweeper:
         vv = commit.state.vv
         if commit.validate is not None or len(self._due) > NOTED_MAX:
             self._due = {ROWS: (vv, ROWS)}
-        for version in commit.removed:
+        # A concurrent delete is a new sibling, and removes no version.
+        for version in (*commit.removed, *commit.insert):
             if version.value and kind_of(version.value).is_sequence:
                 self._note(rows_of(version.key), vv)
         for version in commit.insert:

@@ -105,5 +105,7 @@ def _operations(fault: str) -> Ops:
 def _at_sites(plan: Plan, allowed: Collection[str]) -> Plan:
     """Return a plan at sites, with cuts of sites, but without races."""
     moved = at_sites(plan, allowed)
-    kept = [op for op in moved.history if op in plan.history or op[0] == "cut_site"]
-    return replace(moved, history=tuple(kept))
+    cuts = [op for op in moved.history if op[0] == "cut_site"]
+    # At the end, because a cut excuses most of what follows it.
+    ending = [*cuts, ("work_queue", plan.seed), ("advance", 700)] if cuts else []
+    return replace(moved, history=(*plan.history, *ending))

@@ -13,6 +13,7 @@ from twisted_kvs.core.rows import RECEIPTS, ROWS
 
 from .checks.lists import SERVED_S, SERVED_TRIPS, ListChecks
 from .checks.monitor import PUSHES
+from .excuses.events import Cause
 from .excuses.fault_log import FaultLog
 from .excuses.promises import NO_TURN, SETTLED_S
 from .excuses.stored_jobs import StoredJobs
@@ -148,6 +149,10 @@ class QueueSimulation(Simulation):
         self.workers.finish()
 
     def _drain(self) -> Script:
+        timeline = self.testbed.timeline
+        # A delete leaves the rows to the sweeper; near a fault it would excuse a loss.
+        if not timeline.find(Cause, since=timeline.now - SETTLED_S - LOOK_S):
+            yield call_of(Act.TAKE, QUEUE, f"LRANGE {QUEUE} 0 -1", f"DEL {QUEUE}")
         for key in self._used((*_LISTS, SCORED)):
             pop = "ZPOPMIN" if key == SCORED else "LPOP"
             yield (call := call_of(Act.POP, key, f"{pop} {key} 1000"))

@@ -78,7 +78,7 @@ class ListChecks:
         for call in blocking:
             self._check_not_stuck(call)
             self._check_timeout(call)
-        for call in self._of(Act.PUSH, Act.POP):
+        for call in self._of(Act.PUSH, Act.POP, Act.TAKE):
             self._check_no_error(call)
 
     def _of(self, *acts: Act) -> list[QueueCall]:
