@@ -209,21 +209,24 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same histories at every run: plain, CRDTs, splits and sites."""
+    """Simulate the same histories at every run: some of each kind."""
     session.run(*SIMULATE, "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--merging", "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--groups", "--runs=40", "--seed=11")
     session.run(*SIMULATE, "--sites", "--runs=30", "--seed=1")
+    session.run(*SIMULATE, "--evictions", "--runs=30", "--seed=1")
 
 
 @with_tools
 def seeds(session: nox.Session) -> None:
-    """Simulate 2,000 new histories, as many of CRDTs, 500 of splits, 500 of sites."""
+    """Simulate 2,000 new histories, as many of CRDTs, and 500 of each other kind."""
     session.run(*SIMULATE, "--runs=2000")
     session.run(*SIMULATE, "--merging", "--runs=2000")
     session.run(*SIMULATE, "--groups", "--runs=500")
     session.run(*SIMULATE, "--sites", "--runs=300")
     session.run(*SIMULATE, "--sites", "--groups", "--runs=200")
+    session.run(*SIMULATE, "--evictions", "--runs=300")
+    session.run(*SIMULATE, "--evictions", "--merging", "--runs=200")
 
 
 @with_tools
@@ -408,11 +411,13 @@ def kubernetes(session: nox.Session) -> None:
 
 @with_tools
 def worst(session: nox.Session) -> None:
-    """Kill nodes and cut their power; needs a C compiler."""
+    """Kill nodes, cut their power, and overfill a cache; needs a C compiler."""
     switch = ("env", "KVS_WORST_TESTS=1", "KVS_POWER_CUTS=150")
     modules = ("test_kills", "test_power_cut", "test_split_power_cut")
     paths = [f"tests.process.worst.{module}" for module in modules]
     run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *paths)
+    full_size = ("env", "KVS_PROCESS_TESTS=1", "KVS_CACHE_TEST_MB=100")
+    run_tests(session, *full_size, PYTHON, *TRIAL, "tests.process.test_eviction")
 
 
 @with_tools

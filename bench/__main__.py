@@ -24,6 +24,7 @@ from . import (
     cluster,
     commits,
     compaction,
+    eviction,
     groups,
     growth,
     idle,
@@ -67,6 +68,7 @@ MEASUREMENTS = {
     "listing": listing,
     "watching": watching,
     "compaction": compaction,
+    "eviction": eviction,
     "tokens": tokens,
 }
 

@@ -51,6 +51,38 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a full disk and takes no writes"
           see: docs/operations/troubleshooting.md#the-disk-is-full
+      - alert: KvsDiskNearlyFull
+        expr: min without (group) (kvs_disk_free_bytes / kvs_disk_bytes) < 0.15
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has less than 15 % of its disk free"
+          see: docs/operations/troubleshooting.md#the-disk-is-full
+      - alert: KvsCapNear
+        expr: max without (group) (kvs_data_bytes / ignoring (policy) (kvs_data_max_bytes{policy!~"allkeys.*"} > 0)) > 0.85
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has used 85 % of its cap, at which writes may fail"
+          see: docs/operations/eviction.md#when-writes-fail
+      - alert: KvsCapReached
+        expr: max without (group) (kvs_cap_reached) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has reached its cap and refuses writes"
+          see: docs/operations/eviction.md#when-writes-fail
+      - alert: KvsCapsDiffer
+        expr: max without (group) (kvs_cap_mismatches) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} and another member have different caps or eviction policies"
+          see: docs/operations/eviction.md#set-a-cap
       - alert: KvsValueDamaged
         expr: sum without (group) (kvs_damaged_values) > 0
         labels:

@@ -22,6 +22,8 @@ class Mutation:
     """The same for ``--groups``."""
     sites: bool = False
     """The same for ``--sites``."""
+    evictions: bool = False
+    """The same for ``--evictions``."""
 
     def __str__(self) -> str:
         """Return rule and description."""

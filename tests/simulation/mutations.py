@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.simulation.broken_crdts import MERGES
+from tests.simulation.broken_evictions import EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
@@ -33,7 +34,8 @@ from tests.simulation.mutation import Mutation
 from tests.simulation.rare import history_for
 from twisted_kvs.simulation.world.cluster import Died
 
-MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES, *SITE_LINKS)
+MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES, *SITE_LINKS, *EVICTIONS)
+KINDS = ("merging", "groups", "sites", "evictions")
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
 NOT_PATCHED = "simulation"
 PROGRAM = """
@@ -111,7 +113,7 @@ def check(mutation: Mutation, *, seed: int, limit: int, drawn: bool = False) -> 
             str(copy),
             str(seed),
             str(limit),
-            json.dumps([history, mutation.merging, mutation.groups, mutation.sites]),
+            json.dumps([history, [kind for kind in KINDS if getattr(mutation, kind)]]),
         )
         output = subprocess.run(
             [sys.executable, "-c", PROGRAM, *given],

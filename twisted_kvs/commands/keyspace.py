@@ -30,6 +30,7 @@ from twisted_kvs.core.databases import FIRST_PLAIN, in_words, is_marked
 from twisted_kvs.core.errors import (
     MAYBE_EXECUTED,
     BadRequest,
+    CapReached,
     NotServing,
     TooLarge,
     Unanswered,
@@ -37,10 +38,12 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.requests import STEP_WRITES_MAX
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.replica.recent_reads import RecentReads
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
 
 from .args import QUOTA_BYTES, Quota
+from .at_cap import INSPECTIONS, RUN_AT_CAP
 from .channel_names import check_speaker
 from .replies import RedisError, Reply
 
@@ -136,6 +139,10 @@ class StoreView:
     """A cache of decoded CRDT values by key, shared by the commands of a request."""
     is_repeat: bool = False
     """Whether this is a retry of commands that another replica may have executed."""
+    refusal: CapReached | None = None
+    """The error for commands that add data, if the node is at its cap (R45)."""
+    reads: RecentReads | None = None
+    """Records which keys the commands read; None unless the node evicts by LRU."""
 
     @property
     def scripts_s(self) -> float:
@@ -165,6 +172,7 @@ class Keyspace:
         :param divisible: whether to raise ``MustDivide`` for large values.
         """
         self._divisible = divisible
+        self._reads = store_view.reads
         self._store_view, self._earlier, self._token = store_view, earlier, token
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self._edits: dict[str, Edit] = {}
@@ -201,6 +209,20 @@ class Keyspace:
                 self._store_view.unpacked[key] = held.value, draft.state
                 self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
         return self._edits
+
+    def begin(self, name: str, *, writes: bool) -> None:
+        """Announce the next command; raise ``CapReached`` if it has no room."""
+        view = self._store_view
+        if view.refusal and writes and name not in RUN_AT_CAP:
+            raise view.refusal.with_traceback(None)
+        self._reads = None if name in INSPECTIONS else view.reads
+
+    def idle_s(self, key: str) -> int:
+        """Return the seconds since a key was used; 0 if reads are not tracked."""
+        reads, version = self._store_view.reads, self._version(key)
+        if reads is None or version is None or self._edit(key):
+            return 0
+        return max(0, self.wall_us - max(version.ts, reads.last_us(key))) // 1_000_000
 
     def check_first_run(self) -> None:
         """
@@ -453,6 +475,8 @@ class Keyspace:
         self._check(key, "read")
         if size := self._load(key):
             self._read_quota.spend(size)
+        if self._reads and self._antichains[key]:
+            self._reads.note(key, self.wall_us)
 
     def _write(self, key: str) -> None:
         self._check(key, "write")

@@ -18,9 +18,9 @@ _OBJECT_HELP = (
     "ENCODING <key>",
     "    Return the encoding that Redis would choose for this value.",
     "FREQ <key>",
-    "    Return an error: no key is evicted, so reads are not counted.",
+    "    Return an error: no eviction policy counts how often a key is read.",
     "IDLETIME <key>",
-    "    Return 0: the time of the last read is not kept.",
+    "    Return the seconds since the last read or write; 0 without an LRU policy.",
     "REFCOUNT <key>",
     "    Return 1: values are not shared.",
 )
@@ -37,14 +37,14 @@ def object_(keyspace: Keyspace, args: Args) -> Reply:
         case b"ENCODING", [raw]:
             return _encoding(keyspace, stored_key(args.database, raw))
         case ((b"REFCOUNT" | b"IDLETIME" | b"FREQ") as what, [raw]):
-            if not keyspace.has(stored_key(args.database, raw)):
+            if not keyspace.has(key := stored_key(args.database, raw)):
                 return None
             if what == b"FREQ":
                 raise RedisError(
                     "ERR An LFU maxmemory policy is not selected, access frequency not "
-                    "tracked; no key is evicted"
+                    "tracked"
                 )
-            return int(what == b"REFCOUNT")
+            return 1 if what == b"REFCOUNT" else keyspace.idle_s(key)
         case b"HELP", []:
             return [Status(line) for line in _OBJECT_HELP]
     raise _unknown(args)

@@ -146,6 +146,7 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         try:
             limit, used = step.value_bytes_max, keyspace.used
             args = Args(command.name, words, limit, used, database=database)
+            keyspace.begin(command.name, writes=command.writes)
             replies.append(command.run(keyspace, args))
         except RedisError as error:
             replies.append(error)

@@ -198,6 +198,16 @@ class StorageFull(Unanswered):
     status = 507
 
 
+class CapReached(KVSError):
+    """
+    The data has reached ``KVS_DATA_BYTES_MAX``, and no key can be evicted.  Nothing was
+    written; reads and deletes still work.
+    """
+
+    code = "cap_reached"
+    status = 507
+
+
 class InternalError(Unanswered):
     """A bug; the node's log has the details."""
 

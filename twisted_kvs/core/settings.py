@@ -13,6 +13,11 @@ from dataclasses import dataclass, fields
 from .errors import BadConfiguration
 
 MIB = 2**20
+NO_EVICTION = "noeviction"
+EVICTION_POLICIES = (
+    *(NO_EVICTION, "allkeys-lru", "allkeys-random"),
+    *("volatile-lru", "volatile-random", "volatile-ttl"),
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -187,6 +192,15 @@ class Settings:
     full_disk_retry_s: float = 1.0
     """Interval at which a node with a full disk tries a commit."""
 
+    # The cap (R45).
+    data_bytes_max: int | None = None
+    """The cap: limit for the bytes of this node's keys and values; None: no limit."""
+    eviction_policy: str = NO_EVICTION
+    """Which keys are evicted at the cap; one of ``EVICTION_POLICIES``."""
+    tombstone_bytes_min: int = 64 * MIB
+    """While compaction is blocked, a node with a cap refuses writes if its tombstones
+    take more than the cap, and more than this."""
+
     spread: bool = False
     """Whether replicas forward requests to each other, so that all handle equally
     many."""
@@ -211,7 +225,7 @@ class Settings:
         """
         for field in fields(self):
             value = getattr(self, field.name)
-            if isinstance(value, bool | tuple | str):
+            if isinstance(value, bool | tuple | str | None):
                 continue
             if not value > 0 or value == float("inf"):
                 raise BadConfiguration(
@@ -233,6 +247,16 @@ class Settings:
         for rule, holds in relations.items():
             if not holds:
                 raise BadConfiguration(rule)
+
+    @property
+    def evicts(self) -> bool:
+        """Whether the node has a cap, and evicts keys to stay below it."""
+        return self.data_bytes_max is not None and self.eviction_policy != NO_EVICTION
+
+    @property
+    def tracks_reads(self) -> bool:
+        """Whether the node evicts the least recently used keys."""
+        return self.evicts and self.eviction_policy.endswith("lru")
 
     @property
     def body_bytes_max(self) -> int:

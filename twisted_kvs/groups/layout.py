@@ -182,7 +182,9 @@ def _above(name: Name, offset: int) -> Name:
 
 
 def _divided(settings: Settings, groups: int) -> Settings:
-    """Let the groups share the memory for request bodies, unless that limit is set."""
+    """Let the groups share the cap, and the default memory for request bodies."""
+    if settings.data_bytes_max:
+        settings = replace(settings, data_bytes_max=settings.data_bytes_max // groups)
     usual = Settings().body_bytes_in_flight_max
     if settings.body_bytes_in_flight_max != usual:
         return settings

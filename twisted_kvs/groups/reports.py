@@ -104,6 +104,11 @@ _COMPACTION: _Rules = {
     **dict.fromkeys(("passes", "compacted", "seals"), sum),
     **dict.fromkeys(("stable", "blocked_s", "held_up_s", "missing"), _greatest),
 }
+_DATA: _Rules = {
+    **dict.fromkeys(("bytes", "bytes_max", "tombstone_bytes", "evicted_keys"), sum),
+    **dict.fromkeys(("other_caps", "bypassed"), _union),
+    "refuses_writes": any,
+}
 _PROTOCOL: _Rules = {"version": min, "held_back_by": _union}
 _PEER: _Rules = {
     "alive": all,
@@ -125,6 +130,7 @@ _STATUS: _Rules = {
     "alive": _common,
     "primary": _agreed,
     "sites": _sites,
+    "data": lambda groups: _combine(groups, _DATA),
     "compaction": lambda groups: _combine(groups, _COMPACTION),
     "protocol": lambda groups: _combine(groups, _PROTOCOL),
 }

@@ -36,6 +36,7 @@ from twisted_kvs.core.gc.retired_actors import may_retire
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.replica.crdt_editor import Forgettable, writer_of
+from twisted_kvs.core.replica.state import Bypass
 from twisted_kvs.storage.api import START, Expiry
 
 from .compaction_pass import CompactionGoal, CompactionPasses, Interrupted
@@ -48,6 +49,9 @@ keys that it reads."""
 VAIN_REST = 9
 """Backoff after a wasted compaction pass, as a multiple of the duration of that
 pass."""
+TOMBSTONE_SHARE = 4
+"""A node that evicts stops waiting for absent members when its tombstones take one part
+in this many of its cap."""
 
 
 class Compactor:
@@ -85,6 +89,7 @@ class Compactor:
         """How many CRDT versions may have had increments or members ignored in a merge,
         because they were older than the history that their keys still had (R34)."""
         self._holds = False
+        self._bypassed_at = runtime.now()
 
     @property
     def compacted(self) -> int:
@@ -105,9 +110,12 @@ class Compactor:
         The version vector of the writes that every member has confirmed; compaction
         works only below it (R12).
         """
+        return self._stable_without(frozenset())
+
+    def _stable_without(self, absent: frozenset[Name]) -> VersionVector:
         members, of = self._members, self._replica_set.of
         vv, unaware = self._replica_set.replica.durable.vv, members.unaware()
-        peers = [of(peer) for peer in sorted(members.peers)]
+        peers = [of(peer) for peer in sorted(members.peers - absent)]
         # A member may have fetched a removed node's writes after its last report.
         reported_at = min((peer.reported_at for peer in peers), default=None)
         if any(
@@ -162,20 +170,56 @@ class Compactor:
         self._next = now + self._runtime.settings.compact_interval_s
         if not self._passes.able:
             return
-        seals, passed_us = self._seals(), self._passed_us()
+        absent = self._bypass()
+        seals, passed_us = self._seals(), self._passed_us(absent)
         last = self._replica_set.storage.expiring(
             Expiry(passed_us + 1, START), versions_max=1
         )
         goal = CompactionGoal(
-            self.stable, seals, last[0][0] if last and seals else None
+            self._stable_without(absent), seals, last[0][0] if last and seals else None
         )
-        if seals:
+        if seals and not absent:
             # Retire also under constant writes: each restart leaves an actor behind.
             self._retire(goal.stable)
         if goal == self._passes.done:
             return
         self._running = True
         ensureDeferred(self._pass(goal, passed_us)).addBoth(self._ended)
+
+    def _bypass(self) -> frozenset[Name]:
+        """
+        Return the absent members for which this pass does not wait, because the
+        tombstones of a cache would fill the disk; record them (R45).
+        """
+        settings, replica = self._runtime.settings, self._replica_set.replica
+        budget = (settings.data_bytes_max or 0) // TOMBSTONE_SHARE
+        if not settings.evicts or self._replica_set.storage.usage.tombstones <= budget:
+            return frozenset()
+        absent = frozenset(self.blocked_by()) - self._members.alive()
+        if not absent:
+            return absent
+        last = replica.bypass or Bypass(members=[], had={}, until_us=0)
+        new = sorted(absent.difference(last.members))
+        for name in new:
+            self._log.warn(
+                "tombstones take more than {budget} bytes, so compaction no longer "
+                "waits for {peer}; what it writes meanwhile is evicted when it returns",
+                budget=budget,
+                peer=name,
+            )
+        had = {a: n for a, n in replica.durable.vv.items() if actor_name(a) in new}
+        until_us = max(last.until_us, self._runtime.wall_us())
+        replica.set_bypass(
+            Bypass(members=last.members + new, had=last.had | had, until_us=until_us)
+        )
+        self._bypassed_at = self._runtime.now()
+        return absent
+
+    def has_heard_bypassed(self) -> bool:
+        """Whether this node has all that members wrote while it did not wait (R45)."""
+        bypass, of = self._replica_set.replica.bypass, self._replica_set.of
+        names = self._members.peers.intersection(bypass.members if bypass else ())
+        return all(of(name).reported_at > self._bypassed_at for name in names)
 
     def _tell_editor(self) -> None:
         """
@@ -272,10 +316,11 @@ class Compactor:
             and min(members.replicas(), key=name_order, default=None) == members.me
         )
 
-    def _passed_us(self) -> int:
+    def _passed_us(self, absent: frozenset[Name] = frozenset()) -> int:
         """Return a time that the wall clocks of all members have passed (R27)."""
         told = [
-            self._replica_set.of(peer).wall_us for peer in sorted(self._members.peers)
+            self._replica_set.of(peer).wall_us
+            for peer in sorted(self._members.peers - absent)
         ]
         return min([self._runtime.wall_us(), *told])
 

@@ -21,6 +21,7 @@ from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import PeerError, PeerRefused
 from twisted_kvs.core.gc.retired_actors import NOTHING
 from twisted_kvs.core.messages.peer import (
+    Cap,
     Exchange,
     Header,
     Hello,
@@ -171,6 +172,7 @@ class Messenger:
             release=RELEASE,
             auth=self._runtime.auth_marks()[0],
             site=self._runtime.settings.site,
+            cap=Cap.of(self._runtime.settings),
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -212,7 +214,7 @@ class Messenger:
         state.actor, state.redis = header.actor, header.redis
         state.retired, state.log = header.retired, header.log
         state.wall_us, state.release = header.wall_us, header.release
-        state.auth = header.auth
+        state.auth, state.cap = header.auth, header.cap
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())

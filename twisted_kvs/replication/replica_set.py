@@ -24,7 +24,7 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.cluster.gossip import digest
 from twisted_kvs.core.gc.retired_actors import NOTHING
-from twisted_kvs.core.messages.peer import RedisAddress, Standing, Vectors
+from twisted_kvs.core.messages.peer import Cap, RedisAddress, Standing, Vectors
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import WriteAges
 from twisted_kvs.storage.api import Storage
@@ -88,6 +88,8 @@ class PeerState:
     header."""
     auth: bytes | None = None
     """The fingerprint of the peer's auth file: ``Header.auth`` of its last message."""
+    cap: Cap | None = None
+    """The peer's cap on its data; None if it has none (R45)."""
     standing: Standing = Standing.LAGGING
     place: int = 0
     """The peer's place in the failover order of the primary; 0: it cannot be the

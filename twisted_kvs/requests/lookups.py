@@ -125,6 +125,7 @@ class Lookups:
                 lua=self._lua,
                 listed=listed,
                 holds=self._holds,
+                reads=replica.recent_reads,
             )
             replies, _ = run_steps(
                 request.options.steps, store_view, self._runtime.turn.piece()
@@ -149,6 +150,9 @@ class Lookups:
         wall_us = self._wall_us()
         if selection.keys:
             page = read_keys(replica.antichains, selection)
+            if replica.recent_reads and selection.values:
+                for key in selection.keys:
+                    replica.recent_reads.note(key, wall_us)
         else:
             page = find_page(replica.antichains, selection, wall_us=wall_us)
         vector = join(request.payload.vector, page.upto)

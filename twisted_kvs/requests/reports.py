@@ -13,8 +13,10 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.release import RELEASE
+from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.metrics import CommitMetrics
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.deltas import DeltaReceiver, Pulls
@@ -35,6 +37,12 @@ class StoreFigures:
 
     versions: int
     size_bytes: int
+    usage: Usage
+    evicted_keys: int
+    at_cap: bool
+    """Whether writes are refused because of the cap on the data."""
+    disk: tuple[int, int] | None
+    """The free and the total bytes of the store's disk; None if it has none."""
     damaged_values: int
     disk_full: bool
     commits_fail: bool
@@ -56,6 +64,7 @@ class Figures:
     causal_fetches: int
     hash_mismatches: int
     auth_file_mismatches: int
+    cap_mismatches: int
     standing: Standing
     lags_s: dict[str, float]
     clocks_ahead_s: dict[str, float]
@@ -88,6 +97,7 @@ class Reports:
         receiver: DeltaReceiver,
         pulls: Pulls,
         compactor: Compactor,
+        evictor: Evictor,
         lost_writes: LostWrites,
         fetch: CausalFetch,
         watches: Watches,
@@ -98,6 +108,7 @@ class Reports:
         self._compactor, self._lost_writes = compactor, lost_writes
         self._fetch, self._watches = fetch, watches
         self._primary_order = primary_order
+        self._evictor = evictor
 
     def store(self) -> StoreFigures:
         """Return the size and health of the store."""
@@ -105,6 +116,10 @@ class Reports:
         return StoreFigures(
             versions=storage.count(),
             size_bytes=storage.size_bytes,
+            usage=storage.usage,
+            evicted_keys=self._evictor.evicted,
+            at_cap=self._evictor.refusal() is not None,
+            disk=storage.disk_space(),
             damaged_values=storage.damaged,
             disk_full=committer.disk_full,
             commits_fail=committer.full,
@@ -141,6 +156,7 @@ class Reports:
             causal_fetches=self._fetch.fetches,
             hash_mismatches=replica_set.hash_mismatches,
             auth_file_mismatches=sum(one not in {"same", None} for one in compared),
+            cap_mismatches=len(self._evictor.other_caps()),
             standing=self._standing.level,
             lags_s=self.lags_s(),
             clocks_ahead_s={peer: replica_set.of(peer).clock_ahead_s for peer in peers},
@@ -221,6 +237,7 @@ class Reports:
             "lamport": durable.lamport,
             "versions": replica_set.storage.count(),
             "size_bytes": replica_set.storage.size_bytes,
+            "data": self._data(),
             "unfolded": committer.result.unfolded,
             "floor": dict(durable.floor),
             "compaction": {
@@ -241,6 +258,23 @@ class Reports:
             "disk_full": committer.disk_full,
             "hash_mismatches": replica_set.hash_mismatches,
             "peers": {peer: self._peer(peer) for peer in sorted(members.peers)},
+        }
+
+    def _data(self) -> dict[str, object]:
+        settings, evictor = self._runtime.settings, self._evictor
+        usage, bypass = (
+            self._replica_set.storage.usage,
+            self._replica_set.replica.bypass,
+        )
+        return {
+            "bytes": usage.data,
+            "bytes_max": settings.data_bytes_max,
+            "tombstone_bytes": usage.tombstones,
+            "policy": settings.eviction_policy,
+            "evicted_keys": evictor.evicted,
+            "refuses_writes": evictor.refusal() is not None,
+            "other_caps": list(evictor.other_caps()),
+            "bypassed": bypass.members if bypass else [],
         }
 
     def _peer(self, peer: Name) -> dict[str, object]:

@@ -35,6 +35,7 @@ _CLASSES: dict[EventName, frozenset[str]] = {
     "persist": frozenset("g"),
     "del": frozenset("g"),
     "expired": frozenset("x"),
+    "evicted": frozenset("e"),
 }
 
 

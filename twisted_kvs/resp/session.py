@@ -102,6 +102,7 @@ class RedisSession:
 
     def __init__(self, node: NodeApi) -> None:
         self._node, self._replica = node, node.replica
+        self._reads = node.replica.recent_reads
         self.past: Payload = EMPTY_PAYLOAD
         """The session's causal payload: covers all that the clients have seen."""
         self.written: VersionVector = EMPTY
@@ -132,13 +133,19 @@ class RedisSession:
 
     def show(self, key: str, *, wall_us: int) -> Version | None:
         """Return a key's visible durable version; call only if ``answers_alone``."""
-        return visible(self._replica.antichains.durable(key), wall_us=wall_us)
+        version = visible(self._replica.antichains.durable(key), wall_us=wall_us)
+        if self._reads and version:
+            self._reads.note(key, wall_us)
+        return version
 
     def show_applied(self, key: str, *, wall_us: int) -> Version | None:
         """
         Return a key's visible version as a write sees it, with uncommitted changes.
         """
-        return visible(self._replica.antichains.applied(key), wall_us=wall_us)
+        version = visible(self._replica.antichains.applied(key), wall_us=wall_us)
+        if self._reads and version:
+            self._reads.note(key, wall_us)
+        return version
 
     def learn(self, payload: Payload) -> None:
         """

@@ -17,6 +17,7 @@ from twisted_kvs.commands.replies import (
     score_text,
 )
 from twisted_kvs.core.errors import (
+    CapReached,
     Forbidden,
     KVSError,
     NotServing,
@@ -132,6 +133,8 @@ def encode_error(error: KVSError) -> bytes:
             word = "NOAUTH"
         case Forbidden():
             word = "NOPERM"
+        case CapReached():
+            word = "OOM"
         case StorageFull():
             word = "MISCONF"
         case Unanswered():

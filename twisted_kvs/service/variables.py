@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from twisted_kvs.core.settings import MIB, Settings
+from twisted_kvs.core.settings import EVICTION_POLICIES, MIB, NO_EVICTION, Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from .logs import FORMATS, LEVELS, LogStyle
@@ -126,6 +126,18 @@ DATA_DIR = Variable(
     "directory of the store; if empty, data is kept in memory only "
     f"(default: {DATA_ROOT}/<ip>_<port>)",
 )
+DATA_BYTES_MAX = Variable(
+    "data-bytes-max",
+    "KVS_DATA_BYTES_MAX",
+    "cap on the keys and values of this machine, such as 512mb or 2GiB; the same on "
+    "all nodes (default: 0, no cap)",
+)
+EVICTION_POLICY = Variable(
+    "eviction-policy",
+    "KVS_EVICTION_POLICY",
+    f"which keys are evicted at the cap: {', '.join(EVICTION_POLICIES)} (default: "
+    f"{NO_EVICTION}, writes fail)",
+)
 SECRET_FILE = Variable(
     "secret-file",
     "KVS_SECRET_FILE",
@@ -207,6 +219,7 @@ VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
     *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE),
     *(TLS_CERT, TLS_KEY, TLS_CA, TLS),
+    *(DATA_BYTES_MAX, EVICTION_POLICY),
     *(LOG_FORMAT, LOG_LEVEL),
 )
 PATHS = (DATA_DIR, SECRET_FILE, AUTH_FILE, TLS_CERT, TLS_KEY, TLS_CA)

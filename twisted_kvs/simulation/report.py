@@ -121,6 +121,7 @@ def command(order: Order, seed: int) -> str:
     words = [f"kvs simulate --runs 1 --seed {seed}"]
     words += ["--merging"] * order.merging + ["--groups"] * order.groups
     words += ["--sites"] * order.sites
+    words += ["--evictions"] * order.evictions
     missing = [name for name in FAULTS if name not in order.faults]
     if not order.faults:
         words.append("--no-faults")

@@ -16,7 +16,7 @@ import time
 import traceback
 import zlib
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -26,6 +26,7 @@ from typing import TypeAlias
 
 from twisted.logger import globalLogBeginner
 
+from .eviction_histories import with_evictions
 from .excuses.events import Event
 from .fault_kinds import EXTRA_FAULTS, FAULTS, Op
 from .group_histories import draw_groups, draw_plain
@@ -131,15 +132,20 @@ class Order:
     """Whether the histories have splits into groups (shards) and moves of replicas."""
     sites: bool = False
     """Whether the histories are short ones of clusters at distant sites."""
+    evictions: bool = False
+    """Whether the histories are short ones in which nodes evict keys."""
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of the run with this seed, under these options."""
+        is_short = self.sites or self.evictions
         if self.groups:
             plan = draw_groups(seed, self.faults, merging=self.merging)
         elif self.merging:
             plan = draw_merging(seed, self.faults)
         else:
-            plan = (draw_plain if self.sites else draw)(seed, self.faults)
+            plan = (draw_plain if is_short else draw)(seed, self.faults)
+        if self.evictions:
+            plan = with_evictions(plan, self.faults)
         return at_sites(plan, self.faults) if self.sites else plan
 
 
@@ -315,9 +321,7 @@ def explain(broken: Broken) -> tuple[Broken, list[str]]:
 def first_caught(
     seeds: Iterable[int],
     history: Sequence[Op] = (),
-    merging: bool = False,
-    groups: bool = False,
-    sites: bool = False,
+    kinds: Collection[str] = (),
 ) -> tuple[int, str] | tuple[int]:
     """
     Return the number of runs up to the first violation, and the checker that found it.
@@ -325,13 +329,18 @@ def first_caught(
     Without a violation, the result has only the number of runs.
 
     :param history: what every run does, instead of a drawn history.
-    :param merging: draw short histories of CRDTs.
-    :param groups: draw histories with splits and moves.
-    :param sites: draw histories at distant sites.
+    :param kinds: the flags of ``Order`` that are set, such as ``merging``.
     """
     _settle()
     number = 0
-    order = Order(seed=0, runs=None, merging=merging, groups=groups, sites=sites)
+    order = Order(
+        seed=0,
+        runs=None,
+        merging="merging" in kinds,
+        groups="groups" in kinds,
+        sites="sites" in kinds,
+        evictions="evictions" in kinds,
+    )
     for number, seed in enumerate(seeds, 1):
         plan = order.plan(seed)
         if history:

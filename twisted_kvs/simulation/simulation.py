@@ -27,6 +27,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
 from twisted_kvs.web.answers import Answers
 
+from .checks.evictions import check_outcome
 from .checks.sessions import stamp_of
 from .excuses.events import Cause, Event
 from .excuses.promises import CONVERGE_S
@@ -40,6 +41,7 @@ from .faults.quiet_periods import QuietPeriods
 from .faults.site_faults import SiteFaults
 from .model.oracle import Write
 from .scenarios.crdt_compaction import CrdtScenarios
+from .scenarios.evictions import EvictionScenarios
 from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
 from .scenarios.returned_writes import ReturnScenarios
@@ -114,6 +116,7 @@ class Simulation:
         self.scenarios = Scenarios(testbed, self.clients, self.injector)
         self.return_scenarios = ReturnScenarios(testbed, self.clients, self.injector)
         self.release_scenarios = ReleaseScenarios(testbed, self.clients, self.injector)
+        self.evictions = EvictionScenarios(testbed, self.clients, self.injector)
         self.joins = Joins(testbed, self.clients, self.injector)
         self.renewal_scenarios = RenewalScenarios(
             testbed, self.injector, self.redis_races
@@ -197,6 +200,7 @@ class Simulation:
             self.release_scenarios,
             self.renewal_scenarios,
             self.crdt_scenarios,
+            self.evictions,
         )
         parts = (
             *clients,
@@ -374,7 +378,8 @@ class Simulation:
                 ),
             )
         for key in filter(self.oracle.by_key.get, self.clients.keys):
-            self._check_seals(key, known)
+            if not check_outcome(self.monitor, key, known):
+                self._check_seals(key, known)
         shown: dict[str, Write | None] = {}
         for node in replicas:
             assert node.replica.durable.vv == known, f"{node.me} lacks writes"

@@ -25,15 +25,18 @@ Invariants, checked by one test suite for both implementations:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import NamedTuple, NewType, Protocol
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import DOT_COUNTER_MAX, VersionVector
+from twisted_kvs.core.causality import DOT_COUNTER_MAX, Actor, VersionVector
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.replica.reader import VersionReader
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.versions import Version
@@ -78,6 +81,37 @@ def part_bytes(version: Version) -> int:
     """
     values = len(version.key.encode()) + len(version.value or b"")
     return values + _PAST_ENTRY_BYTES * len(version.past)
+
+
+class Outline(Struct, frozen=True, order=True, gc=False):
+    """A stored version without its value and past: what eviction chooses by."""
+
+    key: str
+    length: int
+    """The bytes of the value; 0 for a tombstone."""
+    ts: int
+    expires: int
+    cursor: Cursor
+
+    @property
+    def counter(self) -> int:
+        """The number of the write among those of its actor."""
+        return self.cursor & STORED_COUNTER_MAX
+
+
+OUTLINES_MAX, OUTLINED_BYTES_MAX = 128, 4 * 2**20
+"""Limits for one query of outlines.  SQLite passes over a value to reach the rest of
+its row."""
+
+
+def first_outlines(outlines: Iterable[Outline]) -> list[Outline]:
+    """Return as many outlines as one query may."""
+    found, room = [], OUTLINED_BYTES_MAX
+    for one in islice(outlines, OUTLINES_MAX):
+        found.append(one)
+        if (room := room - one.length) <= 0:
+            break
+    return found
 
 
 class SnapshotLost(KVSError):
@@ -181,6 +215,24 @@ class Storage(VersionReader, Protocol):
     @property
     def size_bytes(self) -> int:
         """Size of the files on disk, or of keys and values in memory."""
+
+    @property
+    def usage(self) -> Usage:
+        """The size of the visible versions, as of the same commit as ``result``."""
+
+    @property
+    def staged_bytes(self) -> int:
+        """The size of the versions of deltas that are only partly received."""
+
+    def disk_space(self) -> tuple[int, int] | None:
+        """Return the free and the total bytes of the disk; None if there is none."""
+        return None
+
+    def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
+        """Return an actor's first versions in a range of counters, visible or not."""
+
+    def by_expiry(self, after: Expiry) -> list[Outline]:
+        """Return the first versions that expire after ``after``, visible or not."""
 
     @property
     def damaged(self) -> int:

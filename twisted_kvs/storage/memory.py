@@ -13,6 +13,7 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from operator import itemgetter
 
 import msgspec
@@ -21,6 +22,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.gc.usage import Usage, usage_of
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.stage_changes import ValidateStage
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
@@ -32,9 +34,11 @@ from .api import (
     STORED_COUNTER_MAX,
     Cursor,
     Expiry,
+    Outline,
     Snapshot,
     SnapshotLost,
     Storage,
+    first_outlines,
     part_bytes,
 )
 from .memory_rows import ActorRows, Durable, Row, Rows
@@ -77,7 +81,9 @@ class MemoryStorage(Storage):
         if content is not None:
             for row in content.rows:
                 self._add(row.version, row.stage)
-            self._state, self._tally = content.state, content.tally
+            self._state = content.state
+            usage = usage_of([row.version for row in content.rows])
+            self._tally = replace(content.tally, usage=usage)
             self._valid_since = dict.fromkeys(self._tally.valid, self._tally.serial)
             self._graves.update(content.graves)
 
@@ -159,6 +165,29 @@ class MemoryStorage(Storage):
     @property
     def size_bytes(self) -> int:
         return self._size_bytes
+
+    @property
+    def usage(self) -> Usage:
+        return self._tally.usage
+
+    @property
+    def staged_bytes(self) -> int:
+        return self._tally.staged_bytes
+
+    def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
+        return first_outlines(
+            row.outline(Cursor(first | counter))
+            for first, _, rows in self._rows.ordered({actor: upto})
+            for counter, row in rows.between(above, upto)
+        )
+
+    def by_expiry(self, after: Expiry) -> list[Outline]:
+        return first_outlines(
+            row.outline(due.dot)
+            for due in self._expiring.irange(after, inclusive=(False, True))
+            for row in self._keys[self._expiring[due]]
+            if self._due(row.version) == due
+        )
 
     def count(self) -> int:
         return self._tally.visible
@@ -433,7 +462,9 @@ class MemoryStorage(Storage):
             self._expiring[self._due(version)] = version.key
         if stage:
             self._stages.setdefault(stage, {})[version.dot] = row
-        self._tally.count_added(stage, rows=1, joined_hash=row.hash)
+        self._tally.count_added(
+            stage, rows=1, joined_hash=row.hash, usage=usage_of([version])
+        )
         self._size_bytes += _size(version)
 
     def _remove(self, dot: Dot) -> None:
@@ -452,7 +483,7 @@ class MemoryStorage(Storage):
         if not rows:
             del self._keys[version.key]
         self._leave_stage(row)
-        self._tally.count_removed(row.stage, row.hash)
+        self._tally.count_removed(row.stage, row.hash, usage_of([version]))
         self._size_bytes -= _size(version)
 
     def _due(self, version: Version) -> Expiry:

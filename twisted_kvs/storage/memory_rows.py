@@ -18,7 +18,7 @@ from twisted_kvs.core.gc.compaction import loses_by_range
 from twisted_kvs.core.replica.state import Pasts, ReplicaState
 from twisted_kvs.core.versions import Version
 
-from .api import STORED_COUNTER_MAX, Cursor
+from .api import STORED_COUNTER_MAX, Cursor, Outline
 from .tally import Tally
 
 _COUNTER_BITS = 43
@@ -36,6 +36,11 @@ class Row:
     since: int
     """Number of the commit that made the version visible; 0 while it is hidden because
     the anti-entropy transfer that brought it is incomplete."""
+
+    def outline(self, cursor: Cursor) -> Outline:
+        """Return the version without its value, at its position in a scan."""
+        one = self.version
+        return Outline(one.key, len(one.value or b""), one.ts, one.expires, cursor)
 
 
 class Durable(NamedTuple):

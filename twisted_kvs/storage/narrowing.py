@@ -193,7 +193,8 @@ class _Copy:
     def store_record(self, state: ReplicaState, whole: Tally) -> None:
         fenced = json.dumps(list(whole.active_fences))
         self._execute(f"INSERT INTO main.listed {_LISTS}", (fenced,))
-        record = msgspec.msgpack.encode(make_record(state, self._count.tally(whole)))
+        counted = make_record(state, self._count.tally(whole))
+        record = msgspec.msgpack.encode(msgspec.structs.replace(counted, usage=None))
         self._execute("UPDATE main.meta SET value = ? WHERE name = 'record'", (record,))
 
     def commit(self) -> None:

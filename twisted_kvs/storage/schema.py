@@ -34,6 +34,7 @@ from twisted_kvs.core.cluster.view import (
 )
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.gc.usage import NO_USAGE, Usage
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.core.wire import WireVector
@@ -125,6 +126,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     still to be removed, so that this continues after a restart.  For each: its transfer
     number (stage), how far the removal has come (``ActiveFence.searched``), and the
     sender's version vector."""
+    usage: Usage | None = None
+    """The size of the visible versions; None if it must be measured: after a split, or
+    a commit of release 0.3.0."""
+    staged_bytes: int = 0
+    """The size of the partly received deltas; they do not outlast their process."""
 
     def tally(self, fences: Mapping[int, Fence]) -> Tally:
         """
@@ -137,6 +143,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
             serial=self.serial,
             live_hash=self.live_hash,
             visible=self.visible,
+            usage=self.usage or NO_USAGE,
             valid=dict(self.valid),
             active_fences={
                 stage: ActiveFence(fences[stage], searched)
@@ -152,6 +159,8 @@ def make_record(state: ReplicaState, tally: Tally) -> Record:
         serial=tally.serial,
         live_hash=tally.live_hash,
         visible=tally.visible,
+        usage=tally.usage,
+        staged_bytes=tally.staged_bytes,
         valid=list(tally.valid.items()),
         fences=[
             (stage, active.searched, dict(active.fence.claim))

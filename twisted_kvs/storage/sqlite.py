@@ -17,6 +17,7 @@ rows.
 from __future__ import annotations
 
 import os
+import shutil
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -31,14 +32,15 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import Dot, Name, VersionVector
+from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
 from twisted_kvs.core.errors import DiskFull, StoreRefused
+from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
-from .api import Cursor, Expiry, Storage
+from .api import Cursor, Expiry, Outline, Storage
 from .damaged import DamagedValues
 from .directory import StoreDirectory
 from .faults import explain, is_damage
@@ -46,6 +48,7 @@ from .file_space import Due, checkpoint_log
 from .fresh import select_stored
 from .reading import reads
 from .rows import ActorNumbers, Columns
+from .scans import BY_DOT, BY_EXPIRY, scan, with_usage
 from .schema import (
     BUSY_MS,
     LOG_KEPT_BYTES,
@@ -103,6 +106,11 @@ _FROM_KEY = select_stored(f"{_COLUMNS}, key", "key >= ?1") + " ORDER BY key"
 _WITHOUT_VALUES = _FROM_KEY.replace(
     " value,", f" CASE length(value) WHEN 0 THEN x'' ELSE x'{UNREAD.hex()}' END,"
 ).replace(" hash,", " NULL,")
+
+
+def wal_limit(cap: int | None) -> int:
+    """Return the limit for the write-ahead log of a store with this cap on its data."""
+    return min(max(cap // 4, BESIDE_BYTES), WAL_BYTES_MAX) if cap else WAL_BYTES_MAX
 
 
 def check_directory(
@@ -188,6 +196,7 @@ class SqliteStorage(Storage):
             opened.append(connect(path, busy_ms=START_BUSY_MS))
             bring_up_to_date(opened[0])
             opened.append(connect(path))
+            record = record and with_usage(opened[0], record)
             self._writer = CommitWriter(opened[0], record)
             self._reader = opened[1]
             self._actors = ActorNumbers(self._reader, on_damage=self._damaged.note)
@@ -203,7 +212,7 @@ class SqliteStorage(Storage):
                 unknown = StoreRefused(f"{path}: cannot be used: {error}")
                 raise explain(error, path) or unknown from error
             raise
-        self._broken = None
+        self._broken, self._staged_bytes = None, 0
         self._first_stage = self._writer.first_stage
         self._known: tuple[bytes, Record] | None = None
         # By stage, the live lists of unfinished full joins: the writer's, and that of a
@@ -259,6 +268,30 @@ class SqliteStorage(Storage):
     @property
     def damaged(self) -> int:
         return len(self._damaged)
+
+    @property
+    def usage(self) -> Usage:
+        return self._tally.usage
+
+    @property
+    def staged_bytes(self) -> int:
+        return self._staged_bytes
+
+    def disk_space(self) -> tuple[int, int] | None:
+        try:
+            total, _, free = shutil.disk_usage(self._directory.database)
+        except OSError:
+            return None
+        return free, total
+
+    @reads
+    def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
+        spans = self._actors.spans({actor: upto}, {actor: above})
+        return scan(self._reader, BY_DOT, spans[0]) if spans else []
+
+    @reads
+    def by_expiry(self, after: Expiry) -> list[Outline]:
+        return scan(self._reader, BY_EXPIRY, after)
 
     def count(self) -> int:
         return self._tally.visible
@@ -415,6 +448,7 @@ class SqliteStorage(Storage):
 
         def publish(written: tuple[Record, Due]) -> None:
             record, due = written
+            self._staged_bytes = record.staged_bytes
             self._tally = record.tally(self._fences)
             if len(self._fences) > len(self._tally.active_fences):
                 self._fences = {

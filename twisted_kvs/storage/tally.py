@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.gc.usage import NO_USAGE, Usage
 from twisted_kvs.core.replica.state import CommitResult
 
 
@@ -29,6 +30,7 @@ class Filling:
     """
 
     rows: int = 0
+    usage: Usage = NO_USAGE
     hash: int = 0
     """XOR of the hashes of the versions received so far in a large anti-entropy
     transfer; it goes into the store's checksum when the transfer is complete."""
@@ -64,6 +66,8 @@ class Tally:
     """Number of commits since the store was made."""
     live_hash: int = 0
     visible: int = 0
+    usage: Usage = NO_USAGE
+    """The size of the visible versions."""
     valid: dict[int, int] = field(default_factory=dict)
     """For each completely received delta (valid stage), the oldest first: how many of
     its versions are not merged into the ordinary ones yet."""
@@ -83,11 +87,17 @@ class Tally:
         """The number of all stored versions, also those of partly received deltas."""
         return self.visible + sum(filling.rows for filling in self.filling.values())
 
+    @property
+    def staged_bytes(self) -> int:
+        """The size of the versions of partly received deltas."""
+        return sum([x.usage.data + x.usage.tombstones for x in self.filling.values()])
+
     def copy(self) -> Tally:
         return Tally(
             serial=self.serial,
             live_hash=self.live_hash,
             visible=self.visible,
+            usage=self.usage,
             valid=dict(self.valid),
             active_fences=dict(self.active_fences),
             filling=dict(self.filling),
@@ -115,7 +125,9 @@ class Tally:
         """
         return any(covers(s.fence.claim, dot) for s in self.active_fences.values())
 
-    def count_added(self, stage: int, *, rows: int, joined_hash: int) -> None:
+    def count_added(
+        self, stage: int, *, rows: int, joined_hash: int, usage: Usage
+    ) -> None:
         """
         Update the store's counts and checksum for added versions: ordinary ones
         (``stage`` 0), or those of an anti-entropy transfer that is still arriving.
@@ -125,22 +137,24 @@ class Tally:
         """
         if not stage:
             self.visible += rows
+            self.usage += usage
             self.live_hash ^= joined_hash
         else:
             assert stage not in self.valid, "a valid stage takes no more parts"
-            self._fill(stage, rows, joined_hash)
+            self._fill(stage, rows, joined_hash, usage)
 
-    def count_removed(self, stage: int, version_hash: int) -> None:
+    def count_removed(self, stage: int, version_hash: int, usage: Usage) -> None:
         """
         Take a removed version out of checksum and counts, unless its delta was dropped.
         """
         if self.shows(stage):
             self.visible -= 1
+            self.usage += -usage
             self.live_hash ^= version_hash
             if stage:
                 self.count_folded(stage, 1)
         elif stage in self.filling:
-            self._fill(stage, -1, version_hash)
+            self._fill(stage, -1, version_hash, -usage)
 
     def mark_incomplete(self, stage: int) -> None:
         """Record that a partly received delta has lost versions to another transfer."""
@@ -184,6 +198,7 @@ class Tally:
         if now.incomplete:
             raise RuntimeError(f"stage {stage} lost versions to a later one")
         self.visible += now.rows
+        self.usage += now.usage
         self.live_hash ^= now.hash
         if now.rows or fence is not None:
             self.valid[stage] = now.rows
@@ -199,14 +214,18 @@ class Tally:
         if not self.valid[stage] and stage not in self.active_fences:
             del self.valid[stage]
 
-    def _fill(self, stage: int, rows: int, joined_hash: int) -> None:
+    def _fill(self, stage: int, rows: int, joined_hash: int, usage: Usage) -> None:
         now = self.filling.get(stage, Filling())
         self.filling[stage] = replace(
-            now, rows=now.rows + rows, hash=now.hash ^ joined_hash
+            now,
+            rows=now.rows + rows,
+            hash=now.hash ^ joined_hash,
+            usage=now.usage + usage,
         )
 
     def forget_all(self) -> None:
         self.live_hash = self.visible = 0
+        self.usage = NO_USAGE
         self.valid.clear()
         self.active_fences.clear()
         self.filling.clear()

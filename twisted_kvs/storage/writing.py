@@ -24,6 +24,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.gc.usage import measure, usage_of
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, GraveyardChanges, ReplicaState
 from twisted_kvs.core.values import DAMAGED
@@ -53,6 +54,8 @@ T = TypeVar("T")
 _Present: TypeAlias = tuple[int, int, int, str]
 """What a commit looks up about a version that is already stored: its dot (write id),
 the number of the transfer that brought it (stage), its hash and its key."""
+_Sized: TypeAlias = tuple[int, int, int, str, int, int]
+"""``_Present``, and the length of the version's value and its expiry."""
 
 SWEEP_ROWS = 1000
 EXAMINED_PER_REMOVED = 20
@@ -86,8 +89,11 @@ _DOTS = (
     " (SELECT dot FROM version WHERE dot > ? AND dot <= ? ORDER BY dot LIMIT ?)"
 )
 _PRESENT = (
-    "SELECT json_group_array(json_array(dot, stage, hash, key)) FROM ("  # noqa: S608  # constant
-    + select_stored("dot, stage, hash, key", "dot IN (SELECT value FROM json_each(?1))")
+    "SELECT json_group_array(json_array(dot, stage, hash, key, size, expires)) FROM ("  # noqa: S608  # constant
+    + select_stored(
+        "dot, stage, hash, key, length(value) AS size, expires",
+        "dot IN (SELECT value FROM json_each(?1))",
+    )
     + ")"
 )
 """The query that finds the stored rows for a list of dots.  Like ``_DOTS`` it returns
@@ -296,7 +302,10 @@ class CommitWriter:
         if not known or DAMAGED in [version.value for version in known]:
             return [row[0] for row in self._count_gone(dots)]
         joined_hash = join_hashes([version_hash(version) for version in known])
-        self._tally.count_added(0, rows=-len(known), joined_hash=joined_hash)
+        less = -usage_of(known)
+        self._tally.count_added(
+            0, rows=-len(known), joined_hash=joined_hash, usage=less
+        )
         return dots
 
     def _differs(self, state: ReplicaState) -> bool:
@@ -357,7 +366,7 @@ class CommitWriter:
         known = set()
         taken = []
         for present in self._present([row[0] for row in rows]):
-            dot, where, _, _ = present
+            dot, where, *_ = present
             if where == stage or self._tally.shows(where):
                 known.add(dot)
             else:
@@ -519,26 +528,30 @@ class CommitWriter:
     def _stored_dots(self, dots: Iterable[Dot]) -> list[int]:
         return [row for dot in dots if (row := self._actors.dot(dot)) is not None]
 
-    def _present(self, dots: list[int]) -> list[_Present]:
+    def _present(self, dots: list[int]) -> list[_Sized]:
         if not dots:
             return []
         (rows,) = self._connection.execute(
             _PRESENT, (msgspec.json.encode(dots),)
         ).fetchone()
-        return msgspec.json.decode(rows, type=list[_Present])
+        return msgspec.json.decode(rows, type=list[_Sized])
 
-    def _count_gone(self, dots: list[int]) -> list[_Present]:
+    def _count_gone(self, dots: list[int]) -> list[_Sized]:
         """Take the rows of these dots out of the counts; return those that exist."""
         rows = self._present(dots)
-        for _, stage, hash_, _ in rows:
-            self._tally.count_removed(stage, hash_ & HASH_MASK)
+        for _, stage, hash_, key, length, expires in rows:
+            usage = measure([(key, length, expires)])
+            self._tally.count_removed(stage, hash_ & HASH_MASK, usage)
         return rows
 
     def _count_added(self, rows: list[Row], stage: int) -> None:
         joined_hash = join_hashes([row[6] for row in rows])
-        self._tally.count_added(stage, rows=len(rows), joined_hash=joined_hash)
+        usage = measure([(row[1], len(row[2]), row[7]) for row in rows])
+        self._tally.count_added(
+            stage, rows=len(rows), joined_hash=joined_hash, usage=usage
+        )
 
-    def _delete(self, dots: list[int]) -> list[_Present]:
+    def _delete(self, dots: list[int]) -> list[_Sized]:
         """Remove the rows of these dots, and return those that were there."""
         rows = self._count_gone(dots)
         if not rows:

@@ -73,6 +73,7 @@ class NodeCollector(Collector):
         yield from self._requests(figures)
         yield from self._gossip(figures)
         yield from self._data(figures)
+        yield from self._space(figures)
         yield from self._cluster(figures)
         yield from self._sites(figures)
         yield from self._compaction(figures)
@@ -224,6 +225,42 @@ class NodeCollector(Collector):
             "kvs_disk_full",
             "1 while the disk is full and this node takes no writes.",
             figures.store.disk_full,
+        )
+
+    def _space(self, figures: Figures) -> Iterator[Metric]:
+        store, settings = figures.store, self._node.settings
+        yield GaugeMetricFamily(
+            "kvs_data_bytes", "Size of the keys and values.", store.usage.data
+        )
+        yield _labelled(
+            GaugeMetricFamily,
+            "kvs_data_max_bytes",
+            "The cap on kvs_data_bytes, or 0; with groups, the share of a group.",
+            "policy",
+            {settings.eviction_policy: settings.data_bytes_max or 0},
+        )
+        yield GaugeMetricFamily(
+            "kvs_tombstone_bytes",
+            "Size of the deletions and evictions that are not compacted yet, about.",
+            store.usage.tombstones,
+        )
+        yield CounterMetricFamily(
+            "kvs_evicted_keys", "Keys that this node has evicted.", store.evicted_keys
+        )
+        yield GaugeMetricFamily(
+            "kvs_cap_reached", "1 while the cap makes writes fail.", store.at_cap
+        )
+        yield GaugeMetricFamily(
+            "kvs_cap_mismatches",
+            "Members with another cap or eviction policy than this node.",
+            figures.cap_mismatches,
+        )
+        free, total = store.disk or (0, 0)
+        yield GaugeMetricFamily(
+            "kvs_disk_free_bytes", "Free space on the disk of the store.", free
+        )
+        yield GaugeMetricFamily(
+            "kvs_disk_bytes", "Size of the disk; 0 for a store in memory.", total
         )
 
     def _cluster(self, figures: Figures) -> Iterator[Metric]:

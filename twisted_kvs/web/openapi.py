@@ -231,6 +231,7 @@ _BATCH = KindFacts(
         errors.SlowDisk,
         errors.Unanswered,
         errors.StorageFull,
+        errors.CapReached,
     ),
 )
 _DELETE = KindFacts(

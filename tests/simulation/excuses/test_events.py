@@ -226,7 +226,7 @@ class CountTests(ExcuseCase):
             ("race_compare_and_set", 0, 0),
             ("update", 0),
         ]
-        history += [("publish", 0)]
+        history += [("publish", 0), ("evict_in_partition", 0, 0, True)]
         simulation.run(
             [
                 *history,

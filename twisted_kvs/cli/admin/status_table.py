@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeVar
 
 import msgspec
@@ -58,6 +58,16 @@ class _Compaction(msgspec.Struct, frozen=True):
     missing: dict[str, int] = {}
 
 
+class _Usage(msgspec.Struct, frozen=True):
+    bytes: int = 0
+    bytes_max: int | None = None
+    policy: str = ""
+    evicted_keys: int = 0
+    refuses_writes: bool = False
+    other_caps: list[str] = []
+    bypassed: list[str] = []
+
+
 class _Protocol(msgspec.Struct, frozen=True):
     version: int = 0
     speaks: int = 0
@@ -93,6 +103,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     hash_mismatches: int = 0
     compaction: _Compaction = _Compaction()
     protocol: _Protocol = _Protocol()
+    data: _Usage = _Usage()
     group: int | None = None
     group_count: int = 1
     other_group_counts: dict[str, int] = {}
@@ -198,6 +209,7 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
         f"{len(groups)} groups, K={node.replica_count}" if groups else _replicas(node),
         f"versions: {node.versions}, size: {_bytes(node.size_bytes)}, commits since "
         f"the start: {node.commits}",
+        *_cap(node.data),
     ]
     lines += [
         f"GROUP {one.group} GIVES NO STATUS: {one.error}"
@@ -244,6 +256,23 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
             "knowledge: a bug or a broken disk, see the log"
         )
     return lines
+
+
+def _cap(data: _Usage) -> Iterator[str]:
+    if data.bytes_max:
+        yield (
+            f"data: {_bytes(data.bytes)} of {_bytes(data.bytes_max)}, {data.policy}, "
+            f"keys evicted here since the start: {data.evicted_keys}"
+        )
+    if data.refuses_writes:
+        yield "THE CAP IS REACHED: writes fail; delete keys or raise KVS_DATA_BYTES_MAX"
+    for name in data.other_caps:
+        yield (
+            f"{name} HAS ANOTHER CAP OR POLICY: give all nodes the same "
+            "KVS_DATA_BYTES_MAX and KVS_EVICTION_POLICY"
+        )
+    for name in data.bypassed:
+        yield f"compaction has gone on without {name}: its writes will be evicted"
 
 
 def describe_similar(site: str, other: str) -> str:

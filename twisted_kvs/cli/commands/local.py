@@ -146,6 +146,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Run short histories of clusters at distant sites.",
 )
 @click.option(
+    "--evictions",
+    is_flag=True,
+    help="Run short histories in which nodes evict keys.",
+)
+@click.option(
     "--min-judged",
     type=click.IntRange(0, 100),
     default=0,
@@ -197,6 +202,7 @@ def simulate(
         merging=bool(chosen["merging"]),
         groups=bool(chosen["groups"]),
         sites=bool(chosen["sites"]),
+        evictions=bool(chosen["evictions"]),
     )
     if trace_file is not None:
         # Find out now whether the file is writable, not after hours of simulation.

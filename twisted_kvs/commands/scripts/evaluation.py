@@ -43,6 +43,7 @@ def evaluate(
         try:
             command = _find(commands, words, may_write=may_write)
             inner = args.of(command.name, words[1:])
+            keyspace.begin(command.name, writes=command.writes)
             reply = command.run(keyspace, inner)
             args.database = inner.database  # SELECT has changed it.
         except RedisError as error:

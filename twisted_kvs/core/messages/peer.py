@@ -31,6 +31,7 @@ from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.cluster.view import Member, ReplicaCount
 from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.protocol import PROTOCOL_MIN, Protocol
+from twisted_kvs.core.settings import NO_EVICTION, Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, SiteName, WireVector
@@ -41,6 +42,8 @@ from .requests import Executed
 MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
 pushes (R8) have one large value at most, the reply to a Redis command two."""
+READS_SENT_MAX = 50_000
+"""Limit for the reads of keys that one message reports (R45)."""
 AWAITED_MAX = 1024
 RequestIds: TypeAlias = Annotated[list[str], msgspec.Meta(max_length=AWAITED_MAX)]
 
@@ -71,6 +74,23 @@ class RedisAddress(
     plain: bool = True
     """Whether the Redis port accepts connections without TLS."""
     tls: bool = False
+
+
+class Cap(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A node's limit for keys and values, and its eviction policy (R45)."""
+
+    bytes_max: Natural = 0
+    policy: Annotated[str, msgspec.Meta(max_length=32)] = NO_EVICTION
+
+    @classmethod
+    def of(cls, settings: Settings) -> Cap | None:
+        """Return the cap of a node with these settings; None if it has none."""
+        size = settings.data_bytes_max
+        return cls(size, settings.eviction_policy) if size else None
+
+    def __str__(self) -> str:
+        size = self.bytes_max
+        return f"a cap of {size} bytes with {self.policy}" if size else "no cap"
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -129,6 +149,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     on."""
     site: SiteName = ""
     """The name of the sender's site; empty if it has none (R39)."""
+    cap: Cap | None = None
+    """The sender's cap on its data, to detect differing settings; None: it has none."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -207,6 +229,10 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     """The site whose primary the sender wants to become; empty: the cluster (R39)."""
     fetches: bool = False
     """Whether the sender wants its site's turn to fetch from another site (R41)."""
+    reads: Annotated[
+        dict[Natural, Natural], msgspec.Meta(max_length=READS_SENT_MAX)
+    ] = {}
+    """When keys were last read, by their hashes, for LRU eviction (R45)."""
 
 
 class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):

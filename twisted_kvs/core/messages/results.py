@@ -21,7 +21,9 @@ from twisted_kvs.core.wire import Natural
 from .requests import Executed, ExpiryPlace, Hidden
 
 FateName: TypeAlias = Literal["shown", "hidden", "replaced", "unknown"]
-EventName: TypeAlias = Literal["new", "set", "expire", "persist", "del", "expired"]
+EventName: TypeAlias = Literal[
+    "new", "set", "expire", "persist", "del", "expired", "evicted"
+]
 
 
 class _Result(

@@ -37,8 +37,9 @@ from .membership import Membership
 from .outcomes import Frontier
 from .pending import PendingSiblings
 from .reader import VersionReader
+from .recent_reads import RecentReads
 from .staging import Staging
-from .state import Commit, GraveyardChanges, ReplicaState
+from .state import Bypass, Commit, GraveyardChanges, ReplicaState
 from .writers import Writers
 
 
@@ -56,6 +57,7 @@ class AppliedState:
         stored: ReplicaState,
         rng: random.Random,
         graves_min: int,
+        tracks_reads: bool = False,
     ) -> None:
         """
         Load the durable state, and draw a new incarnation (writer identity, R1).
@@ -64,8 +66,10 @@ class AppliedState:
         :param rng: draws the incarnation, and the number of the first stage.
         :param graves_min: how many compacted deletes the change feed can always
             remember (R26).
+        :param tracks_reads: whether to remember when keys were read, for LRU (R45).
         """
         self.name = name
+        self.recent_reads = RecentReads() if tracks_reads else None
         self._reader = reader
         self.antichains = PendingSiblings(reader)
         self.writers = Writers(name, rng)
@@ -105,6 +109,7 @@ class AppliedState:
         self._graveyard.load(stored, frontier.horizon)
         self._lamport = stored.lamport
         self._holds_all = stored.holds_all
+        self.bypass = stored.bypass
         self.membership = Membership(
             stored.membership, on_change=self._commits.state_changed
         )
@@ -172,6 +177,11 @@ class AppliedState:
         if generation != self.shared_generation:
             self.shared_generation = generation
             self._commits.state_changed()
+
+    def set_bypass(self, bypass: Bypass | None) -> None:
+        """Store without which members compaction has gone on (R45)."""
+        self.bypass = bypass
+        self._commits.state_changed()
 
     def take_incarnation(self, rng: random.Random) -> None:
         """
@@ -262,6 +272,7 @@ class AppliedState:
             dropped=_as_dict(self._dropped),
             horizon=_as_dict(self._graveyard.packed_horizon),
             cuts=_as_dict(self.cuts.known),
+            bypass=self.bypass,
         )
         return state, burials
 

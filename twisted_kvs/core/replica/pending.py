@@ -31,6 +31,7 @@ from typing import NamedTuple
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
@@ -145,6 +146,13 @@ class PendingSiblings:
     def pending_keys(self) -> list[str]:
         """Return the keys with changes that are not durable yet."""
         return list(self._steps)
+
+    def growth_bytes(self) -> int:
+        """Return the bytes of keys and values that the commits in flight add."""
+        changes = self._steps.values()
+        after = usage_of([version for steps in changes for version in steps[-1][1]])
+        before = usage_of([version for steps in changes for version in steps[0][1]])
+        return after.data - before.data
 
     def lister(
         self, *, values: bool = True, applied: bool = False

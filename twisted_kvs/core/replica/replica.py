@@ -93,6 +93,8 @@ class Replica(AppliedState):
         self._lamport = max(self._lamport, payload.lamport) + 1
         vector = join(self.durable.floor, payload.vector, *upto)
         version = visible(siblings, wall_us=wall_us)
+        if self.recent_reads and version:
+            self.recent_reads.note(key, wall_us)
         return Read(
             version=version,
             etag=siblings_etag(siblings) if version else "",
@@ -230,6 +232,22 @@ class Replica(AppliedState):
             )
         self._advance(writer, knew)
         return minted
+
+    def put_dated(
+        self, writes: Sequence[tuple[tuple[str, bytes | None, int], int]]
+    ) -> list[Version]:
+        """
+        Write a batch for no client: it replaces only the versions that this node has.
+
+        :param writes: each as for ``put_together``, and with its timestamp.
+        """
+        here = self.replaced(write[0] for write, _ in writes)
+        writer, after = self.writers.begin(here, self._vv, writes=len(writes))
+        made = [writer.mint(write, ts=ts, past=after) for write, ts in writes]
+        for one in made:
+            self._add(one, self.antichains.applied(one.key))
+        self._advance(writer, here)
+        return made
 
     def has_all(self, *vectors: VersionVector) -> bool:
         """

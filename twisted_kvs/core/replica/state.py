@@ -6,12 +6,22 @@ from dataclasses import dataclass
 
 import msgspec
 
-from twisted_kvs.core.causality import Actor, Dot, VersionVector
+from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
 from twisted_kvs.core.cluster.view import NO_MEMBERSHIP, ViewRecord
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Cuts, Natural, WireVector
 
 from .stage_changes import StagePart, ValidateStage
+
+
+class Bypass(msgspec.Struct, frozen=True, kw_only=True):
+    """The record that compaction has gone on without some absent members (R45)."""
+
+    members: list[Name]
+    had: WireVector
+    """The writes of these members that the replica had before."""
+    until_us: Natural
+    """The wall clock at the last pass without them."""
 
 
 class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -48,6 +58,8 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """The lost writes (on no member's disk) that this replica has stopped waiting for,
     and that ``vv`` covers all the same: for each actor, the last counter before them
     (R28)."""
+    bypass: Bypass | None = None
+    """The members whose writes may have lost against tombstones that are gone (R45)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,6 +23,7 @@ from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.messages.requests import ExpiryPlace
 from twisted_kvs.core.messages.results import EventName, KeyEvent
 from twisted_kvs.core.queries.feed import EXAMINED_MAX, FeedPage
+from twisted_kvs.core.replica.eviction import is_eviction
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible, winner
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -68,6 +69,8 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
     had = visible(before, wall_us=wall_us)
     lapsed = old.expires if old and not had and not old.is_over(0) else 0
     if new.is_over(0):
+        if had and is_eviction(had, new):
+            return KeyChange(dot, new.key, ("evicted",))
         # Without a value before, one may have come and gone within the commit.
         is_second = old is not None and any(one.dot == old.dot for one in after)
         is_told = had or not (new.is_seal or lapsed or is_second)

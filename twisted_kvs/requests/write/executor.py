@@ -55,6 +55,7 @@ from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
 from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -95,8 +96,10 @@ class WriteExecutor:
         pending_acks: PendingAcks,
         batch_writer: BatchWriter,
         lua: Lua,
+        evictor: Evictor,
     ) -> None:
         self._lua = lua
+        self._evictor = evictor
         self._primary_order = primary_order
         self._began_at = runtime.now()
         self._runtime = runtime
@@ -209,6 +212,8 @@ class WriteExecutor:
             return IdempotencyMismatch(text), []
         if request.needs_primary and (error := self._check_as_primary(request)):
             return error, []
+        if (full := self._evictor.refusal()) and any(w.value for w in request.writes):
+            return full, []
         if (self._run_steps if request.options.steps else self._write)(accepted):
             return None
         return None, accepted.replies or []
@@ -270,6 +275,7 @@ class WriteExecutor:
             if holds is not None and not holds(key):
                 raise BadRequest(f"{in_words(key)} does not belong to this node")
             size += len(value or b"")
+        self._evictor.charge(size)
         self._replica_set.committer.reserve(size, writes=len(accepted.values))
         batch.add(accepted, size)
         self._open = batch
@@ -367,6 +373,8 @@ class WriteExecutor:
             self._listed,
             self._runtime.holds,
             is_repeat=request.unanswered_at is not None,
+            refusal=self._evictor.refusal(),
+            reads=replica.recent_reads,
         )
         goes_on = self._runtime.turn.piece()
         accepted.replies, edits = run_steps(request.options.steps, store_view, goes_on)
@@ -374,7 +382,11 @@ class WriteExecutor:
             (key, *edit.held) if edit.held else (key, None, 0)
             for key, edit in edits.items()
             # As in ``_must_delete``; the answer waits for a delete that is under way.
-            if edit.changes or visible(store_view.siblings(key)) or self.lacks(request)
+            if edit.changes
+            or visible(store_view.siblings(key))
+            or self.lacks(request)
+            # The value may have been evicted here, and renewed elsewhere (R45).
+            or (self._runtime.settings.evicts and store_view.siblings(key))
         ]
         batch.renewed = {
             k: e.renewed_ts for k, e in edits.items() if e.renewed_ts is not None

@@ -57,17 +57,21 @@ def _memory(client: RedisClient) -> Fields:
         used = pages * resource.getpagesize()
     except OSError:
         used = peak
+    node = client.shared.node
+    cap, data = node.settings.data_bytes_max, node.reports.store().usage.data
     sizes = {
-        "used_memory": used,
+        # Tools divide this by maxmemory.
+        "used_memory": data if cap else used,
+        "used_memory_dataset": data,
         "used_memory_rss": used,
-        "used_memory_peak": max(used, peak),
-        "maxmemory": 0,
+        "used_memory_peak": max(used, peak, data if cap else 0),
+        "maxmemory": cap or 0,
     }
     fields: Fields = {}
     for name, size in sizes.items():
         fields[name] = size
         fields[f"{name}_human"] = f"{size / 2**20:.2f}M" if size else "0B"
-    return fields | {"maxmemory_policy": "noeviction"}
+    return fields | {"maxmemory_policy": node.settings.eviction_policy}
 
 
 def _persistence(client: RedisClient) -> Fields:
@@ -93,7 +97,7 @@ def _stats(client: RedisClient) -> Fields:
             for kind, counted in kinds.items()
             if kind not in _NOT_COMMANDS
         ),
-        "evicted_keys": 0,
+        "evicted_keys": shared.node.reports.store().evicted_keys,
         "keyspace_hits": kinds[Kind.GET].statuses[200],
         "keyspace_misses": kinds[Kind.GET].statuses[404],
         "pubsub_channels": len(shared.channels) - patterns,

@@ -26,8 +26,6 @@ _CONFIG = {
     b"databases": b"%d" % DATABASES,
     b"latency-monitor-threshold": b"0",
     b"latency-tracking": b"no",
-    b"maxmemory": b"0",
-    b"maxmemory-policy": b"noeviction",
     b"save": b"",
     b"slowlog-log-slower-than": b"-1",
     b"timeout": b"0",
@@ -67,6 +65,8 @@ def _options(client: RedisClient) -> dict[bytes, bytes]:
     return _CONFIG | {
         b"cluster-enabled": b"yes" if client.shared.mode == "cluster" else b"no",
         b"maxclients": b"%d" % settings.connections_max,
+        b"maxmemory": b"%d" % (settings.data_bytes_max or 0),
+        b"maxmemory-policy": settings.eviction_policy.encode(),
         b"port": b"%d" % client.own_address[1],
         b"proto-max-bulk-len": b"%d" % settings.value_bytes_max,
         _EVENTS: write_flags(client.shared.channels.notifications.flags),

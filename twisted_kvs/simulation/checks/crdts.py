@@ -116,6 +116,7 @@ class CrdtChecks:
         write = self._oracle.writes[dot]
         now, stamps = self._cluster.wall_us(process.name), [old.ts for old in siblings]
         kept = any(map(renews, run)) and write.ts in stamps
+        kept = kept or dot in self._oracle.evictions
         raised = is_plain(write) and write.ts - 1 in stamps
         assert kept or raised or write.ts == now, f"{write} was made at {now}"
         if self._has_many_writers(self._oracle.by_key[write.key]):

@@ -19,6 +19,7 @@ there.  Each has a name, which a violation carries:
 * ``conditions``: a condition held at the node of its write, and one primary decides.
 * ``order``: Redis commands are linearizable; see ``workloads/redis_races.py``.
 * ``renewals``: a new TTL takes effect and undoes nothing; see ``renewals.py``.
+* ``eviction``: an eviction removes only its value; see ``evictions.py``.
 * ``merging``: CRDTs show what their commands add up to; see ``crdts.py``.
 * ``messages``: subscribers get each message once and in order; see
   ``workloads/pubsub.py``.
@@ -102,6 +103,7 @@ CHECKERS = (
     "conditions",
     "order",
     "renewals",
+    "eviction",
     "merging",
     "messages",
     "feed",
@@ -205,7 +207,7 @@ class Monitor:
         try:
             for version in commit.minted:
                 self._mint(version)
-                if version.is_seal:
+                if version.is_seal and version.dot not in self.oracle.evictions:
                     self.verdicts.judges("stability: seals")
                     with checking("stability"):
                         self.stability.sealed(name, version)
@@ -253,7 +255,7 @@ class Monitor:
             again = is_copy or version.dot in self.oracle.renewals
             # Only the commands tell whether a CRDT got a new TTL: see ``crdts``.
             old = version.is_seal or again or version.key in self.oracle.merging
-            old = old or version.dot in self.renewals.raised
+            old = old or version.dot in self.renewals.raised | self.oracle.evictions
             if not (old or is_hidden(self.oracle, version)):
                 self._check_stamp(version)
         if version.value in self.conditions and not again:

@@ -135,6 +135,8 @@ class Oracle:
         returned.  The model expects no read to show them."""
         self.renewals: set[Dot] = set()
         """Writes that change only the expiry of a value, as a client asked (R31)."""
+        self.evictions: set[Dot] = set()
+        """Writes by which nodes have evicted keys (R45)."""
         self.merging: set[str] = set()
         """The keys that hold CRDTs.  Their commands decide what they show, not last
         writer wins: see ``checks/crdts.py``."""
@@ -191,12 +193,14 @@ class Oracle:
         """
         Return the siblings of a key if exactly the writes in ``vector`` are known.
 
-        :param seals: False: as if compaction had replaced no tombstone with a seal.
+        :param seals: False: as if compaction had replaced no tombstone with a seal,
+            and no key had been evicted.
         """
         known = [
             w
             for w in self.by_key.get(key, ())
             if covered(w, vector) and (seals or w.ts >= 0) and w.dot not in self.gone
+            if seals or w.dot not in self.evictions
         ]
         return _not_replaced(known)
 

@@ -98,6 +98,7 @@ function describeCluster(nodes) {
   const numbers = (some) => capitalize(listNodes(some.map(({ number }) => number)));
   if (isLost) return ["down", `This page cannot reach ${NODES.length ? "the demo" : "its node"}`];
   if (mine.removed) return ["down", "This node was removed from the cluster"];
+  if (mine.data?.refuses_writes) return ["down", "The cap on the data is reached: writes fail"];
   const trouble = describeGroupTrouble();
   if (trouble) return ["down", trouble];
   if (!up.length) return ["down", `All ${nodes.length} nodes are down`];
@@ -143,6 +144,7 @@ function drawNodes() {
   ])));
   show($("answered"), ...(!NODES.length || shownKey() === null ? ["The nodes"]
     : ["What each node answers for ", html("bdi", {}, shownKey())]));
+  drawCap(mine.data);
   drawSites();
   drawGroups();
   if (NODES.length) drawDemo(nodes);
@@ -150,6 +152,16 @@ function drawNodes() {
     : NODES.length ? hintOf(nodes)
     : `This is node ${mine.numbers[mine.name]}, ${mine.name}. ` + (nodes.length > 1
       ? "You see the cluster as it does." : "Add others, and each keeps taking writes when it is cut off."));
+}
+
+function drawCap(data) {
+  $("cap").hidden = !data?.bytes_max;
+  if ($("cap").hidden) return;
+  const inMiB = (bytes) => (bytes / 2 ** 20).toLocaleString("en", { maximumFractionDigits: 1 });
+  show($("cap"), html("meter", { value: data.bytes, max: data.bytes_max, "aria-label": "Data" }),
+    ` ${inMiB(data.bytes)} of ${inMiB(data.bytes_max)}\u00a0MiB, ${data.policy}: this node has evicted ${
+      count(data.evicted_keys, "key")}.`,
+    ...data.other_caps.map((name) => ` ${name} has another cap or policy.`));
 }
 
 function drawSide(nodes, answers) {

@@ -1,0 +1,1 @@
+"""The cap on the data of a node, and eviction."""

@@ -1,0 +1,157 @@
+"""Eviction among several nodes, and in partitions (R45)."""
+
+from __future__ import annotations
+
+import math
+
+from .capped import CAP, VALUE, CappedCase
+
+
+class SharedReadTests(CappedCase):
+    """LRU counts the reads at all nodes."""
+
+    def setUp(self) -> None:
+        self.start_capped("allkeys-lru", 4)
+        self.fill("k", 90)
+        self.cluster.advance(10)
+
+    def test_reads_elsewhere(self) -> None:
+        """A key stays that was read at another node, and the read writes nothing."""
+        before = self.node(0).replica.durable.vv
+        for at in range(4):
+            self.client().get(self.names[at], f"k000{at}")
+        self.cluster.advance(1)
+        self.assertEqual(self.node(0).replica.durable.vv, before)
+        self.fill("new", 50)
+        self.assertEqual(self.held("k000"), [f"k000{n}" for n in range(4)])
+
+    def test_restart(self) -> None:
+        """A node gets its own reads back from the others."""
+        self.ask("GET", "k0000")
+        self.cluster.advance(1)
+        self.restart(0, data_bytes_max=CAP // 2)
+        self.assertEqual(self.held("k000"), ["k0000"])
+
+
+class PartitionTests(CappedCase):
+    """Node 2 is cut off while node 0 evicts."""
+
+    def setUp(self) -> None:
+        self.start_capped("allkeys-lru", 3)
+        self.ask("SET", "key", "first")
+        self.ask("HSET", "hash", "field", "first")
+        self.cluster.advance(5)
+        self.cut_off(2)
+        self.ask_other = self.connect(2).ask
+
+    def evict_all(self) -> None:
+        """Displace the present keys, and leave room for those of the other side."""
+        self.fill("k", 105)
+        self.assertEqual(self.held(), self.held("k0"))
+        self.ask("DEL", *self.held()[:10])
+
+    def test_concurrent_write_wins(self) -> None:
+        """Although the eviction is later, and the writer's clock is an hour behind."""
+        self.cluster.set_skew(self.names[2], -3600 * 10**6)
+        self.ask_other("SET", "key", "second")
+        self.evict_all()
+        self.heal()
+        self.assertEqual(self.ask("GET", "key"), b"second")
+
+    def test_no_older_value(self) -> None:
+        """What the evicted value had beaten or replaced stays away."""
+        self.ask_other("SET", "key", "second")
+        self.ask_other("HSET", "hash", "other", "new")
+        self.ask("SET", "key", "third")
+        self.ask("HSET", "hash", "field", "second")
+        self.evict_all()
+        self.heal()
+        self.assertIsNone(self.ask("GET", "key"))
+        self.assertEqual(self.ask("HGETALL", "hash"), [b"other", b"new"])
+
+    def test_delete_after_eviction(self) -> None:
+        """DEL of an evicted key wins against a renewal on the other side."""
+        self.ask_other("EXPIRE", "key", 1000)
+        self.evict_all()
+        self.assertEqual(self.ask("DEL", "key"), 0)
+        self.heal()
+        self.assertIsNone(self.ask("GET", "key"))
+
+    def churn(self, *sides: int) -> None:
+        """Write twelve times the cap in a minute; the tombstones must stay few."""
+        for number in range(12):
+            for at in sides:
+                self.fill(f"k{at}.{number}.", 100, at=at)
+            self.cluster.advance(5)
+            for at in range(3):
+                self.assertLessEqual(self.figures(at)["bytes"], CAP)
+                self.assertLess(self.figures(at)["tombstone_bytes"], CAP / 2)
+
+    def test_space_is_bounded(self) -> None:
+        """On both sides, however long it lasts; afterwards nothing is left over."""
+        self.churn(0, 2)
+        self.assertEqual(self.figures()["bypassed"], [self.names[2]])
+        self.heal()
+        for at in range(3):
+            figures = self.figures(at)
+            self.assertEqual((figures["tombstone_bytes"], figures["bypassed"]), (0, []))
+
+    def test_no_older_value_after_a_long_time(self) -> None:
+        """Also if its tombstone is gone and the nodes restart; newer writes stay."""
+        self.ask_other("SET", "key", "second")
+        self.ask("SET", "key", "third")
+        self.churn(0)
+        self.ask("DEL", *self.held()[:10])
+        self.cluster.advance(10)
+        self.restart(0)
+        self.restart(1)
+        self.ask_other("SET", "late", "kept")
+        self.heal()
+        self.assertEqual(self.ask_other("MGET", "key", "late"), [None, b"kept"])
+
+    def test_missing_writes(self) -> None:
+        """Eviction goes on if all new values come after a write that is missing."""
+        client = self.client()
+        client.put(self.names[2], "elsewhere", 1)
+        for number in range(130):
+            self.assertEqual(client.put(self.names[0], f"k{number}", VALUE).status, 201)
+        self.cluster.advance(1)
+        self.assertLessEqual(self.figures()["bytes"], CAP)
+
+    def test_missing_write_of_the_key(self) -> None:
+        """An eviction does not replace a write that only another client has named."""
+        client = self.client()
+        client.put(self.names[2], "elsewhere", 1)
+        client.put(self.names[0], "key", "second")
+        client.put(self.names[2], "key", "third")
+        client.put(self.names[0], "other", 1)
+        self.node(0).evictor.evict({"key": math.inf})
+        self.heal()
+        self.assertEqual(self.ask("GET", "key"), b"third")
+
+
+class LastResortTests(CappedCase):
+    """Space is bounded also where compaction cannot go on."""
+
+    def test_tombstones_without_eviction(self) -> None:
+        """Under ``noeviction`` no member is bypassed: writes fail until it is back."""
+        self.start_capped("noeviction", 2, tombstone_bytes_min=1)
+        self.cut_off(1)
+        keys = [f"k{number}" for number in range(1000)]
+        self.ask("MSET", *[word for key in keys for word in (key, "v")])
+        self.ask("DEL", *keys)
+        self.cluster.advance(15)
+        self.assert_refused(self.ask("SET", "new", 1), "compaction is blocked")
+        self.heal()
+        self.assertEqual(self.ask("SET", "new", 1), "OK")
+
+    def test_writes_faster_than_eviction(self) -> None:
+        """If eviction falls far behind, writes are asked to wait, but deletes work."""
+        self.start_capped("allkeys-lru", commit_bytes_max=60_000)
+        evictor = self.node(0).evictor
+        self.fill("k", 100)
+        evictor.stop()
+        for key in "ab":
+            self.assertEqual(self.ask("SET", key, VALUE * 50), "OK")
+        self.assert_refused(self.ask("SET", "c", VALUE), "TRYAGAIN")
+        self.assertEqual(self.ask("DEL", "a"), 1)

@@ -1,0 +1,58 @@
+"""Ways to break eviction (R45)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+_TESTS = "tests.eviction.test_replicas."
+
+
+def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
+    named = test and _TESTS + test
+    return Mutation("R45", says, ((old, new),), test=named, evictions=True)
+
+
+EVICTIONS = (
+    _broken("an eviction is dated like a delete", "max(shown.ts - 1, 0)", "wall_us"),
+    _broken(
+        "an eviction seals a value that some member lacks",
+        " and leq(shown.upto, stable)",
+        "",
+    ),
+    _broken(
+        "an eviction of a stable value depends on clocks",
+        "SEAL_TS if is_final else below",
+        "below",
+        "PartitionTests.test_concurrent_write_wins",
+    ),
+    _broken(
+        "a CRDT is evicted like a plain value",
+        "if has_crdt(siblings):\n        # Otherwise",
+        "if False:\n        # Otherwise",
+        "PartitionTests.test_no_older_value",
+    ),
+    _broken(
+        "an eviction replaces missing writes",
+        "leq(replica.writers.second.upto, join(past, vv))",
+        "True",
+        "PartitionTests.test_missing_write_of_the_key",
+    ),
+    _broken(
+        "the tombstones of a cache wait for absent members",
+        "absent = self._bypass()",
+        "absent = frozenset()",
+        "PartitionTests.test_space_is_bounded",
+    ),
+    _broken(
+        "the writes of a bypassed member stay",
+        "            bypass=self.bypass,\n",
+        "",
+        "PartitionTests.test_no_older_value_after_a_long_time",
+    ),
+    _broken(
+        "LRU counts only the reads of its own node",
+        "reads=sent.times",
+        "reads={}",
+        "SharedReadTests.test_reads_elsewhere",
+    ),
+)

@@ -1,0 +1,22 @@
+"""What the cap on a node's data means for each Redis command (R45)."""
+
+from __future__ import annotations
+
+RUN_AT_CAP = {
+    *("del", "unlink", "getdel", "getex", "rename", "renamenx", "move"),
+    *("expire", "pexpire", "expireat", "pexpireat", "persist"),
+    *("hdel", "srem", "spop", "smove", "zrem"),
+    *("zpopmin", "zpopmax", "zmpop", "bzpopmin", "bzpopmax", "bzmpop"),
+    *("zremrangebyrank", "zremrangebyscore", "zremrangebylex"),
+    *("lpop", "rpop", "lmpop", "lrem", "ltrim", "lmove", "rpoplpush"),
+    *("blpop", "brpop", "blmpop", "blmove", "brpoplpush"),
+    *("eval", "evalsha", "publish"),
+}
+"""The writing commands that work at the cap, because they add no data.  The commands of
+a script are checked one by one."""
+INSPECTIONS = {
+    *("exists", "type", "object", "memory", "watch"),
+    *("ttl", "pttl", "expiretime", "pexpiretime"),
+}
+"""The commands that do not count as a use of a key for LRU, as in Redis: tools send
+them for all keys."""

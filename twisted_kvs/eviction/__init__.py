@@ -1,0 +1,1 @@
+"""The cap on a node's data: chooses and evicts keys, or refuses writes (R45)."""

@@ -1,0 +1,318 @@
+"""
+Keeps the keys and values of a node below its cap: evicts, or refuses writes (R45).
+
+The node that executes a write evicts for it in the same turn.  It needs no other node
+for that, so a partition changes nothing.  What else exceeds the cap, such as the writes
+of the other side after a partition, is evicted in the background.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, Name, actor_name, join
+from twisted_kvs.core.errors import CapReached, Overloaded
+from twisted_kvs.core.messages.peer import Cap
+from twisted_kvs.core.replica.eviction import evict
+from twisted_kvs.core.settings import MIB
+from twisted_kvs.core.versions import Version, visible
+from twisted_kvs.replication.compactor import Compactor
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+from .read_sharing import ReadSharing
+from .victims import Victims
+
+SLICE_KEYS, SLICE_BYTES, SLICE_QUERIES = 100, 4 * MIB, 8
+"""Limits for one slice of evictions, which then takes a few milliseconds."""
+TURN_SLICES, TURN_S = 20, 0.05
+"""Limits for the slices that follow a batch of writes in its turn."""
+HEADROOM_SHARE = 100
+"""A slice frees up to one part in this many of the cap more than it must, so that many
+writes share its cost."""
+OVERSHOOT_SHARE = 4
+"""A large delta on its way in may exceed the cap by one part in this many.  So may
+writes, beside those that wait for the disk."""
+PENDING_MAX = 2000
+"""Eviction in the background pauses while this many keys wait for the disk."""
+LOG_INTERVAL_S = 60.0
+_REFUSED = "command not allowed when used memory > 'maxmemory': "
+"""The words by which clients of Redis recognize the error."""
+
+
+@dataclass(eq=False, repr=False)
+class Evictor:
+    """Enforces ``KVS_DATA_BYTES_MAX`` at one node; does nothing without a cap."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    compactor: Compactor
+    messenger: Messenger
+
+    def __post_init__(self) -> None:
+        self._settings, self._replica = self.runtime.settings, self.replica_set.replica
+        self._cap = self._settings.data_bytes_max or 0
+        self._victims = Victims(self.runtime, self.replica_set)
+        self._sharing = ReadSharing(
+            self.runtime, self.members, self.replica_set, messenger=self.messenger
+        )
+        self.evicted = 0
+        """How many keys this node has evicted since its start."""
+        self._debt = 0
+        """The bytes of this node's writes for which it has not made room yet."""
+        self._exhausted = not self._settings.evicts
+        """Whether the policy finds nothing to evict."""
+        self._useful_lap = 0
+        """``Victims.laps`` when a key was last evicted, or none had to be."""
+        self._evicting_commit = math.inf
+        """The commit after which the store's scans no longer list evicted keys."""
+        self._was_over = self._stopped = False
+        self._timer: IDelayedCall | None = None
+        self._purging: Iterator[bool] | None = None
+        self._logged_caps: dict[Name, Cap] = {}
+        self._logged_at = -math.inf
+
+    def refusal(self) -> CapReached | None:
+        """Return the error for writes that add data; None if they are allowed."""
+        if not self._cap:
+            return None
+        settings, compactor = self._settings, self.compactor
+        if self._exhausted and self._excess(self._cap) > 0:
+            return CapReached(
+                f"{_REFUSED}the data exceeds the cap of {self._cap} bytes, and the "
+                f"policy {settings.eviction_policy} has no key to evict; delete keys, "
+                "or change KVS_DATA_BYTES_MAX or KVS_EVICTION_POLICY"
+            )
+        limit = max(self._cap, settings.tombstone_bytes_min)
+        if self.replica_set.storage.usage.tombstones > limit and (
+            compactor.blocked_by() or compactor.missing()
+        ):
+            return CapReached(
+                f"{_REFUSED}tombstones take more than {limit} bytes, because "
+                "compaction is blocked; kvs status says by what"
+            )
+        return None
+
+    def charge(self, size: int) -> None:
+        """
+        Count bytes that this node is about to write; ``keep_pace`` makes room for them.
+
+        :raises Overloaded: if eviction is too far behind the earlier writes.
+        """
+        if self._exhausted or not size:
+            return
+        allowed = self._cap // OVERSHOOT_SHARE + self._settings.commit_bytes_max
+        if self._debt > allowed and self._excess(self._cap) > allowed:
+            raise Overloaded("writes come faster than this node can evict; try again")
+        self._debt += size
+
+    def keep_pace(self) -> None:
+        """Evict and compact for the writes that this node has just executed."""
+        if self._debt and self._able:
+            until = self.runtime.now() + TURN_S
+            for _ in range(TURN_SLICES):
+                if not self._slice():
+                    break
+                if not self._debt or self.runtime.now() > until:
+                    self._schedule()
+                    break
+            else:
+                self._schedule()
+        self.compactor.keep_pace()
+
+    def beat(self) -> None:
+        """Do the periodic work; call it in every round of gossip."""
+        self._sharing.beat()
+        self._log_trouble()
+        if not self._settings.evicts:
+            return
+        self._victims.refresh()
+        is_over = self._excess(self._cap) > 0 or self._receives
+        # Not at once: the writer's evictions, or a peer's reads, may be on their way.
+        if (is_over and self._was_over) or self._replica.bypass or self._debt:
+            self._schedule()
+        self._was_over = is_over
+        self._exhausted &= is_over
+
+    def stop(self) -> None:
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def evict(self, keys: Mapping[str, float]) -> list[Version]:
+        """
+        Evict keys now, as far as the policy allows; return the new versions.
+
+        :param keys: each with a timestamp; a key stays if its value is newer.
+        """
+        if not (keys and self._able):
+            return []
+        replica, committer = self._replica, self.replica_set.committer
+        replica.antichains.prepare(keys)
+        shown = [
+            version
+            for key, ts in keys.items()
+            if (version := visible(replica.antichains.applied(key)))
+            if version.ts <= ts and self._victims.allows(key, version.expires)
+        ]
+        stable = self.compactor.stable if replica.holds_all else EMPTY
+        made = evict(replica, shown, stable, wall_us=self.runtime.wall_us())
+        committer.expect([version for version in made if not version.is_seal])
+        self.evicted += len(made)
+        return made
+
+    @property
+    def _able(self) -> bool:
+        """Whether this node can write, and knows the size of its data."""
+        committer = self.replica_set.committer
+        # Until a large delta is folded, the versions that it replaces count, too.
+        folds = committer.result.unfolded or self._replica.antichains.validating
+        return not (folds or committer.full or self.members.removed or self._stopped)
+
+    @property
+    def _receives(self) -> bool:
+        """Whether a large delta is arriving, for which any key may have to go."""
+        is_cache = self._settings.eviction_policy.startswith("allkeys")
+        return is_cache and self.replica_set.storage.staged_bytes > 0
+
+    def _target(self) -> int:
+        """Return the bytes of data that may stay; a large delta needs room, too."""
+        if not self._receives:
+            return self._cap
+        spare = self._cap // OVERSHOOT_SHARE
+        left = self._cap + spare - self.replica_set.storage.staged_bytes
+        return max(spare, min(self._cap, left))
+
+    def _excess(self, limit: int) -> int:
+        """Return by how many bytes the applied state exceeds a limit, or 0."""
+        stored = self.replica_set.storage.usage.data
+        if stored + self.replica_set.committer.waiting_bytes <= limit:
+            return 0
+        return max(0, stored + self._replica.antichains.growth_bytes() - limit)
+
+    def _slice(self) -> bool:
+        """Evict some keys if there is too much data; return whether more must go."""
+        victims, excess = self._victims, self._excess(self._target())
+        self._debt = min(self._debt, excess)
+        if not excess:
+            self._useful_lap = victims.laps
+            return False
+        if self._evicting_commit <= self._replica.durable_commit:
+            self._evicting_commit = math.inf
+            victims.refresh()
+        wanted = min(excess + self._cap // HEADROOM_SHARE, SLICE_BYTES)
+        made = self.evict(self._choose(wanted))
+        # Two ends of the scan have a whole lap between them.
+        if not made and victims.laps >= self._useful_lap + 2:
+            pending = self._replica.antichains.pending_keys()
+            self._exhausted = not any(self.evict({key: math.inf}) for key in pending)
+        elif made:
+            self._exhausted, self._useful_lap = False, victims.laps
+            self._evicting_commit = self._replica.last_commit
+        left = 0 if self._exhausted else self._excess(self._target())
+        self._debt = max(0, self._debt - (excess - left))
+        self._commit()
+        return left > 0
+
+    def _choose(self, size: int) -> dict[str, int]:
+        """Return the next victims with their timestamps, about ``size`` bytes."""
+        chosen: dict[str, int] = {}
+        queries = 0
+        while size > 0 and len(chosen) < SLICE_KEYS and queries < SLICE_QUERIES:
+            if (victim := next(self._victims.order)) is None:
+                queries += 1
+            else:
+                chosen[victim.key] = max(victim.ts, chosen.get(victim.key, 0))
+                size -= len(victim.key) + victim.length
+        return chosen
+
+    def _commit(self) -> None:
+        committer, last = self.replica_set.committer, self._replica.last_commit
+        # The committer reports a full disk.
+        committer.durable(last, with_others=True).addErrback(lambda _: None)
+
+    def _schedule(self) -> None:
+        if self._timer is None and not self._stopped:
+            pause_s = self._settings.compact_pause_s
+            self._timer = self.runtime.clock.callLater(pause_s, self._work)
+
+    def _work(self) -> None:
+        self._timer = None
+        if not self._able:
+            return
+        waits = len(self._replica.antichains) > PENDING_MAX
+        if waits or self._purge() or self._slice() or self._receives:
+            self._schedule()
+
+    def _purge(self) -> bool:
+        """Do a slice of ``_evict_bypassed``; return whether another one is due."""
+        if self._replica.bypass is None:
+            self._purging = None
+            return False
+        self._purging = self._purging or self._evict_bypassed()
+        goes_on = next(self._purging)
+        self._commit()
+        return goes_on
+
+    def _evict_bypassed(self) -> Iterator[bool]:
+        """
+        Evict what members wrote while compaction went on without them, as it arrives:
+        a tombstone that is gone may have hidden it.
+
+        Yields after each slice whether more has arrived.
+        """
+        replica, done, actor = self._replica, EMPTY, self._replica.actor
+        while True:
+            if actor != replica.actor:  # Evictions may have been rolled back (R6).
+                done, actor = EMPTY, replica.actor
+            if bypass := replica.bypass:
+                is_over = self.compactor.has_heard_bypassed()
+                vv = replica.durable.vv.items()
+                upto = {a: n for a, n in vv if actor_name(a) in bypass.members}
+                for found in self._victims.written(join(done, bypass.had), upto):
+                    old = [one for one in found if one.ts <= bypass.until_us]
+                    self.evict({one.key: bypass.until_us for one in old})
+                    yield True
+                done = upto
+                if is_over and replica.bypass is bypass:
+                    replica.set_bypass(None)
+            yield False
+
+    def other_caps(self) -> dict[Name, Cap]:
+        """Return the members whose cap or policy differs from this node's."""
+        own, of = Cap.of(self._settings), self.replica_set.of
+        return {
+            peer: of(peer).cap or Cap()
+            for peer in sorted(self.members.peers)
+            if of(peer).release is not None and of(peer).cap != own
+        }
+
+    def _log_trouble(self) -> None:
+        logged, self._logged_caps = self._logged_caps, self.other_caps()
+        for peer, cap in self._logged_caps.items():
+            if logged.get(peer) != cap:
+                self._log.warn(
+                    "{peer} has {theirs}, but this node has {own}: what one replica "
+                    "evicts is gone at all; give all nodes the same KVS_DATA_BYTES_MAX "
+                    "and KVS_EVICTION_POLICY",
+                    peer=peer,
+                    theirs=str(cap),
+                    own=str(Cap.of(self._settings) or Cap()),
+                )
+        now = self.runtime.now()
+        if now - self._logged_at > LOG_INTERVAL_S and (error := self.refusal()):
+            self._logged_at = now
+            why = str(error).removeprefix(_REFUSED)
+            self._log.warn("this node refuses writes: {why}", why=why)

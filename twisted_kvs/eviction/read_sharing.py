@@ -1,0 +1,72 @@
+"""Tells the other replicas which keys were read here, so that LRU spares them (R45)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field
+
+from twisted.internet.defer import ensureDeferred
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Actor, Name
+from twisted_kvs.core.errors import PeerError
+from twisted_kvs.core.messages.peer import READS_SENT_MAX, Hello, HelloAnswer
+from twisted_kvs.core.replica.recent_reads import ReadTimes
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+
+@dataclass(slots=True)
+class _Unsent:
+    """The reads that one process of a peer has not heard of."""
+
+    actor: Actor | None
+    reads: ReadTimes = field(default_factory=lambda: ReadTimes(READS_SENT_MAX))
+    flying: bool = False
+
+
+@dataclass(eq=False, repr=False)
+class ReadSharing:
+    """Sends the times of reads to each live replica, once in each round of gossip."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    messenger: Messenger
+
+    def __post_init__(self) -> None:
+        self._unsent: dict[Name, _Unsent] = {}
+
+    def beat(self) -> None:
+        """Send the reads since the last call, if the policy is LRU."""
+        reads, members = self.replica_set.replica.recent_reads, self.members
+        if reads is None:
+            return
+        own, before, self._unsent = reads.take_own(), self._unsent, {}
+        for peer in sorted(members.peers.intersection(members.replicas())):
+            actor, unsent = self.replica_set.of(peer).actor, before.get(peer)
+            if unsent is None or unsent.actor != actor:
+                # The peer was away, or has restarted and lost its own reads, too.
+                unsent = _Unsent(actor)
+                unsent.reads.add(reads.known.latest(READS_SENT_MAX))
+            self._unsent[peer] = unsent
+            unsent.reads.add(own)
+            if unsent.reads.times and not unsent.flying:
+                ensureDeferred(self._send(peer, unsent))
+
+    async def _send(self, peer: Name, unsent: _Unsent) -> None:
+        settings, sent, answer = self.runtime.settings, unsent.reads, None
+        unsent.reads, unsent.flying = ReadTimes(READS_SENT_MAX), True
+        with suppress(PeerError):
+            answer = await self.messenger.ask(
+                peer,
+                Hello(self.messenger.header(), reads=sent.times),
+                connect_s=settings.gossip_connect_s,
+                total_s=settings.gossip_total_s,
+            )
+        unsent.flying = False
+        if not isinstance(answer, HelloAnswer):
+            sent.add(unsent.reads.times)
+            unsent.reads = sent

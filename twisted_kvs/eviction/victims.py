@@ -1,0 +1,158 @@
+"""
+The order in which a node evicts keys, for each policy (R45).
+
+No policy has an index of its own.  The store lists the versions of each actor in the
+order of their writing, and all versions with a TTL in the order of their expiry.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import Iterator
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Actor, VersionVector
+from twisted_kvs.core.replica.recent_reads import RecentReads
+from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Outline
+
+POOL_MAX = 20_000
+"""Limit for the candidates that LRU keeps in memory."""
+RANDOM_SHARE = 4
+"""A random policy evicts one in this many of the keys that it passes."""
+IDLE_HAND = 8
+"""While all candidates of LRU fit into memory, its scan for forgotten ones examines one
+version for this many evictions; otherwise one for each."""
+_INTERNAL = ("\x11", "\x12")
+"""The first characters of keys that hold parts of other keys' values."""
+
+
+class Victims:
+    """Proposes versions to evict; a proposed version may have been replaced since."""
+
+    def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
+        self._replica, self._storage = replica_set.replica, replica_set.storage
+        self._policy, self._rng = runtime.settings.eviction_policy, runtime.rng
+        self._volatile = self._policy.startswith("volatile")
+        self.laps = 0
+        """How often the scan of all candidates has reached its end."""
+        self._restart()
+
+    def _restart(self) -> None:
+        self._holds_all, reads = self._replica.holds_all, self._replica.recent_reads
+        self._hand = self._go_round()
+        self.order = self._by_use(reads) if reads else self._by_hand()
+        """Yields the proposals without end, and None after each query of the store."""
+
+    def refresh(self) -> None:
+        """Begin anew if better candidates may lie behind the scans."""
+        if self._policy == "volatile-ttl" or self._holds_all != self._replica.holds_all:
+            self._restart()
+
+    def allows(self, key: str, expires: int) -> bool:
+        """Whether the policy may evict a key whose value has this expiry."""
+        return (expires > 0 or not self._volatile) and not key.startswith(_INTERNAL)
+
+    def _candidates(self, found: list[Outline]) -> list[Outline]:
+        return [
+            one
+            for one in found
+            if one.length and one.expires != EMPTIED
+            if self.allows(one.key, one.expires)
+        ]
+
+    def written(
+        self, done: VersionVector, upto: VersionVector
+    ) -> Iterator[list[Outline]]:
+        """Yield the candidates between two version vectors, a query at a time."""
+        for actor, last in sorted(upto.items()):
+            above = done.get(actor, 0)
+            while found := self._storage.by_counter(actor, above, last):
+                above = found[-1].counter
+                yield self._candidates(found)
+
+    def _expiring(self) -> Iterator[list[Outline]]:
+        after = Expiry(EMPTIED + 1, START)
+        while found := self._storage.by_expiry(after):
+            after = Expiry(found[-1].expires, found[-1].cursor)
+            yield self._candidates(found)
+
+    def _go_round(self) -> Iterator[list[Outline]]:
+        """Yield all candidates again and again, like the hand of a clock."""
+        while True:
+            vv = self._replica.durable.vv
+            yield from self._expiring() if self._volatile else self.written({}, vv)
+            self.laps += 1
+            yield []
+
+    def _by_hand(self) -> Iterator[Outline | None]:
+        for found in self._hand:
+            if self._policy.endswith("random"):
+                found = self._rng.sample(found, math.ceil(len(found) / RANDOM_SHARE))
+            yield from found
+            yield None
+
+    def _by_use(self, reads: RecentReads) -> Iterator[Outline | None]:
+        """
+        Yield the least recently used versions first.
+
+        The versions of each actor enter a pool, oldest first, until the rest are newer
+        than the best candidate.  This is exact LRU unless the pool overflows.
+        """
+        pool = _Pool(reads)
+        fronts: dict[Actor, tuple[int, int]] = {}  # The last timestamp and counter.
+        taken = 0
+        while True:
+            vv = self._replica.durable.vv
+            places = [(*fronts.get(actor, (0, 0)), actor) for actor in vv]
+            front = min([one for one in places if one[1] < vv[one[2]]], default=None)
+            while due := pool.take(front[0] if front else math.inf):
+                used_us, version = due
+                yield version
+                taken += 1
+                if taken % (OUTLINES_MAX * (1 if pool.overflowed else IDLE_HAND)) == 0:
+                    pool.add(next(self._hand), until_us=used_us)
+                if self._replica.durable.vv is not vv:
+                    break
+            else:
+                if front:
+                    ts, above, actor = front
+                    found = self._storage.by_counter(actor, above, vv[actor])
+                    pool.add(new := self._candidates(found))
+                    above = found[-1].counter if found else vv[actor]
+                    fronts[actor] = new[-1].ts if new else ts, above
+                if not (pool or (front and found)):
+                    pool.add(next(self._hand))
+                yield None
+
+
+class _Pool:
+    """A bounded priority queue of versions, by their last write or read."""
+
+    def __init__(self, reads: RecentReads) -> None:
+        self._reads = reads
+        self._heap: list[tuple[int, int, Outline]] = []
+        self.overflowed = False
+
+    def __len__(self) -> int:
+        return len(self._heap)
+
+    def add(self, found: list[Outline], *, until_us: float = math.inf) -> None:
+        """Add those versions that were last used by ``until_us``."""
+        for one in found:
+            used_us = max(one.ts, self._reads.last_us(one.key))
+            if used_us <= until_us:
+                heapq.heappush(self._heap, (used_us, one.cursor, one))
+        if len(self._heap) > POOL_MAX:
+            self._heap, self.overflowed = sorted(self._heap)[: POOL_MAX // 2], True
+
+    def take(self, until_us: float) -> tuple[int, Outline] | None:
+        """Remove the least recently used version, if it was last used by then."""
+        while self._heap and self._heap[0][0] <= until_us:
+            used_us, _, one = heapq.heappop(self._heap)
+            if self._reads.last_us(one.key) <= used_us:
+                return used_us, one
+            self.add([one])
+        return None

@@ -1,0 +1,49 @@
+"""
+Checks that an eviction removes the value that its node showed, and nothing else (R45).
+
+* It replaces no write that its node has neither received nor replaced.
+* A key shows what it would without evictions, or nothing if that value was evicted.  So
+  no eviction wins against a concurrent write, or brings an older value back.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.model.oracle import Oracle, Write, after, covered
+from twisted_kvs.simulation.violation import checking
+
+from .monitor import Monitor
+
+
+def check_replaced(oracle: Oracle, eviction: Write, vv: VersionVector) -> None:
+    """Check what a new eviction replaces; ``vv`` is its node's vector before it."""
+    writes = oracle.by_key[eviction.key]
+    had = oracle.upto([write.dot for write in writes if covered(write, vv)])
+    with checking("eviction"):
+        for write in writes:
+            assert covered(write, had) or not after(eviction, write), (
+                f"the eviction {eviction} replaces {write}, which its node lacks"
+            )
+
+
+def check_outcome(monitor: Monitor, key: str, known: VersionVector) -> bool:
+    """Check what a key shows with the writes ``known``; False if it was not evicted."""
+    oracle = monitor.oracle
+    evictions = [w for w in oracle.by_key.get(key, ()) if w.dot in oracle.evictions]
+    if not evictions:
+        return False
+    excuse = monitor.late.excuse_of_key(key, known)
+    if monitor.timeline.find((Cause.WRONG_CLOCK,), since=0.0):
+        excuse = Event.CLOCK_ERROR
+    shown, wanted = oracle.winner(key, known), oracle.winner(key, known, seals=False)
+    if monitor.verdicts.judges("eviction", excuse) and shown is not wanted:
+        with checking("eviction"):
+            assert wanted is not None, f"an eviction has brought {shown} back"
+            is_evicted = any(after(one, wanted) for one in evictions)
+            assert is_evicted or oracle.may_hide(wanted), f"an eviction hides {wanted}"
+            # Writes within a microsecond count as simultaneous.
+            assert shown is None or shown.ts >= wanted.ts - 1, (
+                f"the eviction of {wanted} has brought {shown} back"
+            )
+    return True

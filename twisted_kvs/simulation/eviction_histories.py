@@ -1,0 +1,27 @@
+"""Histories of another kind, with evictions between their operations (R45)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from random import Random
+
+from .fault_kinds import KEY, NODE, YES_NO, Ops
+from .histories import Plan
+
+EVICTIONS: Ops = {
+    "evict": (NODE, KEY),
+    "evict_crdts": (NODE,),
+    "evict_in_partition": (NODE, KEY, YES_NO),
+}
+
+
+def with_evictions(plan: Plan, allowed: Collection[str]) -> Plan:
+    """Return a plan with the evictions that its seed gives."""
+    rng, history = Random(f"evictions {plan.seed}"), list(plan.history)
+    # Brief runs have hardly any plain values.
+    weights = (0, 1, 0) if plan.brief else (6, 1, int("partition" in allowed))
+    for name in rng.choices(list(EVICTIONS), weights, k=rng.randint(2, 6)):
+        op = name, *map(rng.choice, EVICTIONS[name])
+        history.insert(rng.randint(1, len(history)), op)
+    return replace(plan, history=tuple(history))

@@ -1,0 +1,65 @@
+"""Operations in which nodes evict keys, as they would at their cap (R45)."""
+
+from __future__ import annotations
+
+import math
+
+from twisted_kvs.simulation.checks.crdts import KEYS
+from twisted_kvs.simulation.checks.evictions import check_outcome, check_replaced
+from twisted_kvs.simulation.faults.injector import FaultInjector
+from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.workloads.clients import Clients
+
+
+class EvictionScenarios:
+    """Lets any node evict any key at any time, which covers every policy."""
+
+    def __init__(
+        self, testbed: Testbed, clients: Clients, injector: FaultInjector
+    ) -> None:
+        self._testbed, self._clients, self._injector = testbed, clients, injector
+
+    @operation
+    def evict(self, node: int, key: int) -> None:
+        """A node evicts a plain value."""
+        self._evict(node, self._clients.key(key))
+
+    @operation
+    def evict_crdts(self, node: int) -> None:
+        """A node evicts its counters and collections."""
+        for key in KEYS:
+            self._evict(node, key)
+
+    @operation
+    def evict_in_partition(self, node: int, key: int, is_newer: bool) -> None:
+        """Both sides of a partition write a key, and one side evicts its value."""
+        testbed, clients = self._testbed, self._clients
+        self._injector.partition(1 << node % len(testbed.names))
+        for client, at in enumerate((node + 1, node) if is_newer else (node, node + 1)):
+            clients.forget(client)
+            clients.put(client, at, key)
+            testbed.cluster.advance(1)
+        self.evict(node, key)
+        self._injector.heal()
+        testbed.cluster.advance(1)
+        check_outcome(testbed.monitor, clients.key(key), testbed.known())
+
+    def _evict(self, node: int, key: str) -> None:
+        testbed, monitor = self._testbed, self._testbed.monitor
+        process = testbed.main(testbed.at(node))
+        if process is None or process.paused_at is not None:
+            return
+        monitor.note()
+        replica = process.node.replica
+        before, vv = replica.antichains.applied(key), replica.applied.vv
+        for version in process.node.evictor.evict({key: math.inf}):
+            monitor.oracle.evictions.add(version.dot)
+            monitor.note()
+            testbed.events["evicted"] += 1
+            testbed.events["deleted"] += 1
+            check_replaced(monitor.oracle, monitor.oracle.writes[version.dot], vv)
+            if key in KEYS and not version.is_seal:
+                with checking("merging"):
+                    monitor.merges.made(process, version.dot, before, [("DEL", key)])
+        process.node.committer.kick()

@@ -1,0 +1,44 @@
+"""SQL for eviction: list versions without their values, and measure a store (R45)."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.gc.usage import measure
+
+from .api import Outline, first_outlines
+from .fresh import select_stored
+from .schema import Record
+
+_OUTLINE = "key, length(value), ts, expires, dot"
+BY_DOT = select_stored(_OUTLINE, "dot > ?1 AND dot <= ?2") + " ORDER BY dot"
+# With (expires, dot) > (?, ?), SQLite would pass over all that expire together.
+BY_EXPIRY = (
+    select_stored(_OUTLINE, "expires != 0 AND expires = ?1 AND dot > ?2")
+    + " UNION ALL "
+    + select_stored(_OUTLINE, "expires != 0 AND expires > ?1")
+    + " ORDER BY expires, dot"
+)
+_SIZES = select_stored("CAST(key AS BLOB), length(value), expires, stage", "1")
+
+
+def scan(
+    connection: sqlite3.Connection, query: str, bounds: tuple[int, int]
+) -> list[Outline]:
+    """Return the first rows of ``BY_DOT`` or ``BY_EXPIRY``."""
+    with closing(connection.execute(query, bounds)) as rows:
+        return first_outlines(Outline(*row) for row in rows)
+
+
+def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
+    """Return a record with the size of its versions; read all rows if it lacks that."""
+    visible = {0, *dict(record.valid)}
+    usage = record.usage or measure(
+        (key.decode(errors="replace"), length, expires)
+        for key, length, expires, stage in connection.execute(_SIZES)
+        if stage in visible
+    )
+    return replace(record, usage=usage)
