@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import random
 import threading
 import time
-from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
@@ -97,7 +97,7 @@ class CacheTests(CuttableCase):
         def watch() -> None:
             while not ended.wait(0.1):
                 for node in self.nodes:
-                    with suppress(FileNotFoundError):
+                    with contextlib.suppress(FileNotFoundError):
                         files = Path(node.settings["KVS_DATA_DIR"]).iterdir()
                         size = sum(file.stat().st_size for file in files)
                         self.largest = max(self.largest, size)
