@@ -102,6 +102,8 @@ class StabilityChecks:
         Check that a seal (compaction's tombstone) that a node is about to store hides
         no value.
         """
+        if seal.dot in self._oracle.evictions:
+            return  # See ``evictions.py``.
         # A copy of a seal (R28) comes from another actor, with copies of its siblings.
         writers = [
             process
