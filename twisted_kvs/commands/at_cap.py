@@ -10,6 +10,7 @@ RUN_AT_CAP = {
     *("zremrangebyrank", "zremrangebyscore", "zremrangebylex"),
     *("lpop", "rpop", "lmpop", "lrem", "ltrim", "lmove", "rpoplpush"),
     *("blpop", "brpop", "blmpop", "blmove", "brpoplpush"),
+    *("xtrim", "xdel", "kvs.confirm", "kvs.restore", "kvs.serve"),
     *("eval", "evalsha", "publish"),
 }
 """The writing commands that work at the cap, because they add no data.  The commands of

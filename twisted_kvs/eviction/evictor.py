@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass
+from operator import attrgetter
 
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
@@ -18,14 +19,18 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, actor_name, join
+from twisted_kvs.core.crdt.contents import content_of, kind_of
+from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.peer import Cap
 from twisted_kvs.core.replica.eviction import evict
 from twisted_kvs.core.settings import MIB
+from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.api import Outline
 
 from .read_sharing import ReadSharing
 from .victims import Victims
@@ -135,7 +140,7 @@ class Evictor:
         """Do the periodic work; call it in every round of gossip."""
         self._sharing.beat()
         self._log_trouble()
-        if not self._settings.evicts:
+        if not self._cap:
             return
         self._victims.refresh()
         is_over = self._excess(self._cap) > 0 or self._receives
@@ -143,7 +148,7 @@ class Evictor:
         if (is_over and self._was_over) or self._replica.bypass or self._debt:
             self._schedule()
         self._was_over = is_over
-        self._exhausted &= is_over
+        self._exhausted &= is_over or not self._settings.evicts
 
     def stop(self) -> None:
         self._stopped = True
@@ -160,7 +165,6 @@ class Evictor:
         if not (keys and self._able):
             return []
         replica, committer = self._replica, self.replica_set.committer
-        replica.antichains.prepare(keys)
         shown = [
             version
             for key, ts in keys.items()
@@ -203,40 +207,53 @@ class Evictor:
         return max(0, stored + self._replica.antichains.growth_bytes() - limit)
 
     def _slice(self) -> bool:
-        """Evict some keys if there is too much data; return whether more must go."""
-        victims, excess = self._victims, self._excess(self._target())
+        """Free some space if there is too much data; return whether more must go."""
+        excess = self._excess(self._target())
         self._debt = min(self._debt, excess)
         if not excess:
-            self._useful_lap = victims.laps
+            self._useful_lap = self._victims.laps
             return False
-        if self._evicting_commit <= self._replica.durable_commit:
-            self._evicting_commit = math.inf
-            victims.refresh()
-        wanted = min(excess + self._cap // HEADROOM_SHARE, SLICE_BYTES)
-        made = self.evict(self._choose(wanted))
-        # Two ends of the scan have a whole lap between them.
-        if not made and victims.laps >= self._useful_lap + 2:
-            pending = self._replica.antichains.pending_keys()
-            self._exhausted = not any(self.evict({key: math.inf}) for key in pending)
-        elif made:
-            self._exhausted, self._useful_lap = False, victims.laps
-            self._evicting_commit = self._replica.last_commit
-        left = 0 if self._exhausted else self._excess(self._target())
+        # No key has to go for the rows of a list that was evicted or deleted.
+        goes_on = self.compactor.rows.hurry()
+        if self._settings.evicts and not goes_on:
+            self._evict_next(min(excess + self._cap // HEADROOM_SHARE, SLICE_BYTES))
+            goes_on = not self._exhausted
+        left = self._excess(self._target()) if goes_on else 0
         self._debt = max(0, self._debt - (excess - left))
         self._commit()
         return left > 0
 
-    def _choose(self, size: int) -> dict[str, int]:
-        """Return the next victims with their timestamps, about ``size`` bytes."""
-        chosen: dict[str, int] = {}
-        queries = 0
+    def _evict_next(self, size: int) -> None:
+        """Evict about ``size`` bytes by the policy; note if it has no candidate."""
+        victims, replica = self._victims, self._replica
+        if self._evicting_commit <= replica.durable_commit:
+            self._evicting_commit = math.inf
+            victims.refresh()
+        if self.evict({one.key: one.ts for one in self._choose(size)}):
+            self._exhausted, self._useful_lap = False, victims.laps
+            self._evicting_commit = replica.last_commit
+        # Two ends of the scan have a whole lap between them.
+        elif victims.laps >= self._useful_lap + 2:
+            pending = replica.antichains.pending_keys()
+            self._exhausted = not any(self.evict({key: math.inf}) for key in pending)
+
+    def _choose(self, size: int) -> list[Outline]:
+        """Return the next victims, up to the first long list, which may suffice."""
+        chosen, queries, antichains = list[Outline](), 0, self._replica.antichains
         while size > 0 and len(chosen) < SLICE_KEYS and queries < SLICE_QUERIES:
             if (victim := next(self._victims.order)) is None:
                 queries += 1
             else:
-                chosen[victim.key] = max(victim.ts, chosen.get(victim.key, 0))
+                chosen.append(victim)
                 size -= len(victim.key) + victim.length
-        return chosen
+        antichains.prepare({one.key: None for one in chosen})
+        for count, one in enumerate(chosen, 1):
+            if any(map(_has_rows, antichains.applied(one.key))):
+                self.compactor.rows.changed(one.key)
+                self._victims.give_back(chosen[count:])
+                del chosen[count:]
+        # Of two siblings, the newer one decides.
+        return sorted(chosen, key=attrgetter("ts"))
 
     def _commit(self) -> None:
         committer, last = self.replica_set.committer, self._replica.last_commit
@@ -258,7 +275,7 @@ class Evictor:
 
     def _purge(self) -> bool:
         """Do a slice of ``_evict_bypassed``; return whether another one is due."""
-        if self._replica.bypass is None:
+        if self._replica.bypass is None or not self._settings.evicts:
             self._purging = None
             return False
         self._purging = self._purging or self._evict_bypassed()
@@ -316,3 +333,11 @@ class Evictor:
             self._logged_at = now
             why = str(error).removeprefix(_REFUSED)
             self._log.warn("this node refuses writes: {why}", why=why)
+
+
+def _has_rows(version: Version) -> bool:
+    """Whether a version is a list or stream with elements outside its value (R42)."""
+    value = version.value
+    if value is None or not (merges(value) and kind_of(value).is_sequence):
+        return False
+    return bool(lanes_of(content_of(value).items))

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, VersionVector
 from twisted_kvs.core.replica.recent_reads import RecentReads
+from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Outline
@@ -25,8 +26,6 @@ RANDOM_SHARE = 4
 IDLE_HAND = 8
 """While all candidates of LRU fit into memory, its scan for forgotten ones examines one
 version for this many evictions; otherwise one for each."""
-_INTERNAL = ("\x11", "\x12")
-"""The first characters of keys that hold parts of other keys' values."""
 
 
 class Victims:
@@ -43,7 +42,8 @@ class Victims:
     def _restart(self) -> None:
         self._holds_all, reads = self._replica.holds_all, self._replica.recent_reads
         self._hand = self._go_round()
-        self.order = self._by_use(reads) if reads else self._by_hand()
+        self._pool = pool = _Pool(reads) if reads else None
+        self.order = self._by_hand() if pool is None else self._by_use(pool)
         """Yields the proposals without end, and None after each query of the store."""
 
     def refresh(self) -> None:
@@ -51,9 +51,14 @@ class Victims:
         if self._policy == "volatile-ttl" or self._holds_all != self._replica.holds_all:
             self._restart()
 
+    def give_back(self, unused: list[Outline]) -> None:
+        """Take back proposals that were not evicted, so that they keep their rank."""
+        if self._pool is not None:
+            self._pool.add(unused)
+
     def allows(self, key: str, expires: int) -> bool:
         """Whether the policy may evict a key whose value has this expiry."""
-        return (expires > 0 or not self._volatile) and not key.startswith(_INTERNAL)
+        return (expires > 0 or not self._volatile) and not is_internal(key)
 
     def _candidates(self, found: list[Outline]) -> list[Outline]:
         return [
@@ -94,14 +99,13 @@ class Victims:
             yield from found
             yield None
 
-    def _by_use(self, reads: RecentReads) -> Iterator[Outline | None]:
+    def _by_use(self, pool: _Pool) -> Iterator[Outline | None]:
         """
         Yield the least recently used versions first.
 
         The versions of each actor enter a pool, oldest first, until the rest are newer
         than the best candidate.  This is exact LRU unless the pool overflows.
         """
-        pool = _Pool(reads)
         fronts: dict[Actor, tuple[int, int]] = {}  # The last timestamp and counter.
         taken = 0
         while True:

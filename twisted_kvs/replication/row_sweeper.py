@@ -2,7 +2,8 @@
 Garbage collection of the rows that no list or stream refers to any more (R42).
 
 A pop removes its own rows.  DEL, an expiry or a large trim change only the key's value,
-and leave the rows to this sweeper, at the replica that writes seals (R9).
+and leave the rows to this sweeper, at the replica that writes seals (R9).  A node at
+its cap cannot wait for that, and sweeps for itself (R45).
 """
 
 from __future__ import annotations
@@ -17,7 +18,6 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, leq
 from twisted_kvs.core.crdt.contents import kind_of
 from twisted_kvs.core.crdt.lanes import (
-    Lane,
     join_lanes,
     overlaps,
     parse_row_name,
@@ -26,6 +26,7 @@ from twisted_kvs.core.crdt.lanes import (
 )
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import DiskFull, ValueDamaged
+from twisted_kvs.core.replica.eviction import seal_rows
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.values import DAMAGED, merges
@@ -53,21 +54,48 @@ class RowSweeper:
         """For each prefix of rows to sweep: the writes that every member must have
         first, and the key at which the sweep goes on."""
         self._running = False
+        self._hurried = {ROWS: ROWS}
+        """The same for ``hurry``, which waits for no member."""
 
     def committed(self, commit: Commit) -> None:
         """Note the lists whose rows a durable commit may have left unused."""
         vv = commit.state.vv
         if commit.validate is not None or len(self._due) > NOTED_MAX:
             self._due = {ROWS: (vv, ROWS)}
+            self._hurried = {ROWS: ROWS}
         for version in commit.removed:
             if version.value and kind_of(version.value).is_sequence:
                 self._note(rows_of(version.key), vv)
+                self.changed(version.key)
         for version in commit.insert:
             if version.key[0] == ROWS and version.value:
                 self._note(rows_of(head_of(version.key)), vv)
 
     def _note(self, prefix: str, vv: VersionVector) -> None:
         self._due[prefix] = self._due.get(prefix, (vv,))[0], prefix
+
+    def changed(self, head: str) -> None:
+        """Note for ``hurry`` that a list may have lost elements."""
+        if len(self._hurried) > NOTED_MAX:
+            self._hurried = {ROWS: ROWS}
+        elif self._runtime.settings.data_bytes_max:
+            self._hurried.setdefault(rows_of(head), rows_of(head))
+
+    def hurry(self) -> bool:
+        """
+        Sweep one slice now, because the node is at its cap.
+
+        :returns: whether rows were removed, or more are to be examined.
+        """
+        replica, room, freed = self._replica_set.replica, SLICE_ROWS, False
+        while self._hurried and room > 0:
+            prefix, first = self._hurried.popitem()
+            unused, rest, examined = self._examine(prefix, first, replica.applied.floor)
+            seal_rows(replica, unused)
+            room, freed = room - examined, freed or bool(unused)
+            if rest is not None:
+                self._hurried[prefix] = rest
+        return freed or bool(self._hurried)
 
     def start(self, stable: VersionVector) -> None:
         """Sweep the lists whose changes every member has, unless a sweep is running."""
@@ -108,7 +136,7 @@ class RowSweeper:
         :returns: the unused rows; where to go on, None at the end; and the work done.
         """
         replica = self._replica_set.replica
-        unused, own, lanes, count = list[str](), "", None, SEEK_ROWS
+        unused, own, states, count = list[str](), "", None, SEEK_ROWS
         for key, siblings in replica.antichains.lister(values=False, applied=True)(
             first
         ):
@@ -117,8 +145,9 @@ class RowSweeper:
             if (count := count + 1) > SLICE_ROWS or not key.startswith(own):
                 return unused, key, count
             if not own:
-                own, lanes = rows_of(head_of(key)), self._lanes(head_of(key))
-            if lanes is None or not has_any_value(siblings):
+                own, states = rows_of(head_of(key)), self._states(head_of(key))
+                lanes = join_lanes(states or [])
+            if states is None or not has_any_value(siblings):
                 continue
             name, number = parse_row_name(key[len(own) :])
             runs, numbers = (
@@ -131,15 +160,15 @@ class RowSweeper:
                     return unused, own + row_name(name, stop), count + len(runs) // 20
             elif all(leq(version.upto, stable) for version in siblings):
                 unused.append(key)
+            elif any(one.history.lanes.get(name, 0) > number for one in states):
+                unused.append(key)  # The list has had this row, and has emptied it.
             else:
                 # A row that returns (R28) may arrive before the value that names it.
                 self._note(own, replica.durable.vv)
         return unused, None, count
 
-    def _lanes(self, head: str) -> dict[bytes, Lane] | None:
-        """
-        Return the elements that no sibling of a key has removed; None: unreadable.
-        """
+    def _states(self, head: str) -> list[State] | None:
+        """Return the siblings of a key that are CRDTs; None if one is unreadable."""
         values = [
             one.value for one in self._replica_set.replica.antichains.applied(head)
         ]
@@ -147,4 +176,4 @@ class RowSweeper:
             states = [State.of(value) for value in values if merges(value)]
         except ValueDamaged:
             return None
-        return None if DAMAGED in values else join_lanes(states)
+        return None if DAMAGED in values else states

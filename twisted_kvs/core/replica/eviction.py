@@ -9,11 +9,15 @@ against the value, and a write that the value has beaten stays hidden.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TypeAlias
 
 from twisted_kvs.core.causality import VersionVector, join, leq
 from twisted_kvs.core.versions import SEAL_TS, Version, has_crdt
 
 from .replica import Replica
+
+_Removal: TypeAlias = tuple[tuple[str, bytes | None, int], int]
+"""A write that removes a value, and its timestamp."""
 
 
 def evict(
@@ -27,21 +31,29 @@ def evict(
     :param shown: what different keys show in the applied state.
     :param stable: the version vector of the writes that every member has (R12).
     """
-    if shown and replica.may_seal:
-        return replica.put_dated([_removal(replica, v, stable, wall_us) for v in shown])
+    return _remove(replica, [_removal(replica, one, stable, wall_us) for one in shown])
+
+
+def seal_rows(replica: Replica, keys: list[str]) -> None:
+    """Remove unused rows of lists (R42), also while the replica lacks writes."""
+    _remove(replica, [((key, None, 0), SEAL_TS) for key in keys])
+
+
+def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
+    if removals and replica.may_seal:
+        return replica.put_dated(removals)
     made = []
-    for version in shown:
-        past, vv = replica.replaced([version.key]), replica.applied.vv
+    for write, ts in removals:
+        past, vv = replica.replaced([write[0]]), replica.applied.vv
         # A write of the second actor comes after all that this actor has named (R3).
         if leq(past, vv) or leq(replica.writers.second.upto, join(past, vv)):
-            made += replica.put_dated([_removal(replica, version, {}, wall_us)])
+            made += replica.put_dated([(write, ts)])
     return made
 
 
 def _removal(
     replica: Replica, shown: Version, stable: VersionVector, wall_us: int
-) -> tuple[tuple[str, bytes | None, int], int]:
-    """Return the write that evicts a key, and its timestamp."""
+) -> _Removal:
     key, below = shown.key, max(shown.ts - 1, 0)
     siblings = replica.antichains.applied(key)
     if has_crdt(siblings):
