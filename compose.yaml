@@ -13,6 +13,8 @@
 #                 with which clients need tokens
 #   KVS_GROUPS    processes in each node, default 1; it can be raised, but not lowered.  With more,
 #                 Redis clients must support Redis Cluster and reach the nodes' network
+#   KVS_DATA_BYTES_MAX, KVS_EVICTION_POLICY
+#                 for a cache, such as 512mb and allkeys-lru
 #   KVS_NET       the first three numbers of the nodes' network, default 10.77.0
 #   KVS_PUBLISH   the address of this machine at which they can be asked; 0.0.0.0 is all
 #   BASE          the image to build on, see Dockerfile
@@ -39,6 +41,8 @@ x-settings: &settings
   KVS_SECRET_FILE:
   KVS_AUTH_FILE:
   KVS_GROUPS:
+  KVS_DATA_BYTES_MAX:
+  KVS_EVICTION_POLICY:
 
 # A directory, not single files: a container does not see that a mounted file was replaced.
 # Without KVS_FILES it is an empty volume.

@@ -82,6 +82,9 @@ env:
   # With these limits a node needs at most 0.9 GiB for each group.
   KVS_BODY_BYTES_IN_FLIGHT_MAX: 67108864
   KVS_CONNECTIONS_MAX: 2000
+  # For a cache, at most half of the volume: docs/operations/eviction.md.
+  # KVS_DATA_BYTES_MAX: 512mb
+  # KVS_EVICTION_POLICY: allkeys-lru
 
 # For each group: the chart multiplies cpu and memory by "groups".
 resources:

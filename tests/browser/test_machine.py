@@ -17,7 +17,13 @@ class MachinePageTests(BrowserCase):
         """The page has the keys of all groups, a row for each, and their number."""
         names = free_names(2)
         for name in names:
-            self.node(name, VIEW=",".join(names), K="1", KVS_GROUPS="2").start()
+            self.node(
+                name,
+                VIEW=",".join(names),
+                K="1",
+                KVS_GROUPS="2",
+                KVS_DATA_BYTES_MAX="64mb",
+            ).start()
         wait_ready(*self.nodes)
         keys = [key_in(group, 2) for group in (0, 1)]
         self.browser.open(f"http://{names[0]}/ui")
@@ -27,6 +33,7 @@ class MachinePageTests(BrowserCase):
         self.shows("#nodes li + li", "replica of 1 of 2 groups")
         self.shows("#groups tbody tr", "replica", "node 0")
         self.shows("#groups tbody tr + tr", "proxy", "node 1")
+        self.shows("#cap", "0 of 64", "noeviction")
         self.shows("#count", "2 keys")
         self.shows("#keys", *keys)
         self.shows("#changes", *keys)

@@ -20,7 +20,7 @@ class CappedCase(RedisCase):
 
     def start_capped(self, policy: str, nodes: int = 1, **tuned: Any) -> None:
         """Start up to three replicas; further nodes are proxies."""
-        tuned = {"data_bytes_max": CAP, "eviction_policy": policy} | tuned
+        tuned = {"data_bytes_max": CAP, "eviction_policy": policy, **tuned}
         self.cluster, self.ports = SimulatedCluster(0, settings=Settings(**tuned)), {}
         self.names = [parse_name(f"10.0.0.{n + 1}:8080") for n in range(nodes)]
         self.cluster.start(self.names)

@@ -103,6 +103,12 @@ class LayoutTests(SynchronousTestCase):
             found = self.lay_out(**settings)[0].configuration.settings
             self.assertEqual(found.body_bytes_in_flight_max, mib * MIB)
 
+    def test_cap(self) -> None:
+        """The cap is for the machine: its groups get equal shares."""
+        groups = self.lay_out(KVS_DATA_BYTES_MAX="1gb")
+        caps = [one.configuration.settings.data_bytes_max for one in groups]
+        self.assertEqual(caps, [512 * MIB] * 2)
+
     def test_no_power_of_two(self) -> None:
         """The error lists the numbers that are possible."""
         for text in ("0", "3", "32", "-2", "2.0", "two"):

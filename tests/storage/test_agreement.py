@@ -28,6 +28,7 @@ from twisted_kvs.core.causality import (
     leq,
     make_actor,
 )
+from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION, Protocol
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
@@ -393,6 +394,7 @@ class TwoStores:
             assert all(fields(x) == fields(self.visible[x.dot]) for x in seen)
             assert all(covers(self.stored.vv, x.dot) for x in seen), "early versions"
             assert store.count() == len(seen) or self.fenced
+            assert store.usage == usage_of(seen) or self.fenced
             assert store.result.live_hash == hash_of(seen) or self.fenced
             changes, _ = store.changed({}, self.stored.vv, examined_max=10_000)
             assert changes == sorted((x.dot, x.key) for x in seen)

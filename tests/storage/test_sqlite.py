@@ -24,7 +24,8 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
-from twisted_kvs.storage.sqlite import SMALL_VALUE_BYTES, WAL_BYTES_MAX, SqliteStorage
+from twisted_kvs.storage.file_space import WAL_BYTES_MAX
+from twisted_kvs.storage.sqlite import SMALL_VALUE_BYTES, SqliteStorage
 from twisted_kvs.storage.thread import CallersThread, CallRunner, StoreThread
 
 from . import changes, contract, deletes, listings
@@ -437,6 +438,16 @@ class LogTests(SqliteCase):
         self.grow(60)
         self.assertLess(self.storage.wal_bytes, held + 20 * 2**20)
         self.assertEqual(len(self.visible()), 100)
+
+    def test_log_shrinks_although_transfers_resume(self) -> None:
+        """A peer that asks for a new snapshot at once does not keep the old log."""
+        self.close()
+        self.storage = self.in_directory(CallersThread(), wal_bytes_max=20 * 2**20)
+        self.storage.open()
+        for _ in range(80):
+            self.grow(1)
+            self.storage.snapshot()
+        self.assertLess(self.storage.wal_bytes, 40 * 2**20)
 
 
 @implementer(IReactorFromThreads)

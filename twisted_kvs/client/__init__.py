@@ -16,6 +16,7 @@ from twisted_kvs.core.errors import (
     BadName,
     BadPayload,
     BadRequest,
+    CapReached,
     ConditionFailed,
     Forbidden,
     IdempotencyMismatch,

@@ -125,14 +125,12 @@ class Evictor:
     def keep_pace(self) -> None:
         """Evict and compact for the writes that this node has just executed."""
         if self._debt and self._able:
-            until = self.runtime.now() + TURN_S
+            until, excess = self.runtime.now() + TURN_S, self._excess(self._target())
             for _ in range(TURN_SLICES):
-                if not self._slice():
-                    break
+                excess = self._slice(excess)
                 if not self._debt or self.runtime.now() > until:
-                    self._schedule()
                     break
-            else:
+            if excess:
                 self._schedule()
         self.compactor.keep_pace()
 
@@ -140,6 +138,10 @@ class Evictor:
         """Do the periodic work; call it in every round of gossip."""
         self._sharing.beat()
         self._log_trouble()
+        if self._replica.bypass and not (
+            self._settings.evicts and self._replica.holds_all
+        ):
+            self._replica.set_bypass(None)
         if not self._cap:
             return
         self._victims.refresh()
@@ -206,36 +208,41 @@ class Evictor:
             return 0
         return max(0, stored + self._replica.antichains.growth_bytes() - limit)
 
-    def _slice(self) -> bool:
-        """Free some space if there is too much data; return whether more must go."""
-        excess = self._excess(self._target())
-        self._debt = min(self._debt, excess)
+    def _slice(self, excess: int) -> int:
+        """Free some of ``excess`` bytes; return how many are left and can be freed."""
         if not excess:
-            self._useful_lap = self._victims.laps
-            return False
+            self._debt, self._useful_lap = 0, self._victims.laps
+            return 0
         # No key has to go for the rows of a list that was evicted or deleted.
-        goes_on = self.compactor.rows.hurry()
-        if self._settings.evicts and not goes_on:
-            self._evict_next(min(excess + self._cap // HEADROOM_SHARE, SLICE_BYTES))
-            goes_on = not self._exhausted
-        left = self._excess(self._target()) if goes_on else 0
-        self._debt = max(0, self._debt - (excess - left))
+        if self.compactor.rows.hurry():
+            left = self._excess(self._target())
+        elif self._settings.evicts:
+            freed = self._evict_next(excess + self._cap // HEADROOM_SHARE)
+            left = 0 if self._exhausted else max(0, excess - freed)
+        else:
+            left = 0
+        self._debt = max(0, min(self._debt, excess) - (excess - left))
         self._commit()
-        return left > 0
+        return left
 
-    def _evict_next(self, size: int) -> None:
-        """Evict about ``size`` bytes by the policy; note if it has no candidate."""
+    def _evict_next(self, size: int) -> int:
+        """Evict up to about ``size`` bytes by the policy; return about how many."""
         victims, replica = self._victims, self._replica
         if self._evicting_commit <= replica.durable_commit:
             self._evicting_commit = math.inf
             victims.refresh()
-        if self.evict({one.key: one.ts for one in self._choose(size)}):
+        chosen = {one.key: one for one in self._choose(min(size, SLICE_BYTES))}
+        if made := self.evict({key: one.ts for key, one in chosen.items()}):
             self._exhausted, self._useful_lap = False, victims.laps
             self._evicting_commit = replica.last_commit
         # Two ends of the scan have a whole lap between them.
         elif victims.laps >= self._useful_lap + 2:
-            pending = replica.antichains.pending_keys()
-            self._exhausted = not any(self.evict({key: math.inf}) for key in pending)
+            before = self._excess(0)
+            for key in replica.antichains.pending_keys():
+                if self.evict({key: math.inf}):
+                    return before - self._excess(0)
+            self._exhausted = True
+        return sum([len(one.key) + chosen[one.key].length for one in made])
 
     def _choose(self, size: int) -> list[Outline]:
         """Return the next victims, up to the first long list, which may suffice."""
@@ -270,12 +277,13 @@ class Evictor:
         if not self._able:
             return
         waits = len(self._replica.antichains) > PENDING_MAX
-        if waits or self._purge() or self._slice() or self._receives:
+        goes_on = waits or self._purge() or self._slice(self._excess(self._target()))
+        if goes_on or self._receives:
             self._schedule()
 
     def _purge(self) -> bool:
         """Do a slice of ``_evict_bypassed``; return whether another one is due."""
-        if self._replica.bypass is None or not self._settings.evicts:
+        if self._replica.bypass is None:
             self._purging = None
             return False
         self._purging = self._purging or self._evict_bypassed()

@@ -18,6 +18,9 @@ CHECKPOINT_BYTES = 16_000_000
 """The write-ahead log is checkpointed at about this size, which takes 10 to 30 ms if
 the pages are scattered over a file of 40 MB.  Small commits change the same pages again
 and again, so most of them are copied only once."""
+WAL_BYTES_MAX = 2**30
+CAPPED_WAL_BYTES_MIN = 20 * 2**20
+"""The least limit for the log of a store with a cap: above its usual size."""
 FREE_PAGES = 128
 """A busy store keeps up to this many free pages for new rows; see ``FREE_SHARE``."""
 FREE_SHARE = 10
@@ -206,3 +209,9 @@ def checkpoint_log(connection: sqlite3.Connection) -> int:
 def _page_bytes(connection: sqlite3.Connection) -> int:
     (size,) = connection.execute("PRAGMA page_size").fetchone()
     return int(size)
+
+
+def wal_limit(cap: int | None) -> int:
+    """Return the limit for the write-ahead log of a store with this cap on its data."""
+    share = max(cap // 8, CAPPED_WAL_BYTES_MIN) if cap else WAL_BYTES_MAX
+    return min(share, WAL_BYTES_MAX)

@@ -11,17 +11,14 @@ test suite.
 from __future__ import annotations
 
 import heapq
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from operator import itemgetter
 
 import msgspec
 from sortedcontainers import SortedDict
 from twisted.internet.defer import Deferred, fail, succeed
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
-from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.gc.usage import Usage, usage_of
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.stage_changes import ValidateStage
@@ -30,18 +27,15 @@ from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, maximal, version_hash
 
 from .api import (
-    EXAMINED_PER_LISTED,
     STORED_COUNTER_MAX,
     Cursor,
     Expiry,
     Outline,
-    Snapshot,
-    SnapshotLost,
     Storage,
     first_outlines,
-    part_bytes,
 )
 from .memory_rows import ActorRows, Durable, Row, Rows
+from .memory_snapshot import MemorySnapshot
 from .tally import Tally
 
 EXAMINED_PER_REMOVED = 20
@@ -283,7 +277,9 @@ class MemoryStorage(Storage):
 
     def snapshot(self) -> MemorySnapshot:
         assert self._state is not None, "no snapshot before the first commit"
-        snapshot = MemorySnapshot(self, self._state, self._tally.copy())
+        snapshot = MemorySnapshot(
+            self.rows, self._state, self._tally.copy(), self.give_back
+        )
         self._snapshots[snapshot] = None
         return snapshot
 
@@ -514,111 +510,6 @@ class MemoryStorage(Storage):
     def give_back(self, snapshot: MemorySnapshot) -> None:
         self._snapshots.pop(snapshot, None)
         self._forget_unused()
-
-
-class MemorySnapshot(Snapshot):
-    """
-    A read-only view of a ``MemoryStorage`` at one commit.
-
-    It reads the rows of the store itself, and keeps those that are removed later.
-    """
-
-    def __init__(
-        self, storage: MemoryStorage, state: ReplicaState, tally: Tally
-    ) -> None:
-        """:param tally: a frozen copy of the store's checksum and counts."""
-        self._storage = storage
-        self._state = state
-        self._tally = tally
-        self._rows: Rows | None = storage.rows
-        self._gone: defaultdict[Actor, dict[int, Row]] = defaultdict(dict)
-
-    @property
-    def state(self) -> ReplicaState:
-        return self._state
-
-    @property
-    def result(self) -> CommitResult:
-        return self._tally.result
-
-    def missing(
-        self,
-        base: VersionVector,
-        after: Cursor,
-        *,
-        versions_max: int,
-        bytes_max: int,
-    ) -> tuple[list[Version], Cursor | None]:
-        assert versions_max > 0
-        found: list[Version] = []
-        last = after
-        room, looks = bytes_max, versions_max * EXAMINED_PER_LISTED
-        for cursor, version in self._after(base, after):
-            if version is None:
-                looks -= 1
-                if not looks:
-                    return found, cursor
-                continue
-            room -= part_bytes(version)
-            if found and (room < 0 or len(found) == versions_max):
-                return found, last
-            found.append(version)
-            last = cursor
-        return found, None
-
-    def live(self, after: Cursor, *, dots_max: int) -> tuple[LiveDots, Cursor | None]:
-        assert dots_max > 0
-        found: LiveDots = {}
-        last, room = after, dots_max
-        for cursor, version in self._after({}, after):
-            if not room:
-                return found, last
-            last, room = cursor, room - 1
-            if version is not None:
-                found.setdefault(version.actor, []).append(version.counter)
-        return found, None
-
-    def keep(self, row: Row) -> None:
-        """Keep a row that the store removes, if this snapshot shows it."""
-        if self._sees(row):
-            # Keep the first row: a version may lose its past, and be removed later.
-            self._gone[row.version.actor].setdefault(row.version.counter, row)
-
-    def close(self) -> None:
-        self._rows = None
-        self._gone.clear()
-        self._storage.give_back(self)
-
-    def _sees(self, row: Row) -> bool:
-        tally = self._tally
-        if row.stage not in tally.valid if row.stage else row.since > tally.serial:
-            return False
-        return not (tally.active_fences and tally.dooms(row.version.dot))
-
-    def _after(
-        self, base: VersionVector, after: Cursor
-    ) -> Iterator[tuple[Cursor, Version | None]]:
-        # Yields None for a version that this snapshot does not show.
-        rows = self._rows
-        if rows is None:
-            raise SnapshotLost("the snapshot was closed; pull again")
-        vv = self._state.vv
-        for first, actor, of_actor in rows.ordered(vv):
-            above = max(base.get(actor, 0), after - first)
-            for counter, version in self._of_actor(actor, of_actor, above):
-                if counter > vv[actor]:
-                    break
-                yield Cursor(first | counter), version
-
-    def _of_actor(
-        self, actor: Actor, rows: ActorRows, above: int
-    ) -> Iterator[tuple[int, Version | None]]:
-        gone = self._gone.get(actor, {})
-        # A dot may have a row in both: then the removed one is that of the snapshot.
-        there = (x for x in rows.between(above, STORED_COUNTER_MAX) if x[0] not in gone)
-        went = sorted((x for x in gone.items() if x[0] > above), key=itemgetter(0))
-        for counter, row in heapq.merge(there, went, key=itemgetter(0)):
-            yield counter, row.version if self._sees(row) else None
 
 
 def _without_value(version: Version) -> Version:

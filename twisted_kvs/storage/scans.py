@@ -1,4 +1,4 @@
-"""SQL for eviction: list versions without their values, and measure a store (R45)."""
+"""SQL that surveys a store: its versions without values (R45), its size and stages."""
 
 from __future__ import annotations
 
@@ -42,3 +42,20 @@ def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
         if stage in visible
     )
     return replace(record, usage=usage)
+
+
+def stored_stages(connection: sqlite3.Connection) -> list[int]:
+    """Return the stages that have rows."""
+    # Each query jumps to the next stage in the index.  SELECT DISTINCT would read
+    # all rows, and a stage may have a million.
+    found: list[int] = []
+    stage = 0
+    while True:
+        (stage,) = connection.execute(
+            "SELECT min(stage) FROM version INDEXED BY version_stage"
+            " WHERE stage != 0 AND stage > ?",
+            (stage,),
+        ).fetchone()
+        if stage is None:
+            return found
+        found.append(stage)

@@ -44,7 +44,7 @@ from .api import Cursor, Expiry, Outline, Storage
 from .damaged import DamagedValues
 from .directory import StoreDirectory
 from .faults import explain, is_damage
-from .file_space import Due, checkpoint_log
+from .file_space import WAL_BYTES_MAX, Due
 from .fresh import select_stored
 from .reading import reads
 from .rows import ActorNumbers, Columns
@@ -65,14 +65,20 @@ from .schema import (
 from .snapshot import SqliteSnapshot
 from .tally import Tally
 from .thread import CallRunner
+from .thread_calls import (
+    checkpoint_beside,
+    checkpoint_slice,
+    maintain_slice,
+    write_commit,
+)
 from .unsettled import UnsettledRows
 from .writing import CommitWriter
 
-WAL_BYTES_MAX = 2**30
 BESIDE_BYTES = 32 * 2**20
 """A write-ahead log larger than this is checkpointed on another thread, so that commits
 need not wait: 80 MB take 0.1 s, more on slow disks."""
 assert LOG_KEPT_BYTES < BESIDE_BYTES
+CUT_TRIES = 4
 IDLE_SNAPSHOTS_MAX = 4
 """How many connections of closed snapshots are kept for reuse."""
 REST_S = 5.0
@@ -106,11 +112,6 @@ _FROM_KEY = select_stored(f"{_COLUMNS}, key", "key >= ?1") + " ORDER BY key"
 _WITHOUT_VALUES = _FROM_KEY.replace(
     " value,", f" CASE length(value) WHEN 0 THEN x'' ELSE x'{UNREAD.hex()}' END,"
 ).replace(" hash,", " NULL,")
-
-
-def wal_limit(cap: int | None) -> int:
-    """Return the limit for the write-ahead log of a store with this cap on its data."""
-    return min(max(cap // 4, BESIDE_BYTES), WAL_BYTES_MAX) if cap else WAL_BYTES_MAX
 
 
 def check_directory(
@@ -462,7 +463,7 @@ class SqliteStorage(Storage):
         def fail_with(failure: Failure) -> None:
             done.errback(self._explained(failure))
 
-        write = partial(_written, writer, commit, self._directory)
+        write = partial(write_commit, writer, commit, self._directory)
         self._thread.run(write).addCallbacks(publish, fail_with)
         return done
 
@@ -500,7 +501,7 @@ class SqliteStorage(Storage):
                 if due is Due.CHECKPOINT:
                     due = await self._checkpoint(writer)
                 else:
-                    due = await self._thread.run(partial(_maintain_slice, writer, due))
+                    due = await self._thread.run(partial(maintain_slice, writer, due))
         finally:
             self._maintaining = False
 
@@ -509,10 +510,15 @@ class SqliteStorage(Storage):
             # This takes too long to let commits wait for it.  Afterwards the checkpoint
             # on the writing thread has little left to do.
             path = self._directory.database
-            await self._thread.run_beside(partial(_checkpoint_beside, path))
-        log_bytes, due = await self._thread.run(partial(_checkpoint_slice, writer))
-        if log_bytes > self._wal_bytes_max:
+            await self._thread.run_beside(partial(checkpoint_beside, path))
+        log_bytes, due = await self._thread.run(partial(checkpoint_slice, writer))
+        for _ in range(CUT_TRIES):
+            if log_bytes <= self._wal_bytes_max or not self._snapshots:
+                break
             self._lose_snapshots(log_bytes)
+            # At once: the snapshot of a resumed transfer would hold the old log again.
+            await self._thread.run(writer.space.cut)
+            log_bytes = self.wal_bytes
         return due
 
     def _maintenance_failed(self, failure: Failure) -> None:
@@ -575,41 +581,13 @@ class SqliteStorage(Storage):
             connection.close()
 
     def _lose_snapshots(self, log_bytes: int) -> None:
-        if self._snapshots:
-            self._log.warn(
-                "the write-ahead log has grown to {bytes} bytes: transfers to peers "
-                "are interrupted so that it can shrink; the peers ask for the rest",
-                bytes=log_bytes,
-            )
+        self._log.warn(
+            "the write-ahead log has grown to {bytes} bytes: transfers to peers "
+            "are interrupted so that it can shrink; the peers ask for the rest",
+            bytes=log_bytes,
+        )
         for snapshot in list(self._snapshots):
             snapshot.close()
-
-
-def _written(
-    writer: CommitWriter, commit: Commit, directory: StoreDirectory
-) -> tuple[Record, Due]:
-    record = writer.apply(commit)
-    # If a file was removed, SQLite goes on writing to it without an error, and
-    # everything is lost when the process ends.
-    directory.check_in_place()
-    return record, writer.due
-
-
-def _maintain_slice(writer: CommitWriter, due: Due) -> Due:
-    writer.maintain(due)
-    return writer.due
-
-
-def _checkpoint_slice(writer: CommitWriter) -> tuple[int, Due]:
-    return writer.space.checkpoint(), writer.due
-
-
-def _checkpoint_beside(path: Path) -> None:
-    connection = connect(path)
-    try:
-        checkpoint_log(connection)
-    finally:
-        connection.close()
 
 
 def _size(path: Path) -> int:

@@ -46,6 +46,7 @@ from .fresh import (
 )
 from .listed import drop_listed, listed_stages, read_fence, store_listed
 from .rows import COUNTER_BITS, HASH_MASK, ActorNumbers, Row, join_hashes
+from .scans import stored_stages
 from .schema import PAGE_BYTES, Record, follow_protocol, make_record
 from .tally import Tally
 from .unsettled import UnsettledRows
@@ -134,7 +135,7 @@ class CommitWriter:
             self._tally = record.tally(self.fences)
         self._fresh = count_waiting(connection)
         """Rows in the write buffer: inserts and removals of small commits."""
-        found = {*self._stages_found(), *listed_stages(connection)}
+        found = {*stored_stages(connection), *listed_stages(connection)}
         self._garbage = sorted(found - self._tally.valid.keys())
         self.first_stage = max(found | self._tally.valid.keys(), default=0)
         """The offset for this process's numbers of incoming anti-entropy transfers
@@ -580,21 +581,6 @@ class CommitWriter:
         # Estimates how many leaf pages of the key index hold this many random keys.
         leaves = 1 + self._tally.rows // _KEYS_OF_LEAF
         return math.ceil(leaves * -math.expm1(-rows / leaves))
-
-    def _stages_found(self) -> list[int]:
-        # Each query jumps to the next stage in the index.  SELECT DISTINCT would read
-        # all rows, and a stage may have a million.
-        found: list[int] = []
-        stage = 0
-        while True:
-            (stage,) = self._connection.execute(
-                "SELECT min(stage) FROM version INDEXED BY version_stage"
-                " WHERE stage != 0 AND stage > ?",
-                (stage,),
-            ).fetchone()
-            if stage is None:
-                return found
-            found.append(stage)
 
 
 def _pages(rows: list[Row]) -> int:

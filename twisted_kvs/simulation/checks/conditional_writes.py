@@ -8,13 +8,14 @@ added is a store of its own: its writes race with no others.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from twisted_kvs.core.causality import Dot
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import SETTLED_S, TWO_WINNERS
+from twisted_kvs.simulation.model.oracle import Write, shown_of
 
 from .facts import Facts
 
@@ -54,3 +55,13 @@ class ConditionalWriteChecks:
                     f"{version.dot} and {rival.dot} both won"
                 )
         granted.append((now, version))
+
+
+def etags_of(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
+    """
+    Return the ETag of a key with these siblings as a tuple; empty without a value.
+    """
+    won = shown_of(live)
+    if won is None or 0 < won.expires <= wall_us:
+        return ()
+    return (etag(w.dot for w in live if w.ts >= 0),)

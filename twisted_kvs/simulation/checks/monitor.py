@@ -61,20 +61,20 @@ from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.payload import Payload, PayloadCodec, before
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import is_internal
-from twisted_kvs.core.versions import Version, etag
+from twisted_kvs.core.versions import Version
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.events import Cause, Event, Timeline, Verdicts
 from twisted_kvs.simulation.excuses.feed_resets import LostGraves
 from twisted_kvs.simulation.excuses.late_writes import LateWrites
 from twisted_kvs.simulation.excuses.promises import NO_COPY, SETTLED_S
-from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined, shown_of
+from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.simulation.world.network import Link
 from twisted_kvs.web.api import Answer
 
-from .conditional_writes import ConditionalWriteChecks
+from .conditional_writes import ConditionalWriteChecks, etags_of
 from .crdts import CrdtChecks
 from .executions import Executions
 from .facts import Facts
@@ -286,7 +286,7 @@ class Monitor:
                 states.append(meet(now, {**version.past, **own}))
             cuts = self.given_up.cuts_at(process)
             found = [
-                _etags(live, version.ts)
+                etags_of(live, version.ts)
                 for state in states
                 for live in self.oracle.live_under(key, state, cuts)
             ]
@@ -583,16 +583,6 @@ class Monitor:
         assert payload.vector == wanted, "a write's payload must be its past and dot"
         # The payload of a load covers more than any one of its keys does.
         self.reads.tokens[dot] = Payload(self.oracle.upto([dot]), payload.lamport)
-
-
-def _etags(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
-    """
-    Return the ETag of a key with these siblings as a tuple; empty without a value.
-    """
-    won = shown_of(live)
-    if won is None or 0 < won.expires <= wall_us:
-        return ()
-    return (etag(w.dot for w in live if w.ts >= 0),)
 
 
 def _writes_as(node: Node, actor: Actor) -> bool:
