@@ -36,6 +36,7 @@ STATUS = {
     errors.SlowDisk: 504,
     errors.Unanswered: 504,
     errors.StorageFull: 507,
+    errors.CapReached: 507,
     errors.DiskFull: 507,
     errors.StoreLocked: 507,
     errors.ValueDamaged: 500,

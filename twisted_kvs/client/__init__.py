@@ -67,6 +67,7 @@ __all__ = [
     "BadName",
     "BadPayload",
     "BadRequest",
+    "CapReached",
     "Changes",
     "Client",
     "ConditionFailed",

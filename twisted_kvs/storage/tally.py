@@ -148,8 +148,8 @@ class Tally:
         Take a removed version out of checksum and counts, unless its delta was dropped.
         """
         if self.shows(stage):
-            self.visible -= 1
             self.usage += -usage
+            self.visible -= 1
             self.live_hash ^= version_hash
             if stage:
                 self.count_folded(stage, 1)

@@ -1,0 +1,83 @@
+"""What both stores tell eviction: their size, and their versions without values."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from typing import cast
+
+import msgspec
+
+from twisted_kvs.core.causality import Actor
+from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
+from twisted_kvs.core.versions import Version
+from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Storage
+from twisted_kvs.storage.directory import DATABASE
+from twisted_kvs.storage.memory import MemoryStorage
+from twisted_kvs.storage.narrowing import narrow_memory
+from twisted_kvs.storage.schema import read_meta
+
+from . import test_sqlite
+
+ACTOR = Actor("10.0.0.9:8080#0000000000000001")
+
+
+class SqliteScanTests(test_sqlite.SqliteCase):
+    """The durable store, with rows in its main table and in its write buffer."""
+
+    def fill(self) -> None:
+        """Store 400 values with two expiries, and a tombstone."""
+        values = [
+            Version(ACTOR, n, f"é{n:03}", b"1234", n, {}, 20 - n % 2)
+            for n in range(1, 401)
+        ]
+        self.put(*values[:390])
+        self.put(*values[390:], Version(ACTOR, 401, "gone", None, 401, {}))
+
+    def test_by_counter(self) -> None:
+        """A query returns the first versions of a range, with their sizes."""
+        self.fill()
+        self.assertEqual(len(self.storage.by_counter(ACTOR, 0, 401)), OUTLINES_MAX)
+        found = self.storage.by_counter(ACTOR, 389, 391)
+        self.assertEqual(
+            [(one.counter, one.key, one.length, one.ts) for one in found],
+            [(390, "é390", 4, 390), (391, "é391", 4, 391)],
+        )
+
+    def test_by_expiry(self) -> None:
+        """Queries go on among values that expire together, and miss none."""
+        self.fill()
+        after, counters = Expiry(0, START), []
+        while found := self.storage.by_expiry(after):
+            after = Expiry(found[-1].expires, found[-1].cursor)
+            counters += [one.counter for one in found]
+        self.assertEqual(counters, [*range(1, 401, 2), *range(2, 401, 2)])
+
+    def test_usage(self) -> None:
+        """The size is right, also after a release that did not store it."""
+        self.fill()
+        wanted = Usage(400 * 9, 4 + TOMBSTONE_BYTES)
+        self.assertEqual(self.storage.usage, wanted)
+        self.forget_usage()
+        self.assertEqual(self.storage.usage, wanted)
+
+    def forget_usage(self) -> None:
+        """Open the store again, with a record as release 0.3.0 writes it."""
+        self.close()
+        with closing(sqlite3.connect(self.path / DATABASE)) as database, database:
+            record = msgspec.msgpack.decode(read_meta(database, "record"))
+            del record["usage"]
+            update = "UPDATE meta SET value = ? WHERE name = 'record'"
+            database.execute(update, (msgspec.msgpack.encode(record),))
+        self.reopen()
+
+
+class MemoryScanTests(SqliteScanTests):
+    """The store in memory answers alike."""
+
+    def make(self) -> Storage:
+        return MemoryStorage()
+
+    def forget_usage(self) -> None:
+        """Copy the store, as a split does."""
+        self.storage = narrow_memory(cast(MemoryStorage, self.storage), bool)  # type: ignore[assignment] # the other store
