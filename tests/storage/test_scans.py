@@ -12,7 +12,7 @@ from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Storage
-from twisted_kvs.storage.directory import DATABASE
+from twisted_kvs.storage.directory import DATABASE_FILE
 from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.storage.narrowing import narrow_memory
 from twisted_kvs.storage.schema import read_meta
@@ -64,7 +64,7 @@ class SqliteScanTests(test_sqlite.SqliteCase):
     def forget_usage(self) -> None:
         """Open the store again, with a record as release 0.3.0 writes it."""
         self.close()
-        with closing(sqlite3.connect(self.path / DATABASE)) as database, database:
+        with closing(sqlite3.connect(self.path / DATABASE_FILE)) as database, database:
             record = msgspec.msgpack.decode(read_meta(database, "record"))
             del record["usage"]
             update = "UPDATE meta SET value = ? WHERE name = 'record'"
