@@ -25,6 +25,7 @@ from pathlib import Path
 from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_evictions import EVICTIONS
 from tests.simulation.broken_groups import GROUPS
+from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
 from tests.simulation.broken_site_links import SITE_LINKS
@@ -34,9 +35,19 @@ from tests.simulation.mutation import Mutation
 from tests.simulation.rare import history_for
 from twisted_kvs.simulation.world.cluster import Died
 
-MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES, *SITE_LINKS, *EVICTIONS)
-KINDS = ("merging", "groups", "sites", "evictions")
+MUTATIONS = (
+    *RULES,
+    *READS,
+    *STEPS,
+    *MERGES,
+    *GROUPS,
+    *SITES,
+    *SITE_LINKS,
+    *QUEUES,
+    *EVICTIONS,
+)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
+MODES = "merging", "groups", "sites", "queues", "evictions"
 NOT_PATCHED = "simulation"
 PROGRAM = """
 import json, sys, twisted_kvs
@@ -113,7 +124,7 @@ def check(mutation: Mutation, *, seed: int, limit: int, drawn: bool = False) -> 
             str(copy),
             str(seed),
             str(limit),
-            json.dumps([history, [kind for kind in KINDS if getattr(mutation, kind)]]),
+            json.dumps([history, [mode for mode in MODES if getattr(mutation, mode)]]),
         )
         output = subprocess.run(
             [sys.executable, "-c", PROGRAM, *given],

@@ -1,4 +1,4 @@
-"""Counters, hashes, sets and sorted sets as JSON."""
+"""Counters, hashes, sets, sorted sets, lists and streams as JSON."""
 
 from __future__ import annotations
 
@@ -18,6 +18,10 @@ SHOWN = [
     (("SADD", "a", b"\0"), "set+base64", ["AA==", "YQ=="]),
     (("ZADD", "inf", "m", "1.5", "n"), "zset", {"n": 1.5, "m": "inf"}),
     (("ZADD", "-inf", b"\xff"), "zset+base64", {"/w==": "-inf"}),
+    (("RPUSH", "b", "a", "b"), "list", ["b", "a", "b"]),
+    (("LPUSH", "a", b"\0"), "list+base64", ["AA==", "YQ=="]),
+    (("XADD", "5-1", "f", "v"), "stream", [["5-1", ["f", "v"]]]),
+    (("XADD", "5-1", "f", b"\xff"), "stream+base64", [["5-1", ["Zg==", "/w=="]]]),
 ]
 
 
@@ -121,7 +125,16 @@ class WriteTests(KindCase):
         """The error says what is expected, and nothing is written."""
         many = json.dumps(dict.fromkeys(range(ITEMS_MAX + 1), 1))
         for kind, value, words in (
-            ("list", "[]", "Invalid enum value 'list'"),
+            ("tree", "[]", "Invalid enum value 'tree'"),
+            ("list", "[]", "cannot be empty"),
+            ("list", "[1]", "a list of strings"),
+            ("list", json.dumps([""] * 1001), "more than 1000 elements"),
+            ("list", json.dumps(["x" * 2**20, "x"]), "the limit is 1048576"),
+            ("list", '["a"], "last_id": "1-1"', "only a stream"),
+            ("set", '["a"], "offset": 1', "only a list or stream"),
+            ("stream", '[["*", ["f", "v"]]]', "the id of an entry"),
+            ("stream", '[["1-0", ["f"]]]', "a list of entries"),
+            ("stream", '[["2-0", ["f", "v"]], ["1-0", ["f", "v"]]]', "by id"),
             ("counter", '"5"', "must be a number"),
             ("counter", "true", "must be a number"),
             ("counter", "1e9999", "must be a number"),

@@ -158,7 +158,7 @@ class RowSweeper:
                 stop = runs[bisect_right(runs, number) | 1]
                 if stop - number > SLICE_ROWS // 10 * len(numbers):
                     return unused, own + row_name(name, stop), count + len(runs) // 20
-            elif all(leq(version.upto, stable) for version in siblings):
+            elif all(leq(one.upto, stable) for one in siblings):
                 unused.append(key)
             elif any(one.history.lanes.get(name, 0) > number for one in states):
                 unused.append(key)  # The list has had this row, and has emptied it.

@@ -31,6 +31,7 @@ from .excuses.events import Event
 from .fault_kinds import EXTRA_FAULTS, FAULTS, Op
 from .group_histories import draw_groups, draw_plain
 from .histories import Plan, checker_of, draw, draw_merging, run, shrink
+from .queue_histories import draw_queues
 from .simulation import Simulation
 from .site_histories import at_sites
 from .violation import Violation
@@ -134,9 +135,13 @@ class Order:
     """Whether the histories are short ones of clusters at distant sites."""
     evictions: bool = False
     """Whether the histories are short ones in which nodes evict keys."""
+    queues: bool = False
+    """Whether the histories are short ones of producers and consumers."""
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of the run with this seed, under these options."""
+        if self.queues:
+            return draw_queues(seed, self.faults, groups=self.groups, sites=self.sites)
         is_short = self.sites or self.evictions
         if self.groups:
             plan = draw_groups(seed, self.faults, merging=self.merging)
@@ -321,7 +326,7 @@ def explain(broken: Broken) -> tuple[Broken, list[str]]:
 def first_caught(
     seeds: Iterable[int],
     history: Sequence[Op] = (),
-    kinds: Collection[str] = (),
+    modes: Collection[str] = (),
 ) -> tuple[int, str] | tuple[int]:
     """
     Return the number of runs up to the first violation, and the checker that found it.
@@ -329,17 +334,18 @@ def first_caught(
     Without a violation, the result has only the number of runs.
 
     :param history: what every run does, instead of a drawn history.
-    :param kinds: the flags of ``Order`` that are set, such as ``merging``.
+    :param modes: the flags of ``Order`` that are set, such as ``merging``.
     """
     _settle()
     number = 0
     order = Order(
         seed=0,
         runs=None,
-        merging="merging" in kinds,
-        groups="groups" in kinds,
-        sites="sites" in kinds,
-        evictions="evictions" in kinds,
+        merging="merging" in modes,
+        groups="groups" in modes,
+        sites="sites" in modes,
+        queues="queues" in modes,
+        evictions="evictions" in modes,
     )
     for number, seed in enumerate(seeds, 1):
         plan = order.plan(seed)

@@ -146,6 +146,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Run short histories of clusters at distant sites.",
 )
 @click.option(
+    "--queues",
+    is_flag=True,
+    help="Run short histories of job queues: producers and waiting consumers.",
+)
+@click.option(
     "--evictions",
     is_flag=True,
     help="Run short histories in which nodes evict keys.",
@@ -181,6 +186,8 @@ def simulate(
     """
     if minutes is not None and math.isnan(minutes):
         raise click.BadParameter("nan is no number", param_hint="--minutes")
+    if chosen["queues"] and chosen["merging"]:
+        raise click.UsageError("--queues and --merging cannot be combined")
     from twisted_kvs.simulation.report import (
         fault_lines,
         summary,
@@ -192,6 +199,8 @@ def simulate(
     if chosen["list_faults"]:
         click.echo("\n".join(fault_lines()))
         return
+    if chosen["queues"] and chosen["evictions"]:
+        raise click.UsageError("--queues cannot be combined with --evictions")
     seed = chosen["seed"]
     order = Order(
         seed=secrets.randbelow(10**9) if seed is None else cast(int, seed),
@@ -202,6 +211,7 @@ def simulate(
         merging=bool(chosen["merging"]),
         groups=bool(chosen["groups"]),
         sites=bool(chosen["sites"]),
+        queues=bool(chosen["queues"]),
         evictions=bool(chosen["evictions"]),
     )
     if trace_file is not None:

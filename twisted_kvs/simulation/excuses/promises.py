@@ -25,12 +25,18 @@ DISK_RETRY_S = 1.5
 """Seconds after a disk was full or slow in which writes may still be refused: a node
 retries a full disk once a second."""
 
-TWO_WINNERS = (
+PARTITIONED = (
     Cause.CUT,
     Cause.LOST_MESSAGE,
     Cause.STALL,
     Cause.DEATH,
     Cause.SPLIT,
+    Cause.LAST_REPLICA_STOPS,
+)
+"""The faults that the guarantees count as a partition."""
+
+TWO_WINNERS = (
+    *PARTITIONED,
     Cause.LOST_DISK,
     Cause.OLD_DISK,
     Cause.TWIN,
@@ -38,7 +44,6 @@ TWO_WINNERS = (
     # The last release does not hand the primary over.
     Cause.OLD_STOP,
     Cause.OLD_VIEW_CHANGE,
-    Cause.LAST_REPLICA_STOPS,
 )
 """The faults after which two conditional writes that exclude each other may both
 succeed."""
@@ -117,3 +122,16 @@ BELIEVED_DEAD = (
 NO_DELIVERY = (*BELIEVED_DEAD, Cause.KILL, Cause.NOT_ADDED, Cause.DUPLICATE)
 """The faults after which a subscriber may miss a pub/sub message, and PUBLISH may
 neither count that subscriber nor wait for it."""
+
+CONFIRMED_S = 0.5
+"""Seconds after its reply by which a healthy cluster has confirmed a pop (R43)."""
+REQUEUED_S = 2.0
+"""Seconds after an orderly change of the primary by which the new one has all blocked
+clients in their order (R44)."""
+
+POPPED_TWICE = TWO_WINNERS
+"""The faults around a pop after which its elements may be handed out again.  A kill of
+the client's node counts, too."""
+
+NO_TURN = (*NO_ORDER, Cause.SLOW_DISK, Cause.BUSY)
+"""The faults after which blocked clients may be served late, or out of their order."""
