@@ -216,6 +216,7 @@ def simulation(session: nox.Session) -> None:
     session.run(*SIMULATE, "--sites", "--runs=30", "--seed=1")
     session.run(*SIMULATE, "--queues", "--runs=40", "--seed=1")
     session.run(*SIMULATE, "--queues", "--sites", "--runs=20", "--seed=1")
+    session.run(*SIMULATE, "--evictions", "--runs=30", "--seed=1")
 
 
 @with_tools
@@ -230,6 +231,8 @@ def seeds(session: nox.Session) -> None:
     session.run(*SIMULATE, "--queues", "--sites", "--runs=400")
     # Each of these histories has a split, which excuses most cases near it.
     session.run(*SIMULATE, "--queues", "--groups", "--runs=100", "--min-judged=25")
+    session.run(*SIMULATE, "--evictions", "--runs=300")
+    session.run(*SIMULATE, "--evictions", "--merging", "--runs=200")
 
 
 @with_tools
@@ -424,11 +427,13 @@ def kubernetes(session: nox.Session) -> None:
 
 @with_tools
 def worst(session: nox.Session) -> None:
-    """Kill nodes and cut their power; needs a C compiler."""
+    """Kill nodes, cut their power, and overfill a cache; needs a C compiler."""
     switch = ("env", "KVS_WORST_TESTS=1", "KVS_POWER_CUTS=150")
     modules = ("test_kills", "test_power_cut", "test_split_power_cut")
     paths = [f"tests.process.worst.{module}" for module in modules]
     run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *paths)
+    full_size = ("env", "KVS_PROCESS_TESTS=1", "KVS_CACHE_TEST_MB=100")
+    run_tests(session, *full_size, PYTHON, *TRIAL, "tests.process.test_eviction")
 
 
 @with_tools

@@ -46,6 +46,7 @@ from twisted_kvs.core.versions import (
 )
 
 from .args import QUOTA_BYTES, Quota
+from .at_cap import INSPECTIONS, RUN_AT_CAP
 from .channel_names import check_speaker
 from .floats import doubles
 from .receipts import MustLeaveSite, Receipt, add_receipt
@@ -102,6 +103,7 @@ class Keyspace:
         :param wait: set if a blocking command may wait.
         """
         self._divisible, self.wait = divisible, wait
+        self._reads = store_view.reads
         self._store_view, self._earlier, self._token = store_view, earlier, token
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self._edits: dict[str, Edit] = {}
@@ -161,6 +163,20 @@ class Keyspace:
             self.workload.add(VISIT_S * self.used.end_command())
         if self._scripts_s is not None:
             self._store_view.lua.extend(self.workload.grant())
+
+    def begin(self, name: str, *, writes: bool) -> None:
+        """Announce the next command; raise ``CapReached`` if it has no room."""
+        view = self._store_view
+        if view.refusal and writes and name not in RUN_AT_CAP:
+            raise view.refusal.with_traceback(None)
+        self._reads = None if name in INSPECTIONS else view.reads
+
+    def idle_s(self, key: str) -> int:
+        """Return the seconds since a key was used; 0 if reads are not tracked."""
+        reads, version = self._store_view.reads, self._version(key)
+        if reads is None or version is None or self._edit(key):
+            return 0
+        return max(0, self.wall_us - max(version.ts, reads.last_us(key))) // 1_000_000
 
     def check_first_run(self) -> None:
         """
@@ -473,6 +489,8 @@ class Keyspace:
         self._check(key, "read")
         if size := self._load(key):
             self._read_quota.spend(size)
+        if self._reads and self._antichains[key]:
+            self._reads.note(key, self.wall_us)
 
     def _write(self, key: str) -> None:
         self._check(key, "write")

@@ -139,6 +139,7 @@ class Lookups:
             may_block=self._may_block,
             decoded=replica.editor.decoded,
             holds=self._holds,
+            reads=replica.recent_reads,
             is_stable=replica.is_stable,
         )
         try:
@@ -183,6 +184,9 @@ class Lookups:
         wall_us = self._wall_us()
         if selection.keys:
             page = read_keys(replica.antichains, selection)
+            if replica.recent_reads and selection.values:
+                for key in selection.keys:
+                    replica.recent_reads.note(key, wall_us)
         else:
             page = find_page(replica.antichains, selection, wall_us=wall_us)
         vector = join(request.payload.vector, page.upto)

@@ -162,6 +162,8 @@ class PeerAnswers:
         objects = hello.takes_over and await takeover.objects(sender)
         answer = self.exchanges.answer_hello(sender, hello)
         self.exchanges.heard_hello(sender, hello)
+        if self.replica.recent_reads:
+            self.replica.recent_reads.known.add(hello.reads)
         if objects or hello.awaits:
             awaited = self.keepalive.without_silent(hello.awaits)
             works_on = self.forwarded.works_on(awaited)

@@ -17,6 +17,7 @@ rows.
 from __future__ import annotations
 
 import os
+import shutil
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -24,28 +25,38 @@ from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
-from typing import TypeAlias
 
 from twisted.internet.defer import Deferred, ensureDeferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import Dot, Name, VersionVector
+from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
 from twisted_kvs.core.errors import DiskFull, StoreRefused
+from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
-from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
-from .api import Cursor, Expiry, Storage
+from .api import Cursor, Expiry, Outline, Storage
 from .damaged import DamagedValues
 from .directory import StoreDirectory
 from .faults import explain, is_damage
-from .file_space import Due, checkpoint_log
-from .fresh import select_stored
+from .file_space import WAL_BYTES_MAX, Due
+from .queries import (
+    CHANGED,
+    EXPIRING,
+    FROM_KEY,
+    KEYS,
+    KEYS_AT_ONCE,
+    OF_KEY,
+    OF_KEYS,
+    WITHOUT_VALUES,
+    FoundRow,
+)
 from .reading import reads
 from .rows import ActorNumbers, Columns
+from .scans import BY_DOT, BY_EXPIRY, scan, with_usage
 from .schema import (
     BUSY_MS,
     LOG_KEPT_BYTES,
@@ -62,51 +73,25 @@ from .schema import (
 from .snapshot import SqliteSnapshot
 from .tally import Tally
 from .thread import CallRunner
+from .thread_calls import (
+    checkpoint_beside,
+    checkpoint_slice,
+    maintain_slice,
+    write_commit,
+)
 from .unsettled import UnsettledRows
 from .writing import CommitWriter
 
-WAL_BYTES_MAX = 2**30
 BESIDE_BYTES = 32 * 2**20
 """A write-ahead log larger than this is checkpointed on another thread, so that commits
 need not wait: 80 MB take 0.1 s, more on slow disks."""
 assert LOG_KEPT_BYTES < BESIDE_BYTES
+CUT_TRIES = 4
 IDLE_SNAPSHOTS_MAX = 4
 """How many connections of closed snapshots are kept for reuse."""
 REST_S = 5.0
 """After this long without a commit the store is idle, and returns all free disk space
 to the file system."""
-
-_CHANGED = (
-    select_stored("dot, key, stage", "dot > ?1 AND dot <= ?2")  # noqa: S608  # constant
-    + " UNION ALL SELECT dot, key, 0 FROM gone WHERE dot > ?1 AND dot <= ?2"
-    " ORDER BY dot LIMIT ?3"
-)
-_EXPIRY = "expires, dot, key"
-# With (expires, dot) < (?, ?), SQLite would pass over all that expire together.
-EXPIRING = (
-    select_stored(_EXPIRY, "expires != 0 AND expires = ?1 AND dot < ?2")
-    + " UNION ALL "
-    + select_stored(_EXPIRY, "expires != 0 AND expires < ?1")
-    + " ORDER BY expires DESC, dot DESC LIMIT ?3"
-)
-_Found: TypeAlias = tuple[int, bytes, int, bytes | None, int, int | None, int]
-_COLUMNS = "dot, value, ts, past, expires, hash, stage"
-_OF_KEY = select_stored(_COLUMNS, "key = ?1")
-SMALL_VALUE_BYTES = 8192
-_OF_KEYS = (select_stored(f"{_COLUMNS}, key", "key IN (%s)") + " ORDER BY key").replace(
-    " value,", f" CASE WHEN length(value) <= {SMALL_VALUE_BYTES} THEN value END,"
-)
-KEYS_AT_ONCE = 500
-"""Keys per query of a multi-key read: old versions of SQLite allow 999 parameters."""
-_KEYS = (
-    "SELECT key FROM version WHERE key >= ?1"
-    " UNION SELECT key FROM fresh WHERE key >= ?1 ORDER BY key LIMIT ?2"
-)
-_FROM_KEY = select_stored(f"{_COLUMNS}, key", "key >= ?1") + " ORDER BY key"
-# SQLite finds the length of a value without reading it.
-_WITHOUT_VALUES = _FROM_KEY.replace(
-    " value,", f" CASE length(value) WHEN 0 THEN x'' ELSE x'{UNREAD.hex()}' END,"
-).replace(" hash,", " NULL,")
 
 
 def check_directory(
@@ -192,6 +177,7 @@ class SqliteStorage(Storage):
             opened.append(connect(path, busy_ms=START_BUSY_MS))
             bring_up_to_date(opened[0])
             opened.append(connect(path))
+            record = record and with_usage(opened[0], record)
             self._writer = CommitWriter(opened[0], record)
             self._reader = opened[1]
             self._actors = ActorNumbers(self._reader, on_damage=self._damaged.note)
@@ -207,7 +193,7 @@ class SqliteStorage(Storage):
                 unknown = StoreRefused(f"{path}: cannot be used: {error}")
                 raise explain(error, path) or unknown from error
             raise
-        self._broken = None
+        self._broken, self._staged_bytes = None, 0
         self._first_stage = self._writer.first_stage
         self._known: tuple[bytes, Record] | None = None
         # By stage, the live lists of unfinished full joins: the writer's, and that of a
@@ -264,12 +250,36 @@ class SqliteStorage(Storage):
     def damaged(self) -> int:
         return len(self._damaged)
 
+    @property
+    def usage(self) -> Usage:
+        return self._tally.usage
+
+    @property
+    def staged_bytes(self) -> int:
+        return self._staged_bytes
+
+    def disk_space(self) -> tuple[int, int] | None:
+        try:
+            total, _, free = shutil.disk_usage(self._directory.database)
+        except OSError:
+            return None
+        return free, total
+
+    @reads
+    def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
+        spans = self._actors.spans({actor: upto}, {actor: above})
+        return scan(self._reader, BY_DOT, spans[0]) if spans else []
+
+    @reads
+    def by_expiry(self, after: Expiry) -> list[Outline]:
+        return scan(self._reader, BY_EXPIRY, after)
+
     def count(self) -> int:
         return self._tally.visible
 
     @reads
     def versions(self, key: str) -> Antichain:
-        rows = self._reader.execute(_OF_KEY, (key,)).fetchall()
+        rows = self._reader.execute(OF_KEY, (key,)).fetchall()
         return self._visible(key, rows) if rows else ()
 
     @reads
@@ -278,7 +288,7 @@ class SqliteStorage(Storage):
         for start in range(0, len(keys), KEYS_AT_ONCE):
             some = keys[start : start + KEYS_AT_ONCE]
             places = ",".join([f"?{n}" for n in range(1, len(some) + 1)])
-            query = _OF_KEYS % (places, places)
+            query = OF_KEYS % (places, places)
             rows = self._reader.execute(query, some).fetchall()
             for key, of_key in groupby(rows, itemgetter(7)):
                 small = list(of_key)
@@ -288,7 +298,7 @@ class SqliteStorage(Storage):
                     found[key] = self._visible(key, small)
         return found
 
-    def _visible(self, key: str, rows: Iterable[_Found]) -> Antichain:
+    def _visible(self, key: str, rows: Iterable[FoundRow]) -> Antichain:
         unpack = self._actors.unpack
         shows = self._tally.shows
         found = [unpack(key, row[:6]) for row in rows if shows(row[6])]
@@ -298,12 +308,12 @@ class SqliteStorage(Storage):
 
     @reads
     def keys(self, first: str, count: int) -> list[str]:
-        return [key for (key,) in self._reader.execute(_KEYS, (first, count))]
+        return [key for (key,) in self._reader.execute(KEYS, (first, count))]
 
     def listed(
         self, first: str, *, values: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
-        query = _FROM_KEY if values else _WITHOUT_VALUES
+        query = FROM_KEY if values else WITHOUT_VALUES
         try:
             with closing(self._reader.execute(query, (first,))) as rows:
                 for key, of_key in groupby(rows, itemgetter(7)):
@@ -323,7 +333,7 @@ class SqliteStorage(Storage):
         for span in sorted(
             self._actors.spans(upto, done), key=lambda span: named(span[1])
         ):
-            rows = self._reader.execute(_CHANGED, (*span, left)).fetchall()
+            rows = self._reader.execute(CHANGED, (*span, left)).fetchall()
             for packed, key, stage in rows:
                 dot = named(packed)
                 if tally.shows(stage) and not tally.dooms(dot):
@@ -340,7 +350,7 @@ class SqliteStorage(Storage):
 
     @reads
     def staged(self, stage: int, key: str) -> Antichain:
-        rows = self._reader.execute(_OF_KEY, (key,)).fetchall()
+        rows = self._reader.execute(OF_KEY, (key,)).fetchall()
         wanted = self._first_stage + stage
         return maximal(
             self._actors.unpack(key, row[:6]) for row in rows if row[6] == wanted
@@ -423,6 +433,7 @@ class SqliteStorage(Storage):
 
         def publish(written: tuple[Record, Due]) -> None:
             record, due = written
+            self._staged_bytes = record.staged_bytes
             self._tally = record.tally(self._fences)
             if len(self._fences) > len(self._tally.active_fences):
                 self._fences = {
@@ -436,7 +447,7 @@ class SqliteStorage(Storage):
         def fail_with(failure: Failure) -> None:
             done.errback(self._explained(failure))
 
-        write = partial(_written, writer, commit, self._directory)
+        write = partial(write_commit, writer, commit, self._directory)
         self._thread.run(write).addCallbacks(publish, fail_with)
         return done
 
@@ -474,7 +485,7 @@ class SqliteStorage(Storage):
                 if due is Due.CHECKPOINT:
                     due = await self._checkpoint(writer)
                 else:
-                    due = await self._thread.run(partial(_maintain_slice, writer, due))
+                    due = await self._thread.run(partial(maintain_slice, writer, due))
         finally:
             self._maintaining = False
 
@@ -483,10 +494,15 @@ class SqliteStorage(Storage):
             # This takes too long to let commits wait for it.  Afterwards the checkpoint
             # on the writing thread has little left to do.
             path = self._directory.database
-            await self._thread.run_beside(partial(_checkpoint_beside, path))
-        log_bytes, due = await self._thread.run(partial(_checkpoint_slice, writer))
-        if log_bytes > self._wal_bytes_max:
+            await self._thread.run_beside(partial(checkpoint_beside, path))
+        log_bytes, due = await self._thread.run(partial(checkpoint_slice, writer))
+        for _ in range(CUT_TRIES):
+            if log_bytes <= self._wal_bytes_max or not self._snapshots:
+                break
             self._lose_snapshots(log_bytes)
+            # At once: the snapshot of a resumed transfer would hold the old log again.
+            await self._thread.run(writer.space.cut)
+            log_bytes = self.wal_bytes
         return due
 
     def _maintenance_failed(self, failure: Failure) -> None:
@@ -549,41 +565,13 @@ class SqliteStorage(Storage):
             connection.close()
 
     def _lose_snapshots(self, log_bytes: int) -> None:
-        if self._snapshots:
-            self._log.warn(
-                "the write-ahead log has grown to {bytes} bytes: transfers to peers "
-                "are interrupted so that it can shrink; the peers ask for the rest",
-                bytes=log_bytes,
-            )
+        self._log.warn(
+            "the write-ahead log has grown to {bytes} bytes: transfers to peers "
+            "are interrupted so that it can shrink; the peers ask for the rest",
+            bytes=log_bytes,
+        )
         for snapshot in list(self._snapshots):
             snapshot.close()
-
-
-def _written(
-    writer: CommitWriter, commit: Commit, directory: StoreDirectory
-) -> tuple[Record, Due]:
-    record = writer.apply(commit)
-    # If a file was removed, SQLite goes on writing to it without an error, and
-    # everything is lost when the process ends.
-    directory.check_in_place()
-    return record, writer.due
-
-
-def _maintain_slice(writer: CommitWriter, due: Due) -> Due:
-    writer.maintain(due)
-    return writer.due
-
-
-def _checkpoint_slice(writer: CommitWriter) -> tuple[int, Due]:
-    return writer.space.checkpoint(), writer.due
-
-
-def _checkpoint_beside(path: Path) -> None:
-    connection = connect(path)
-    try:
-        checkpoint_log(connection)
-    finally:
-        connection.close()
 
 
 def _size(path: Path) -> int:

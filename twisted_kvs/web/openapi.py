@@ -240,6 +240,7 @@ _BATCH = KindFacts(
         errors.SlowDisk,
         errors.Unanswered,
         errors.StorageFull,
+        errors.CapReached,
     ),
 )
 _DELETE = KindFacts(

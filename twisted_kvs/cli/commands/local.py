@@ -151,6 +151,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Run short histories of job queues: producers and waiting consumers.",
 )
 @click.option(
+    "--evictions",
+    is_flag=True,
+    help="Run short histories in which nodes evict keys.",
+)
+@click.option(
     "--min-judged",
     type=click.IntRange(0, 100),
     default=0,
@@ -194,6 +199,8 @@ def simulate(
     if chosen["list_faults"]:
         click.echo("\n".join(fault_lines()))
         return
+    if chosen["queues"] and chosen["evictions"]:
+        raise click.UsageError("--queues cannot be combined with --evictions")
     seed = chosen["seed"]
     order = Order(
         seed=secrets.randbelow(10**9) if seed is None else cast(int, seed),
@@ -205,6 +212,7 @@ def simulate(
         groups=bool(chosen["groups"]),
         sites=bool(chosen["sites"]),
         queues=bool(chosen["queues"]),
+        evictions=bool(chosen["evictions"]),
     )
     if trace_file is not None:
         # Find out now whether the file is writable, not after hours of simulation.
