@@ -25,7 +25,8 @@ from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
 from twisted_kvs.storage.file_space import WAL_BYTES_MAX
-from twisted_kvs.storage.sqlite import SMALL_VALUE_BYTES, SqliteStorage
+from twisted_kvs.storage.queries import SMALL_VALUE_BYTES
+from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread, CallRunner, StoreThread
 
 from . import changes, contract, deletes, listings
