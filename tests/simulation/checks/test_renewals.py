@@ -11,7 +11,7 @@ from twisted_kvs.simulation.checks.renewals import RenewalChecks
 from twisted_kvs.simulation.excuses.events import Verdicts
 from twisted_kvs.simulation.model.oracle import Oracle, Write
 
-ACTOR = Actor("a:1#0000000000000002")
+ACTOR = Actor("10.0.0.1:8080#0000000000000002")
 NOW_US = 10**9
 LATER_US = NOW_US + 10**6
 
