@@ -1,4 +1,4 @@
-"""The forms of the commands for values that merge; ``redis_commands`` fills them."""
+"""The forms of the commands by type of value; ``redis_commands`` fills them."""
 
 from __future__ import annotations
 
@@ -107,6 +107,39 @@ _BY_NAME = (
     "ZRANGEBYLEX key name name range-option*",
     "ZREVRANGEBYLEX key name name range-option*",
 )
+_BITS = (
+    *["SETBIT key offset bit", "BITFIELD key bit-field bit-field*", "GET key"] * 3,
+    *["APPEND key value", "SETRANGE key offset value"] * 2,
+    "GETBIT key offset",
+    "BITCOUNT key place?",
+    "BITCOUNT key bit-range",
+    "BITPOS key bit place?",
+    "BITPOS key bit bit-range",
+    "BITOP operator key key key?",
+    "BITFIELD_RO key bit-field?",
+)
+# They have keys of their own, because their bytes differ from those in Redis.
+_HYPERLOGLOGS = (
+    *["PFADD sketch member* value* seconds*", "PFCOUNT sketch sketch?"] * 3,
+    "PFMERGE sketch sketch* key?",
+    "PFCOUNT key sketch",
+    "EXPIRE sketch seconds",
+    "RENAME sketch sketch",
+    "TTL sketch",
+    "TYPE sketch",
+)
+# Redis leaves the order open for a set that is not sorted, and for equal ALPHA weights.
+# After a score that is out of range, SORT of Redis 7.0 refuses valid numbers, too.
+_SORTING = (
+    *["RPUSH key digits fraction digits", "SADD key digits digits"] * 2,
+    *["SORT key sort-option* sort-option?", "SORT_RO key sort-option*"] * 2,
+    "SORT key BY NOSORT LIMIT digits place DESC? STORE key",
+    "SORT key ALPHA DESC? STORE key",
+    "ZADD key fraction digits",
+    "SET digits fraction",
+    "HSET digits 1 fraction",
+    "LRANGE key 0 -1",
+)
 _LISTS = (
     *["LPUSH key element element*", "RPUSH key element element*"] * 4,
     *["LRANGE key place place", "LINSERT key beside element element"] * 2,
@@ -143,6 +176,9 @@ FAMILIES = (
     _SORTED_SETS,
     _COMBINED,
     _BY_NAME,
+    _BITS,
+    _HYPERLOGLOGS,
+    _SORTING,
 )
 
 CHOICES = {
@@ -155,6 +191,12 @@ CHOICES = {
     "beside": "BEFORE|AFTER|BEFORE|AFTER|UP",
     "position-option": "RANK digits|RANK -1|RANK -2|COUNT picks|MAXLEN picks",
     "trimming": "MAXLEN picks|MAXLEN = 3|MINID entry|MAXLEN 2 LIMIT 1",
+    "sort-option": "ASC|DESC|LIMIT place place|BY lookup|GET lookup|GET #|STORE key",
+    "bit-range": "place place BYTE|place place BIT",
+    "bit-field": "GET width offset|overflow? SET change|overflow? INCRBY change",
+    "change": "width offset step",
+    "overflow": "OVERFLOW WRAP|OVERFLOW SAT|OVERFLOW FAIL",
+    "operator": "AND|OR|XOR|NOT|NOR",
     "field": "member value|member amount",
     "scored": "score member",
     "sources": "1 key|2 key key|2 key key|3 key key key|picks key key",
@@ -170,6 +212,12 @@ CHOICES = {
 _ODD = "inf|-inf|+Infinity|nan|x|| 1|1 |1e|."
 _SCORES = "0|1|1|2|3|-1|1.5|0.1|-2.7e-3|1e3|+2|.5|010|-0|1e15|1.7e308|5e-324"
 LITERALS = {
+    "lookup": "*|*|*->1|*->|x*",
+    "offset": "|".join([*["0|1|2|7|8|13|100"] * 4, "#0|#3|-1|x"]),
+    "bit": "0|1|0|1|0|1|1|2",
+    "width": "|".join([*["u1|i1|u4|i5|u8|i8|u63|i64"] * 4, "u64|i0|8"]),
+    "step": "0|1|-1|15|-128|255|4611686018427387904|-4611686018427387904",
+    "sketch": "x|y|z",
     # Of all sizes that have rows of their own kind.
     "element": "|".join(["a", "b", "", "c" * 100, "d" * 1000, "e" * 2100]),
     "wait": "0.01|0.01|0.01|-1|x",

@@ -76,11 +76,11 @@ class LimitTests(OneNodeCase):
         self.assert_replies(("SREM k 1", 1), ("SADD k x", 1), ("SCARD k", ITEMS_MAX))
 
     def test_bytes(self) -> None:
-        """The limit for values counts for all fields together."""
-        self.assertEqual(self.ask("HSET", "k", "a", bytes(600_000)), 1)
+        """The limit for bytes counts for all fields together."""
+        self.assertEqual(self.ask("HSET", "k", "a", bytes(2_100_000)), 1)
         self.assert_replies(("MULTI", "OK"), ("INCR other", "QUEUED"))
-        self.ask("HSET", "k", "b", bytes(600_000))
-        self.assert_refused(self.ask("EXEC"), "1200002 bytes; the limit is 1048576")
+        self.ask("HSET", "k", "b", bytes(2_100_000))
+        self.assert_refused(self.ask("EXEC"), "4200002 bytes; the limit is 4194304")
         self.assert_replies(("HLEN k", 1), ("EXISTS other", 0))
 
     def test_work(self) -> None:
@@ -105,8 +105,8 @@ class LimitTests(OneNodeCase):
         self.assert_replies(("ZUNIONSTORE copy 3 k k k", ITEMS_MAX))
         three = self.ask("ZINTER", 3, *["k"] * 3, "WITHSCORES", "AGGREGATE", "MAX")
         self.assertEqual(three, shown)
-        four = self.ask("ZUNIONSTORE", "copy", 4, "copy", *["k"] * 3)
-        self.assert_refused(four, "is 80000")
+        five = self.ask("ZUNIONSTORE", "copy", 5, "copy", *["k"] * 4)
+        self.assert_refused(five, "is 80000")
 
 
 class SharingTests(OneNodeCase):

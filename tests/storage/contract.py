@@ -545,6 +545,15 @@ class StorageContract(StorageCase):
         )
         snapshot.close()
 
+    def test_listing_of_large_values(self) -> None:
+        """A value of several MiB comes whole, in a part of its own."""
+        values = b"1", b"2" * 3 * 2**20, b"3"
+        self.put(*[version(A, n, f"{n}", value=v) for n, v in enumerate(values, 1)])
+        snapshot = self.storage.snapshot()
+        parts = [[x.value for x in part] for part in listing(snapshot, bytes_max=100)]
+        snapshot.close()
+        self.assertTrue(parts == [[value] for value in values])
+
     # Limits.
 
     def test_greatest_counter(self) -> None:

@@ -23,8 +23,9 @@ from .receipts import MustLeaveSite, handed_out
 from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
 from .sequences.row_buffer import WRITE_VISITS, LongWalk, pack_internal
 from .store_view import Edit, StoreView
-from .table import KEY_COMMANDS, NODE_COMMANDS, UNNAMED
+from .table import KEY_COMMANDS, NODE_COMMANDS, SORTED, UNNAMED
 from .waiting import STILL_WAITING, WaitingRoom, WouldBlock
+from .workload import COMMAND_S, LongStep
 
 WORK_BYTES_MAX = 4 * 2**20
 """
@@ -84,7 +85,7 @@ def plan(
         keys += call.allowed(token)
         needs.add(call.needs())
         commands.append((command.name.encode(), call.words, call.database))
-        others |= command.keys is UNNAMED
+        others |= command.keys is UNNAMED or command.keys is SORTED
     limit = calls[0].value_bytes_max if calls else 0
     # Writes that go with reads are as good as conditional: the client acts on both.
     if len(needs) == 1:
@@ -112,6 +113,7 @@ def run_steps(
         writes nothing.  ``DIVIDE`` or ``LEAVE_SITE`` is always the only outcome.
     :raises ValueDamaged: if the first step should run at another replica.
     :raises LongRead: if the store view raises it for the first step.
+    :raises LongStep: if the first step must run again in a later turn.
     """
     outcomes: list[bytes] = []
     request, room = _Request(store_view, goes_on, {}), store_view.room
@@ -124,7 +126,7 @@ def run_steps(
             )
         except _Full:
             break  # The step runs again with the next request.
-        except (LongRead, ValueDamaged):
+        except (LongRead, LongStep, ValueDamaged):
             if outcomes:
                 break
             raise
@@ -164,6 +166,8 @@ class _Request(Struct):
         )
         outcome: Reply
         try:
+            if step.wait:
+                self.store_view.check_lists()
             outcome, more = _finish(step, keyspace, _run(step, keyspace))
             may_exceed = edits and len(edits) + len(more) > WRITES_MAX
             if may_exceed and self.may_refuse and len(edits.keys() | more) > WRITES_MAX:
@@ -236,6 +240,7 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         if keyspace.has_changed(key, mark):
             return None
     replies: list[Reply] = []
+    keyspace.workload.add(COMMAND_S * len(step.commands))
     for name, words, database in step.commands:
         command = KEY_COMMANDS.get(name.upper()) or NODE_COMMANDS.get(name.upper())
         if command is None:
@@ -249,4 +254,5 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
             replies.append(error)
             if step.whole:
                 break
+        keyspace.end_command()
     return replies + keyspace.messages

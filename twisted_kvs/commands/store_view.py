@@ -9,14 +9,13 @@ from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
-from twisted_kvs.core.crdt.contents import (
-    Content,
-)
+from twisted_kvs.core.crdt.decoded import DecodedValues
 from twisted_kvs.core.errors import (
     BadRequest,
     CapReached,
 )
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.replica.recent_reads import RecentReads
 from twisted_kvs.core.versions import (
     SEAL_TS,
@@ -63,6 +62,9 @@ class Lua(Protocol):
     spent_s: float
     """The CPU time that scripts and their commands have taken so far."""
 
+    def extend(self, seconds: float) -> None:
+        """Give the running script more CPU time, by taking it off ``spent_s``."""
+
     def run(
         self,
         script: Sequence[object],
@@ -97,11 +99,15 @@ class StoreView:
     editor: CrdtEditor | None = None
     """Opens CRDTs for changes; None if the commands are read-only."""
     listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
-    """For KEYS and SCAN in scripts: lists keys from a given one on, without values."""
+    """Lists keys, such as rows, from a given one on, without values."""
     holds: Callable[[str], bool] | None = None
     """Whether a key belongs to this node's group (shard); None: every key does."""
-    unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
-    """A cache of decoded CRDT values by key, shared by the commands of a request."""
+    search: Callable[[str, KeyFilter], Iterable[tuple[str, Antichain]]] = lambda *_: ()
+    """For KEYS and SCAN in scripts: ``PendingSiblings.search``."""
+    decoded: DecodedValues = field(default_factory=DecodedValues)
+    """The node's cache of decoded collections."""
+    may_block: Callable[[], bool] = lambda: True
+    """Whether a long step may run now: ``KeepAlive.may_block``."""
     is_repeat: bool = False
     """Whether this is a retry of commands that another replica may have executed."""
     has_lists: bool = True

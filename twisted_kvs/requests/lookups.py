@@ -6,7 +6,7 @@ key, and read-only Redis commands.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
@@ -50,6 +50,7 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 
 from .request import TOO_BUSY, KeyRequest
 
+_Found = tuple[str, Antichain]
 _KEYS_AHEAD = 10
 """Read-only Redis commands prefetch this many of their keys with one query; few, since
 values may be large."""
@@ -62,8 +63,15 @@ class Lookups:
     """
 
     def __init__(
-        self, runtime: Runtime, members: Members, replica_set: ReplicaSet, lua: Lua
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        lua: Lua,
+        *,
+        may_block: Callable[[], bool],
     ) -> None:
+        self._may_block = may_block
         self._runtime, self._lua = runtime, lua
         self._wall_us, self._rng = runtime.wall_us, runtime.rng
         self._holds = runtime.holds
@@ -96,6 +104,7 @@ class Lookups:
 
         :raises ValueDamaged: if a value is damaged here; another replica should be
             asked.
+        :raises LongStep: if the commands must run again in a later turn.
         """
         replica, (vector, lamport) = self._replica_set.replica, request.payload
         looked: dict[str, Antichain] = {}
@@ -115,8 +124,8 @@ class Lookups:
                 raise LongRead
             return looked[key]
 
-        def listed(first: str) -> Iterator[tuple[str, Antichain]]:
-            for found in replica.antichains.lister(values=False)(first):
+        def noted(keys: Iterator[_Found]) -> Iterator[_Found]:
+            for found in keys:
                 examined.append(found[1])
                 yield found
 
@@ -125,7 +134,10 @@ class Lookups:
             self._wall_us(),
             self._rng,
             lua=self._lua,
-            listed=listed,
+            listed=lambda first: noted(replica.antichains.lister(values=False)(first)),
+            search=lambda *query: noted(replica.antichains.search(*query)),
+            may_block=self._may_block,
+            decoded=replica.editor.decoded,
             holds=self._holds,
             reads=replica.recent_reads,
             is_stable=replica.is_stable,

@@ -13,6 +13,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import islice
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -23,7 +24,6 @@ from twisted_kvs.core.gc.usage import Usage, usage_of
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.stage_changes import ValidateStage
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
-from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, maximal, version_hash
 
 from .api import (
@@ -34,7 +34,7 @@ from .api import (
     Storage,
     first_outlines,
 )
-from .memory_rows import ActorRows, Durable, Row, Rows
+from .memory_rows import ActorRows, Durable, Row, Rows, without_value
 from .memory_snapshot import MemorySnapshot
 from .tally import Tally
 
@@ -197,13 +197,16 @@ class MemoryStorage(Storage):
     def versions_of(self, keys: Sequence[str]) -> Mapping[str, Antichain]:
         return {key: self.versions(key) for key in keys}
 
+    def keys(self, first: str, count: int) -> list[str]:
+        return list(islice(self._keys.irange(first), count))
+
     def listed(
         self, first: str, *, values: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
         for key in self._keys.irange(first):
             siblings = self.versions(key)
             if not values:
-                siblings = tuple(map(_without_value, siblings))
+                siblings = tuple(map(without_value, siblings))
             yield key, siblings
 
     def changed(
@@ -510,11 +513,6 @@ class MemoryStorage(Storage):
     def give_back(self, snapshot: MemorySnapshot) -> None:
         self._snapshots.pop(snapshot, None)
         self._forget_unused()
-
-
-def _without_value(version: Version) -> Version:
-    value = None if version.value is None else UNREAD
-    return msgspec.structs.replace(version, value=value)
 
 
 def _size(version: Version) -> int:

@@ -20,8 +20,9 @@ from . import parsing
 from .kinds import KindName, kind_named, parse_content, parse_excerpt
 from .names import Database, key_of
 
-BODY_BYTES_MAX = 16 * 2**20
-"""Limit for the body of a batch, whatever the limit of values."""
+BODY_BYTES_MAX = 22 * 2**20
+"""Limit for the body of a batch, whatever the limit of values; the largest value fits
+in base64."""
 DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
 """Limit for JSON nesting in a batch, whose values are two levels deeper."""
 _ELEMENT_ITEMS = ITEMS_MAX // ELEMENTS_MAX
