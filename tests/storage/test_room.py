@@ -20,8 +20,9 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.storage import file_space, heap
 from twisted_kvs.storage.heap import trim_heap
+from twisted_kvs.storage.scans import EXPIRING
 from twisted_kvs.storage.schema import FORMAT_KEPT
-from twisted_kvs.storage.sqlite import EXPIRING, REST_S, SqliteStorage
+from twisted_kvs.storage.sqlite import REST_S, SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 
 from . import test_sqlite

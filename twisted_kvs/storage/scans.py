@@ -22,6 +22,14 @@ BY_EXPIRY = (
     + select_stored(_OUTLINE, "expires != 0 AND expires > ?1")
     + " ORDER BY expires, dot"
 )
+_EXPIRY = "expires, dot, key"
+# With (expires, dot) < (?, ?), SQLite would pass over all that expire together.
+EXPIRING = (
+    select_stored(_EXPIRY, "expires != 0 AND expires = ?1 AND dot < ?2")
+    + " UNION ALL "
+    + select_stored(_EXPIRY, "expires != 0 AND expires < ?1")
+    + " ORDER BY expires DESC, dot DESC LIMIT ?3"
+)
 _SIZES = select_stored("CAST(key AS BLOB), length(value), expires, stage", "1")
 
 

@@ -48,7 +48,7 @@ from .file_space import WAL_BYTES_MAX, Due
 from .fresh import select_stored
 from .reading import reads
 from .rows import ActorNumbers, Columns
-from .scans import BY_DOT, BY_EXPIRY, scan, with_usage
+from .scans import BY_DOT, BY_EXPIRY, EXPIRING, scan, with_usage
 from .schema import (
     BUSY_MS,
     LOG_KEPT_BYTES,
@@ -79,6 +79,7 @@ BESIDE_BYTES = 32 * 2**20
 need not wait: 80 MB take 0.1 s, more on slow disks."""
 assert LOG_KEPT_BYTES < BESIDE_BYTES
 CUT_TRIES = 4
+"""How often in a row snapshots are closed so that a long log can be truncated."""
 IDLE_SNAPSHOTS_MAX = 4
 """How many connections of closed snapshots are kept for reuse."""
 REST_S = 5.0
@@ -89,14 +90,6 @@ _CHANGED = (
     select_stored("dot, key, stage", "dot > ?1 AND dot <= ?2")  # noqa: S608  # constant
     + " UNION ALL SELECT dot, key, 0 FROM gone WHERE dot > ?1 AND dot <= ?2"
     " ORDER BY dot LIMIT ?3"
-)
-_EXPIRY = "expires, dot, key"
-# With (expires, dot) < (?, ?), SQLite would pass over all that expire together.
-EXPIRING = (
-    select_stored(_EXPIRY, "expires != 0 AND expires = ?1 AND dot < ?2")
-    + " UNION ALL "
-    + select_stored(_EXPIRY, "expires != 0 AND expires < ?1")
-    + " ORDER BY expires DESC, dot DESC LIMIT ?3"
 )
 _Found: TypeAlias = tuple[int, bytes, int, bytes | None, int, int | None, int]
 _COLUMNS = "dot, value, ts, past, expires, hash, stage"
