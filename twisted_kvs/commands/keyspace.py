@@ -157,6 +157,13 @@ class Keyspace:
             self._edits.update(self._rows.finish())
         return self._edits
 
+    def end_command(self) -> None:
+        """Count the work of a command that has run, also of one in a script."""
+        if self.used.visits:
+            self.workload.add(VISIT_S * self.used.end_command())
+        if self._scripts_s is not None:
+            self._store_view.lua.extend(self.workload.grant())
+
     def begin(self, name: str, *, writes: bool) -> None:
         """Announce the next command; raise ``CapReached`` if it has no room."""
         view = self._store_view
@@ -170,13 +177,6 @@ class Keyspace:
         if reads is None or version is None or self._edit(key):
             return 0
         return max(0, self.wall_us - max(version.ts, reads.last_us(key))) // 1_000_000
-
-    def end_command(self) -> None:
-        """Count the work of a command that has run, also of one in a script."""
-        if self.used.visits:
-            self.workload.add(VISIT_S * self.used.end_command())
-        if self._scripts_s is not None:
-            self._store_view.lua.extend(self.workload.grant())
 
     def check_first_run(self) -> None:
         """

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.core.values import from_stored
@@ -16,7 +17,6 @@ from .command import SORT_OPTIONS, sort_target
 from .floats import scores
 from .keyspace import Keyspace
 from .lists import LIST, checked
-from .ranges import in_order, ranked
 from .replies import RedisError, Reply
 
 _LOOKUP_VISITS = 2
@@ -97,7 +97,9 @@ def _elements(keyspace: Keyspace, args: Args, key: str) -> list[bytes]:
     if kind is LIST:
         return [one.content for one in keyspace.sequence(key, LIST).walk()]
     if kind is ValueKind.ZSET:
-        return list(ranked(args, keyspace.items(key, kind)))
+        names = keyspace.ranking(key).names
+        args.quota.visit(len(names))
+        return list(names)
     members = keyspace.items(key, ValueKind.SET)
     args.quota.visit(len(members))
     return sorted(members)
@@ -118,7 +120,7 @@ def _sorted(
     except RedisError:
         error = "ERR One or more scores can't be converted into double"
         raise RedisError(error) from None
-    return in_order(elements, numbers)
+    return Ranking(elements, numbers).names
 
 
 def _look_up(

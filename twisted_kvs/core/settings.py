@@ -18,7 +18,6 @@ EVICTION_POLICIES = (
     *(NO_EVICTION, "allkeys-lru", "allkeys-random"),
     *("volatile-lru", "volatile-random", "volatile-ttl"),
 )
-
 LARGE_BYTES = 2 * MIB
 """Above this size, a value or a message takes a noticeable time to copy and to send."""
 LARGE_BYTES_PER_S = 4 * MIB
@@ -262,16 +261,6 @@ class Settings:
                 raise BadConfiguration(rule)
 
     @property
-    def evicts(self) -> bool:
-        """Whether the node has a cap, and evicts keys to stay below it."""
-        return self.data_bytes_max is not None and self.eviction_policy != NO_EVICTION
-
-    @property
-    def tracks_reads(self) -> bool:
-        """Whether the node evicts the least recently used keys."""
-        return self.evicts and self.eviction_policy.endswith("lru")
-
-    @property
     def small_value_bytes_max(self) -> int:
         """Limit for a value at ``/kv-store/``, and for a pub/sub message."""
         return min(self.value_bytes_max, self.small_bytes_max)
@@ -280,6 +269,16 @@ class Settings:
     def small_body_bytes_max(self) -> int:
         """Limit for a body at ``/kv-store/``: an escaped value and the other fields."""
         return 3 * self.small_value_bytes_max + 128 * 1024
+
+    @property
+    def evicts(self) -> bool:
+        """Whether the node has a cap, and evicts keys to stay below it."""
+        return self.data_bytes_max is not None and self.eviction_policy != NO_EVICTION
+
+    @property
+    def tracks_reads(self) -> bool:
+        """Whether the node evicts the least recently used keys."""
+        return self.evicts and self.eviction_policy.endswith("lru")
 
     @property
     def body_bytes_max(self) -> int:

@@ -25,7 +25,6 @@ from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
-from typing import TypeAlias
 
 from twisted.internet.defer import Deferred, ensureDeferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -37,7 +36,6 @@ from twisted_kvs.core.errors import DiskFull, StoreRefused
 from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
-from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
 from .api import Cursor, Expiry, Outline, Storage
@@ -45,10 +43,20 @@ from .damaged import DamagedValues
 from .directory import StoreDirectory
 from .faults import explain, is_damage
 from .file_space import WAL_BYTES_MAX, Due
-from .fresh import select_stored
+from .queries import (
+    CHANGED,
+    EXPIRING,
+    FROM_KEY,
+    KEYS,
+    KEYS_AT_ONCE,
+    OF_KEY,
+    OF_KEYS,
+    WITHOUT_VALUES,
+    FoundRow,
+)
 from .reading import reads
 from .rows import ActorNumbers, Columns
-from .scans import BY_DOT, BY_EXPIRY, EXPIRING, scan, with_usage
+from .scans import BY_DOT, BY_EXPIRY, scan, with_usage
 from .schema import (
     BUSY_MS,
     LOG_KEPT_BYTES,
@@ -79,36 +87,11 @@ BESIDE_BYTES = 32 * 2**20
 need not wait: 80 MB take 0.1 s, more on slow disks."""
 assert LOG_KEPT_BYTES < BESIDE_BYTES
 CUT_TRIES = 4
-"""How often in a row snapshots are closed so that a long log can be truncated."""
 IDLE_SNAPSHOTS_MAX = 4
 """How many connections of closed snapshots are kept for reuse."""
 REST_S = 5.0
 """After this long without a commit the store is idle, and returns all free disk space
 to the file system."""
-
-_CHANGED = (
-    select_stored("dot, key, stage", "dot > ?1 AND dot <= ?2")  # noqa: S608  # constant
-    + " UNION ALL SELECT dot, key, 0 FROM gone WHERE dot > ?1 AND dot <= ?2"
-    " ORDER BY dot LIMIT ?3"
-)
-_Found: TypeAlias = tuple[int, bytes, int, bytes | None, int, int | None, int]
-_COLUMNS = "dot, value, ts, past, expires, hash, stage"
-_OF_KEY = select_stored(_COLUMNS, "key = ?1")
-SMALL_VALUE_BYTES = 8192
-_OF_KEYS = (select_stored(f"{_COLUMNS}, key", "key IN (%s)") + " ORDER BY key").replace(
-    " value,", f" CASE WHEN length(value) <= {SMALL_VALUE_BYTES} THEN value END,"
-)
-KEYS_AT_ONCE = 500
-"""Keys per query of a multi-key read: old versions of SQLite allow 999 parameters."""
-_KEYS = (
-    "SELECT key FROM version WHERE key >= ?1"
-    " UNION SELECT key FROM fresh WHERE key >= ?1 ORDER BY key LIMIT ?2"
-)
-_FROM_KEY = select_stored(f"{_COLUMNS}, key", "key >= ?1") + " ORDER BY key"
-# SQLite finds the length of a value without reading it.
-_WITHOUT_VALUES = _FROM_KEY.replace(
-    " value,", f" CASE length(value) WHEN 0 THEN x'' ELSE x'{UNREAD.hex()}' END,"
-).replace(" hash,", " NULL,")
 
 
 def check_directory(
@@ -296,7 +279,7 @@ class SqliteStorage(Storage):
 
     @reads
     def versions(self, key: str) -> Antichain:
-        rows = self._reader.execute(_OF_KEY, (key,)).fetchall()
+        rows = self._reader.execute(OF_KEY, (key,)).fetchall()
         return self._visible(key, rows) if rows else ()
 
     @reads
@@ -305,7 +288,7 @@ class SqliteStorage(Storage):
         for start in range(0, len(keys), KEYS_AT_ONCE):
             some = keys[start : start + KEYS_AT_ONCE]
             places = ",".join([f"?{n}" for n in range(1, len(some) + 1)])
-            query = _OF_KEYS % (places, places)
+            query = OF_KEYS % (places, places)
             rows = self._reader.execute(query, some).fetchall()
             for key, of_key in groupby(rows, itemgetter(7)):
                 small = list(of_key)
@@ -315,7 +298,7 @@ class SqliteStorage(Storage):
                     found[key] = self._visible(key, small)
         return found
 
-    def _visible(self, key: str, rows: Iterable[_Found]) -> Antichain:
+    def _visible(self, key: str, rows: Iterable[FoundRow]) -> Antichain:
         unpack = self._actors.unpack
         shows = self._tally.shows
         found = [unpack(key, row[:6]) for row in rows if shows(row[6])]
@@ -325,12 +308,12 @@ class SqliteStorage(Storage):
 
     @reads
     def keys(self, first: str, count: int) -> list[str]:
-        return [key for (key,) in self._reader.execute(_KEYS, (first, count))]
+        return [key for (key,) in self._reader.execute(KEYS, (first, count))]
 
     def listed(
         self, first: str, *, values: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
-        query = _FROM_KEY if values else _WITHOUT_VALUES
+        query = FROM_KEY if values else WITHOUT_VALUES
         try:
             with closing(self._reader.execute(query, (first,))) as rows:
                 for key, of_key in groupby(rows, itemgetter(7)):
@@ -350,7 +333,7 @@ class SqliteStorage(Storage):
         for span in sorted(
             self._actors.spans(upto, done), key=lambda span: named(span[1])
         ):
-            rows = self._reader.execute(_CHANGED, (*span, left)).fetchall()
+            rows = self._reader.execute(CHANGED, (*span, left)).fetchall()
             for packed, key, stage in rows:
                 dot = named(packed)
                 if tally.shows(stage) and not tally.dooms(dot):
@@ -367,7 +350,7 @@ class SqliteStorage(Storage):
 
     @reads
     def staged(self, stage: int, key: str) -> Antichain:
-        rows = self._reader.execute(_OF_KEY, (key,)).fetchall()
+        rows = self._reader.execute(OF_KEY, (key,)).fetchall()
         wanted = self._first_stage + stage
         return maximal(
             self._actors.unpack(key, row[:6]) for row in rows if row[6] == wanted

@@ -105,8 +105,8 @@ class WriteExecutor:
         dispatcher: Dispatcher,
         evictor: Evictor,
     ) -> None:
-        self._lua, self._dispatcher = lua, dispatcher
-        self._may_block, self._evictor = may_block, evictor
+        self._lua, self._dispatcher, self._evictor = lua, dispatcher, evictor
+        self._may_block = may_block
         self._primary_order = primary_order
         self._began_at = runtime.now()
         self._runtime = runtime

@@ -27,7 +27,7 @@ _HARMLESS = frozenset({"GET", "PUBLISH", "READONLY"})
 """Commands that every running member must serve."""
 
 
-class _Client(NamedTuple):
+class _RacingClient(NamedTuple):
     process: Process
     line: SimulatedRedisClient
     racer: RacingClient
@@ -52,7 +52,7 @@ class ConcurrentClients:
         """
         self._testbed, self._redis_races = testbed, redis_races
         self._tick = tick or count().__next__
-        self._clients: list[_Client] = []
+        self._clients: list[_RacingClient] = []
         self._sent: dict[RacingClient, float] = {}
         self._unqueued: dict[RacingClient, object] = {}
         """The error of a command in MULTI, which says why EXEC will be aborted."""
@@ -72,7 +72,9 @@ class ConcurrentClients:
         Connect a client to a process; it may be given more pipelines during ``run``.
         """
         racer = RacingClient(pipelines, self._tick)
-        self._clients.append(_Client(process, self._redis_races.line(process), racer))
+        self._clients.append(
+            _RacingClient(process, self._redis_races.line(process), racer)
+        )
         return racer
 
     def run(self, look: Callable[[], None], *, least_s: float = 0.0) -> None:
@@ -101,7 +103,7 @@ class ConcurrentClients:
             one.line.hang_up()
         self._clients.clear()
 
-    def _send(self, one: _Client) -> None:
+    def _send(self, one: _RacingClient) -> None:
         cluster = self._testbed.cluster
         self._sent[one.racer] = cluster.clock.seconds()
         write = partial(one.line.write, one.racer.send())
@@ -109,7 +111,7 @@ class ConcurrentClients:
             write()
             self._testbed.monitor.note()
 
-    def _receive(self, one: _Client) -> bool:
+    def _receive(self, one: _RacingClient) -> bool:
         """Check the replies to a client; return whether it is still connected."""
         for reply in one.line.received():
             call = one.racer.receive(reply)
