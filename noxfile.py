@@ -209,21 +209,30 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same histories at every run: plain, CRDTs, splits and sites."""
+    """Simulate the same histories at every run: plain, and of each mode."""
     session.run(*SIMULATE, "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--merging", "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--groups", "--runs=40", "--seed=11")
     session.run(*SIMULATE, "--sites", "--runs=30", "--seed=1")
+    session.run(*SIMULATE, "--queues", "--runs=40", "--seed=1")
+    session.run(*SIMULATE, "--queues", "--sites", "--runs=20", "--seed=1")
+    session.run(*SIMULATE, "--evictions", "--runs=30", "--seed=1")
 
 
 @with_tools
 def seeds(session: nox.Session) -> None:
-    """Simulate 2,000 new histories, as many of CRDTs, 500 of splits, 500 of sites."""
+    """Simulate new histories: plain, and of CRDTs, splits, sites and job queues."""
     session.run(*SIMULATE, "--runs=2000")
     session.run(*SIMULATE, "--merging", "--runs=2000")
     session.run(*SIMULATE, "--groups", "--runs=500")
     session.run(*SIMULATE, "--sites", "--runs=300")
     session.run(*SIMULATE, "--sites", "--groups", "--runs=200")
+    session.run(*SIMULATE, "--queues", "--runs=500")
+    session.run(*SIMULATE, "--queues", "--sites", "--runs=400")
+    # Each of these histories has a split, which excuses most cases near it.
+    session.run(*SIMULATE, "--queues", "--groups", "--runs=100", "--min-judged=25")
+    session.run(*SIMULATE, "--evictions", "--runs=300")
+    session.run(*SIMULATE, "--evictions", "--merging", "--runs=200")
 
 
 @with_tools
@@ -282,6 +291,15 @@ def install_applications(session: nox.Session) -> str:
     return python
 
 
+def install_synapse(session: nox.Session) -> None:
+    """Put Synapse on the path; in the shared venv its hiredis would change redis-py."""
+    venv, uv = Path(".nox/synapse").absolute(), TOOLS / "uv"
+    session.run(uv, "venv", "-q", "--allow-existing", "--python", PYTHON, venv)
+    packages = "matrix-synapse==1.163.2", "matrix-synapse[redis]"
+    session.run(uv, "pip", "install", "-q", "-p", venv / "bin/python", *packages)
+    session.env["PATH"] = f"{session.env.get('PATH') or os.environ['PATH']}:{venv}/bin"
+
+
 def run_applications(session: nox.Session, programs: str, *switches: str) -> None:
     """Run some of the programs in tests/apps."""
     python = install_applications(session)
@@ -330,6 +348,7 @@ def apps(session: nox.Session) -> None:
     programs = "php/* ruby/* tools/*"
     if which("micromamba"):
         install_programs(session, "servers", *SERVERS)
+        install_synapse(session)
         programs += " servers/*"
         switch = ("KVS_APP_TESTS=1", "KVS_PROCESS_TESTS=1")
         moving = ("tests.apps.test_exports", "tests.process.test_moving")
@@ -427,11 +446,13 @@ def kubernetes(session: nox.Session) -> None:
 
 @with_tools
 def worst(session: nox.Session) -> None:
-    """Kill nodes and cut their power; needs a C compiler."""
+    """Kill nodes, cut their power, and overfill a cache; needs a C compiler."""
     switch = ("env", "KVS_WORST_TESTS=1", "KVS_POWER_CUTS=150")
     modules = ("test_kills", "test_power_cut", "test_split_power_cut")
     paths = [f"tests.process.worst.{module}" for module in modules]
     run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *paths)
+    full_size = ("env", "KVS_PROCESS_TESTS=1", "KVS_CACHE_TEST_MB=100")
+    run_tests(session, *full_size, PYTHON, *TRIAL, "tests.process.test_eviction")
 
 
 @with_tools

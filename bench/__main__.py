@@ -24,9 +24,11 @@ from . import (
     cluster,
     commits,
     compaction,
+    eviction,
     groups,
     growth,
     idle,
+    large_values,
     listing,
     loading,
     merging,
@@ -56,6 +58,7 @@ MEASUREMENTS = {
     "loading": loading,
     "redis": redis,
     "merging": merging,
+    "large-values": large_values,
     "queues": queues,
     "tls": tls,
     "clients": clients,
@@ -69,6 +72,7 @@ MEASUREMENTS = {
     "listing": listing,
     "watching": watching,
     "compaction": compaction,
+    "eviction": eviction,
     "tokens": tokens,
 }
 

@@ -7,7 +7,13 @@ import re
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs import slots
-from twisted_kvs.commands import args, channel_names, globs, keyspace
+from twisted_kvs.commands import (
+    args,
+    channel_names,
+    excerpts,
+    globs,
+    workload,
+)
 from twisted_kvs.commands.scripts import source
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core import databases, keys, values
@@ -20,7 +26,7 @@ from twisted_kvs.limits import admission, outbox
 from twisted_kvs.lua import process, worker
 from twisted_kvs.requests import pubsub
 from twisted_kvs.requests.queues import blocked
-from twisted_kvs.resp import channels, input_memory, reader
+from twisted_kvs.resp import channels, input_memory, reader, tracing
 from twisted_kvs.resp import connection as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions
 from twisted_kvs.web import batches, bulk_lines, client_api, commands, parsing
@@ -40,19 +46,22 @@ LIMITS: dict[str, float] = {
     "databases": databases.DATABASES,
     "value": DEFAULTS.value_bytes_max,
     "highest `KVS_VALUE_BYTES_MAX`": values.VALUE_BYTES_MAX,
-    "binary value over HTTP": parsing.BINARY_BYTES_MAX,
+    "value written at `/kv-store/`": DEFAULTS.small_value_bytes_max,
     "`Content-Type` of a value": values.MEDIA_TYPE_MAX,
     "TTL over HTTP": requests.TTL_S_MAX,
     "hidden versions of a key in a backup": requests.HIDDEN_MAX,
+    "elements of a list or stream in JSON": excerpts.ELEMENTS_MAX,
     "items of a value": draft.ITEMS_MAX,
     "names and contents of the items": draft.BYTES_MAX,
-    "items that a command or transaction processes": args.VISITS_MAX,
+    "items that a command processes": args.VISITS_MAX,
+    "items that a transaction or script processes": args.STEP_VISITS_MAX,
     "elements of a list or stream": sequence.LENGTH_MAX,
     "element of a list, or entry of a stream": sequence.ELEMENT_BYTES_MAX,
     "gaps in a list": sequence.GAPS_MAX,
     "blocked clients of a node": blocked.BLOCKED_MAX,
     "request line and headers": readers.HEAD_BYTES_MAX,
     "request body": DEFAULTS.body_bytes_max,
+    "request body at `/kv-store/`": DEFAULTS.small_body_bytes_max,
     "fields in a body or query": parsing.FIELDS_MAX,
     "depth of JSON": parsing.JSON_DEPTH_MAX,
     "causal payload in a body": DEFAULTS.payload_bytes_max,
@@ -77,6 +86,8 @@ LIMITS: dict[str, float] = {
     "values that a command or transaction reads": args.QUOTA_BYTES,
     "keys in a reply of `KEYS`": listings.LISTED_KEYS_MAX,
     "inline command": reader.LINE_BYTES_MAX,
+    "entries of the slow log": tracing.SLOW_ENTRIES_MAX,
+    "clients in `MONITOR`": tracing.MONITORS_MAX,
     "pattern": globs.PATTERN_BYTES_MAX,
     "pipeline whose replies are not read yet": (
         DEFAULTS.body_bytes_in_flight_max / input_memory.PIPELINE_SHARE
@@ -84,9 +95,11 @@ LIMITS: dict[str, float] = {
     "CPU time of a script": DEFAULTS.script_cpu_s,
     "memory of a script": worker.MEMORY_BYTES,
     "source of a script": source.SOURCE_BYTES_MAX,
-    "keys that `KEYS` and `SCAN` examine in a script": keyspace.EXAMINED_MAX,
+    "keys that `KEYS` and `SCAN` examine in a script": workload.EXAMINED_MAX,
+    "keys that `KEYS` and `SCAN` match in a script": workload.MATCHED_MAX,
+    "extra CPU time for the keys of a script": workload.EXTRA_S_MAX,
     "result of a script, or one of its commands": process.MESSAGE_BYTES_MAX,
-    "message": DEFAULTS.value_bytes_max,
+    "message": DEFAULTS.small_value_bytes_max,
     "name of a channel": channel_names.NAME_BYTES_MAX,
     "channels and patterns of a client": channels.CHANNELS_MAX,
     "different channels at a node": channels.NAMES_MAX,

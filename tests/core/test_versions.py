@@ -15,6 +15,7 @@ from tests import strategies as kvs
 from tests.laws import LatticeLaws
 from twisted_kvs.core.causality import Actor, Dot, covers, join, make_actor
 from twisted_kvs.core.names import name_order, parse_name
+from twisted_kvs.core.rows import ADDED_MAX
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
@@ -255,12 +256,12 @@ class WireTests(SynchronousTestCase):
         goods: tuple[dict[str, object], ...] = (
             {"counter": 1},
             {"counter": 2**43 - 2},
-            {"key": "k" * 4097},
+            {"key": "k" * (4097 + ADDED_MAX)},
             {"key": "\N{GRINNING FACE}" * 200},
             {"value": b"1"},
             {"value": None},
             {"value": None, "ts": SEAL_TS},
-            {"value": bytes(16 * 2**20)},
+            {"value": bytes(16 * 2**20 + 128)},
             {"ts": 0},
             {"ts": 2**63 - 1},
             {"past": {}},
@@ -272,8 +273,8 @@ class WireTests(SynchronousTestCase):
             {"counter": 0},
             {"counter": 2**43 - 1},
             {"key": ""},
-            {"key": "k" * 4098},
-            {"value": bytes(16 * 2**20 + 1)},
+            {"key": "k" * (4098 + ADDED_MAX)},
+            {"value": bytes(16 * 2**20 + 129)},
             {"value": b""},
             {"value": "text"},
             {"ts": SEAL_TS - 1},

@@ -19,34 +19,45 @@ from twisted_kvs.core.crdt.contents import (
     kind_of,
     pack_content,
 )
+from twisted_kvs.core.crdt.decoded import Decoded
 from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.databases import FIRST_PLAIN, in_words, is_marked
+from twisted_kvs.core.databases import in_words, is_marked
 from twisted_kvs.core.errors import (
     MAYBE_EXECUTED,
     BadRequest,
     NotServing,
-    TooLarge,
     Unanswered,
     ValueDamaged,
 )
 from twisted_kvs.core.messages.requests import STEP_WRITES_MAX, Wait
+from twisted_kvs.core.protocol import NEED_UPDATE
+from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.rows import receipt_key
-from twisted_kvs.core.values import DAMAGED, merges
-from twisted_kvs.core.versions import Antichain, Version, etag, siblings_etag, visible
+from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges
+from twisted_kvs.core.versions import (
+    Antichain,
+    Version,
+    etag,
+    siblings_etag,
+    visible,
+    winner,
+)
 
 from .args import QUOTA_BYTES, Quota
+from .at_cap import INSPECTIONS, RUN_AT_CAP
 from .channel_names import check_speaker
+from .floats import doubles
 from .receipts import MustLeaveSite, Receipt, add_receipt
 from .replies import RedisError, Reply
 from .sequences.copies import copy_in, copy_out
 from .sequences.row_buffer import RowBuffer
 from .sequences.sequence import SequenceDraft, SequenceView
 from .store_view import Edit, Held, StoreView
+from .workload import KEY_S, VISIT_S, Workload
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
-EXAMINED_MAX = 5000
-"""Limit for the keys that one KEYS or SCAN in a Lua script may examine."""
 REPLACED_BYTES_MAX = 8 * 2**20
 """
 Limit for the stored bytes that one multi-key command replaces or deletes at once, if it
@@ -92,6 +103,7 @@ class Keyspace:
         :param wait: set if a blocking command may wait.
         """
         self._divisible, self.wait = divisible, wait
+        self._reads = store_view.reads
         self._store_view, self._earlier, self._token = store_view, earlier, token
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self._edits: dict[str, Edit] = {}
@@ -99,6 +111,8 @@ class Keyspace:
         """The CRDTs that are open for changes; each overrides its key's ``Edit``."""
         self.used = Quota()
         """The work quota that the commands on this keyspace share."""
+        # A blocked command runs in the request of another client, which cannot wait.
+        self.workload = Workload((lambda: True) if wait else store_view.may_block)
         self._read_quota = Quota()
         self._antichains: dict[str, Antichain] = {}
         """A cache of the stored siblings of each key that the commands have read or
@@ -127,14 +141,42 @@ class Keyspace:
         for key, draft in self._drafts.items():
             if draft.changed:
                 draft.check(value_bytes_max)
-                held = Held(draft.close(), draft.state.expires)
+                value = draft.close()
+                held = Held(value, draft.state.expires)
                 ts = self._kept_ts(key) if draft.only_renewed else None
                 self._edits[key] = Edit(held, renewed_ts=ts, merged=True)
-                self._store_view.unpacked[key] = held.value, draft.state
-                self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
+            elif draft.state.items:
+                # Opening may have dropped history, so the stored bytes may differ.
+                value = draft.state.pack()
+            else:
+                continue
+            decoded = Decoded(value, draft.state, draft.ranking)
+            self._store_view.decoded.keep(key, decoded)
+            self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
         if self._rows is not None:
             self._edits.update(self._rows.finish())
         return self._edits
+
+    def end_command(self) -> None:
+        """Count the work of a command that has run, also of one in a script."""
+        if self.used.visits:
+            self.workload.add(VISIT_S * self.used.end_command())
+        if self._scripts_s is not None:
+            self._store_view.lua.extend(self.workload.grant())
+
+    def begin(self, name: str, *, writes: bool) -> None:
+        """Announce the next command; raise ``CapReached`` if it has no room."""
+        view = self._store_view
+        if view.refusal and writes and name not in RUN_AT_CAP:
+            raise view.refusal.with_traceback(None)
+        self._reads = None if name in INSPECTIONS else view.reads
+
+    def idle_s(self, key: str) -> int:
+        """Return the seconds since a key was used; 0 if reads are not tracked."""
+        reads, version = self._store_view.reads, self._version(key)
+        if reads is None or version is None or self._edit(key):
+            return 0
+        return max(0, self.wall_us - max(version.ts, reads.last_us(key))) // 1_000_000
 
     def check_first_run(self) -> None:
         """
@@ -144,6 +186,11 @@ class Keyspace:
         """
         if self._store_view.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
+
+    def check_protocol(self, what: str) -> None:
+        """Raise ``BadRequest`` while a member may be too old for ``what`` (R29)."""
+        if not self._store_view.has_lists:
+            raise BadRequest(f"{what} {NEED_UPDATE}")
 
     # Any kind of value.
 
@@ -183,6 +230,8 @@ class Keyspace:
     def put(self, key: str, value: bytes, expires: int = 0) -> None:
         """Replace the value of a key."""
         self._write(key)
+        if len(value) > VALUE_BYTES_MAX:
+            self.check_protocol("values of this size")
         if self._store_view.editor is not None:
             # This node will create the new version, and must load the ones it replaces.
             self._load(key)
@@ -269,31 +318,16 @@ class Keyspace:
             self._scripts_s = self._store_view.scripts_s
         return self._store_view.lua.run(script, call, since_s=self._scripts_s)
 
-    def keys(self, prefix: str) -> list[str]:
-        """
-        Return the existing keys with a prefix, sorted, for a script's KEYS or SCAN.
-        """
+    def keys(self, prefix: str, choose: KeyFilter) -> list[str]:
+        """Return the chosen keys with a prefix, sorted, for a script's KEYS or SCAN."""
         if self._token is not None:
             self._token.check_right("read")
             self._token.check_key(prefix)
         edited = {*self._earlier, *self._edits, *self._drafts}
-        found = [
-            key
-            for key in edited
-            if key.startswith(prefix)
-            and is_marked(key) == is_marked(prefix)
-            and self._exists(key)
-        ]
-        for count, (key, siblings) in enumerate(
-            self._store_view.listed(prefix or FIRST_PLAIN)
-        ):
-            if not key.startswith(prefix):
-                break
-            if count == EXAMINED_MAX:
-                raise TooLarge(
-                    f"the limit for KEYS and SCAN in a script is {EXAMINED_MAX} keys "
-                    "that begin as the pattern does; nothing was written"
-                )
+        marked = is_marked(prefix)
+        begin = [k for k in edited if k.startswith(prefix) and is_marked(k) == marked]
+        found = list(filter(self._exists, choose(begin)))
+        for key, siblings in self._store_view.search(prefix, choose):
             if key not in edited and visible(siblings, wall_us=self.wall_us):
                 found.append(key)
         return sorted(found)
@@ -372,12 +406,27 @@ class Keyspace:
             raise RedisError(WRONG_TYPE)
         if draft := self._drafts.get(key):
             return draft.state.items
-        held, known = self._held(key), self._store_view.unpacked.get(key)
+        return self._decoded(key).content.items
+
+    def ranking(self, key: str) -> Ranking:
+        """Return the members of a sorted set in order; do not modify the result."""
+        items = self.items(key, ValueKind.ZSET)
+        if not items:
+            return Ranking([], [])
+        owner = self._drafts.get(key) or self._decoded(key)
+        if owner.ranking is None:
+            self.used.visit(len(items))
+            owner.ranking = Ranking(list(items), doubles(items.values()))
+        return owner.ranking
+
+    def _decoded(self, key: str) -> Decoded:
+        held, cache = self._held(key), self._store_view.decoded
         assert held is not None
-        if known is None or known[0] is not held.value:
-            known = self._store_view.unpacked[key] = held.value, content_of(held.value)
-            self.used.visit(len(known[1].items) // _UNPACKED_SHARE)
-        return known[1].items
+        found = cache.find(key, held.value)
+        if found is None:
+            cache.keep(key, found := Decoded(held.value, content_of(held.value)))
+            self.used.visit(len(found.content.items) // _UNPACKED_SHARE)
+        return found
 
     def draft(self, key: str, kind: ValueKind) -> Draft:
         """
@@ -419,18 +468,20 @@ class Keyspace:
         editor, edit = self._store_view.editor, self._edit(key)
         if editor is None:
             raise NotServing("a query cannot change a value")
-        # The cached state is taken out, so a step that fails leaves no changes in it:
-        # the next step decodes the value again.
-        value, state = self._store_view.unpacked.pop(key, (b"", None))
+        cache = self._store_view.decoded
         if edit is not None and edit.merged and edit.held is not None:
-            if value is not edit.held.value or not isinstance(state, State):
-                state = State.of(edit.held.value)
-            draft = editor.resume(state, self.wall_us)
+            state, ranking = cache.take(key, edit.held.value)
+            draft = editor.resume(state or State.of(edit.held.value), self.wall_us)
         else:
-            draft = editor.begin(self._siblings(key), self.wall_us)
+            won = winner(siblings := self._siblings(key))
+            state, ranking = cache.take(key, won.value) if won else (None, None)
+            draft = editor.begin(siblings, self.wall_us, state=state)
+        if state is None:
             self.used.visit(len(draft.state.items) // _UNPACKED_SHARE)
-            if edit is not None:
-                draft.redo(edit.held, renewed=edit.renewed_ts is not None)
+        elif draft.state.items:  # Else the value may have expired just now.
+            draft.ranking = ranking
+        if edit is not None and not edit.merged:
+            draft.redo(edit.held, renewed=edit.renewed_ts is not None)
         self._drafts[key] = draft
         return draft
 
@@ -438,6 +489,8 @@ class Keyspace:
         self._check(key, "read")
         if size := self._load(key):
             self._read_quota.spend(size)
+        if self._reads and self._antichains[key]:
+            self._reads.note(key, self.wall_us)
 
     def _write(self, key: str) -> None:
         self._check(key, "write")
@@ -453,7 +506,7 @@ class Keyspace:
             self._token.check_right(right)
             self._token.check_key(key)
         if self._store_view.holds is not None and not self._store_view.holds(key):
-            # Only scripts get here.  Clients know the first words from Redis.
+            # Only scripts and SORT get here.  Clients know the first words from Redis.
             raise BadRequest(
                 "Script attempted to access a non local key in a cluster node: "
                 f"{in_words(key)}; nothing was written"
@@ -465,6 +518,7 @@ class Keyspace:
         """
         size = 0
         if key not in self._antichains:
+            self.workload.add(KEY_S)
             self._antichains[key] = siblings = self._store_view.siblings(key)
             for version in siblings:
                 size += len(version.value or b"")

@@ -9,11 +9,6 @@ _CONSUMER_GROUPS = (
     "streams are plain logs here: a consumer group keeps one position, and would skip "
     "the entries that arrive behind it after a partition; use a list as a queue"
 )
-PARTS = (
-    "concurrent changes of parts of a string cannot be merged, so one would be lost; "
-    "use a hash or a set, or SET the whole value"
-)
-_BITS = "there are no bitmaps or HyperLogLogs, since these do not merge here; use a set"
 _FIELD_TIMES = "only a whole key has a time to live, as in Redis 7.0"
 _NOT_BUILT = (
     "this store does not have it; read the values, and compute that in the client"
@@ -26,25 +21,19 @@ _SAVING = "a node syncs each write to its disk; for a backup, use kvs export --o
 _STOPPING = "stop the node with SIGTERM"
 _REPLICATION = "nodes choose their roles; use kvs status, kvs add and kvs remove"
 _USERS = "there are no users; set KVS_AUTH_FILE, and issue passwords with kvs token"
-_MONITOR = "start the node with --log-requests, or follow changes with kvs watch"
 _DEBUG = "use kvs status, kvs why, or start the node with --log-level debug"
 _MOVING = (
     "use MOVE or COPY between databases, kvs export and kvs import between clusters"
 )
 _GROUPS = {
     _CONSUMER_GROUPS: b"XREADGROUP XACK XGROUP XCLAIM XAUTOCLAIM XPENDING XINFO XSETID",
-    PARTS: b"SETRANGE",
-    _BITS: (
-        b"SETBIT GETBIT BITCOUNT BITPOS BITOP BITFIELD BITFIELD_RO PFADD PFCOUNT "
-        b"PFMERGE PFDEBUG PFSELFTEST"
-    ),
     _FIELD_TIMES: (
         b"HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME "
         b"HPERSIST HGETEX HSETEX"
     ),
     _NOT_BUILT: (
         b"GEOADD GEOPOS GEODIST GEOHASH GEOSEARCH GEOSEARCHSTORE GEORADIUS "
-        b"GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO SORT SORT_RO LCS"
+        b"GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO LCS"
     ),
     _DUMPS: b"DUMP RESTORE RESTORE-ASKING",
     _SCRIPTS: b"FUNCTION FCALL FCALL_RO MODULE",
@@ -54,8 +43,7 @@ _GROUPS = {
     _STOPPING: b"SHUTDOWN",
     _REPLICATION: b"REPLICAOF SLAVEOF FAILOVER PSYNC SYNC REPLCONF",
     _USERS: b"ACL",
-    _MONITOR: b"MONITOR",
-    _DEBUG: b"DEBUG",
+    _DEBUG: b"DEBUG PFDEBUG PFSELFTEST",
     _MOVING: b"SWAPDB MIGRATE",
 }
 REASONS = {name: why for why, names in _GROUPS.items() for name in names.split()}

@@ -21,10 +21,11 @@ from .command import RedisCall
 from .keyspace import Keyspace, MustDivide
 from .receipts import MustLeaveSite, handed_out
 from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
-from .sequences.row_buffer import WRITE_VISITS, pack_internal
+from .sequences.row_buffer import WRITE_VISITS, LongWalk, pack_internal
 from .store_view import Edit, StoreView
-from .table import KEY_COMMANDS, NODE_COMMANDS, UNNAMED
+from .table import KEY_COMMANDS, NODE_COMMANDS, SORTED, UNNAMED
 from .waiting import STILL_WAITING, WaitingRoom, WouldBlock
+from .workload import COMMAND_S, LongStep
 
 WORK_BYTES_MAX = 4 * 2**20
 """
@@ -38,6 +39,8 @@ quarter of the visits that one command may make uses that budget up.
 """
 DIVIDE = 0
 """The outcome that tells the client's node to split a large multi-key command."""
+LONG_LISTS = frozenset((b"LRANGE", b"LPUSH", b"RPUSH"))
+"""The list commands that run in parts if they have too many elements for one step."""
 LEAVE_SITE = 1
 """The outcome of a step that would pop, and must run at the cluster's primary (R43)."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
@@ -72,7 +75,7 @@ def plan(
     Build the step (atomic unit) for one Redis command or one MULTI transaction.
 
     :param watched: the WATCH fingerprint of each watched key.
-    :param divisible: whether the caller can run its one command key by key.
+    :param divisible: whether the caller can run its one command in parts.
     :raises KVSError: if a key is invalid, or the client's token does not allow it.
     """
     keys, needs = list(watched), {Needs.READS} if watched else set()
@@ -82,14 +85,14 @@ def plan(
         keys += call.allowed(token)
         needs.add(call.needs())
         commands.append((command.name.encode(), call.words, call.database))
-        others |= command.keys is UNNAMED
+        others |= command.keys is UNNAMED or command.keys is SORTED
     limit = calls[0].value_bytes_max if calls else 0
     # Writes that go with reads are as good as conditional: the client acts on both.
     if len(needs) == 1:
         need = needs.pop()
     else:
         need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
-    divisible = divisible and len(keys) > 1
+    divisible = divisible and (len(keys) > 1 or commands[0][0].upper() in LONG_LISTS)
     step = Step(commands, limit, dict(watched), token, divisible=divisible)
     return StepPlan(step, keys, need, others)
 
@@ -110,6 +113,7 @@ def run_steps(
         writes nothing.  ``DIVIDE`` or ``LEAVE_SITE`` is always the only outcome.
     :raises ValueDamaged: if the first step should run at another replica.
     :raises LongRead: if the store view raises it for the first step.
+    :raises LongStep: if the first step must run again in a later turn.
     """
     outcomes: list[bytes] = []
     request, room = _Request(store_view, goes_on, {}), store_view.room
@@ -122,7 +126,7 @@ def run_steps(
             )
         except _Full:
             break  # The step runs again with the next request.
-        except (LongRead, ValueDamaged):
+        except (LongRead, LongStep, ValueDamaged):
             if outcomes:
                 break
             raise
@@ -162,6 +166,8 @@ class _Request(Struct):
         )
         outcome: Reply
         try:
+            if step.wait:
+                self.store_view.check_lists()
             outcome, more = _finish(step, keyspace, _run(step, keyspace))
             may_exceed = edits and len(edits) + len(more) > WRITES_MAX
             if may_exceed and self.may_refuse and len(edits.keys() | more) > WRITES_MAX:
@@ -172,6 +178,8 @@ class _Request(Struct):
         except ValueDamaged:
             raise
         except KVSError as error:
+            if step.divisible and isinstance(error, LongWalk):
+                raise MustDivide from None
             outcome = error
         packed = pack_reply(outcome)
         self.size += len(packed) + keyspace.used.spent + keyspace.stored_bytes
@@ -232,6 +240,7 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         if keyspace.has_changed(key, mark):
             return None
     replies: list[Reply] = []
+    keyspace.workload.add(COMMAND_S * len(step.commands))
     for name, words, database in step.commands:
         command = KEY_COMMANDS.get(name.upper()) or NODE_COMMANDS.get(name.upper())
         if command is None:
@@ -239,9 +248,11 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         try:
             limit, used = step.value_bytes_max, keyspace.used
             args = Args(command.name, words, limit, used, database=database)
+            keyspace.begin(command.name, writes=command.writes)
             replies.append(command.run(keyspace, args))
         except RedisError as error:
             replies.append(error)
             if step.whole:
                 break
+        keyspace.end_command()
     return replies + keyspace.messages

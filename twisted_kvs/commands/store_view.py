@@ -9,13 +9,14 @@ from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
-from twisted_kvs.core.crdt.contents import (
-    Content,
-)
+from twisted_kvs.core.crdt.decoded import DecodedValues
 from twisted_kvs.core.errors import (
     BadRequest,
+    CapReached,
 )
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
+from twisted_kvs.core.replica.pending import KeyFilter
+from twisted_kvs.core.replica.recent_reads import RecentReads
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
@@ -23,6 +24,11 @@ from twisted_kvs.core.versions import (
 )
 
 from .waiting import WaitingRoom
+
+NO_LISTS_YET = (
+    "lists, streams and blocking pops need release 0.4.0 on all members; "
+    "kvs status names the older ones"
+)
 
 
 class Held(NamedTuple):
@@ -55,6 +61,9 @@ class Lua(Protocol):
 
     spent_s: float
     """The CPU time that scripts and their commands have taken so far."""
+
+    def extend(self, seconds: float) -> None:
+        """Give the running script more CPU time, by taking it off ``spent_s``."""
 
     def run(
         self,
@@ -90,11 +99,15 @@ class StoreView:
     editor: CrdtEditor | None = None
     """Opens CRDTs for changes; None if the commands are read-only."""
     listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
-    """For KEYS and SCAN in scripts: lists keys from a given one on, without values."""
+    """Lists keys, such as rows, from a given one on, without values."""
     holds: Callable[[str], bool] | None = None
     """Whether a key belongs to this node's group (shard); None: every key does."""
-    unpacked: dict[str, tuple[bytes, Content]] = field(default_factory=dict)
-    """A cache of decoded CRDT values by key, shared by the commands of a request."""
+    search: Callable[[str, KeyFilter], Iterable[tuple[str, Antichain]]] = lambda *_: ()
+    """For KEYS and SCAN in scripts: ``PendingSiblings.search``."""
+    decoded: DecodedValues = field(default_factory=DecodedValues)
+    """The node's cache of decoded collections."""
+    may_block: Callable[[], bool] = lambda: True
+    """Whether a long step may run now: ``KeepAlive.may_block``."""
     is_repeat: bool = False
     """Whether this is a retry of commands that another replica may have executed."""
     has_lists: bool = True
@@ -107,6 +120,10 @@ class StoreView:
     """The node to which the clients are connected; it confirms their pops (R43)."""
     room: WaitingRoom | None = None
     """The blocked commands; None unless this node is the cluster's primary (R44)."""
+    refusal: CapReached | None = None
+    """The error for commands that add data, if the node is at its cap (R45)."""
+    reads: RecentReads | None = None
+    """Records which keys the commands read; None unless the node evicts by LRU."""
 
     @property
     def scripts_s(self) -> float:
@@ -116,7 +133,4 @@ class StoreView:
     def check_lists(self) -> None:
         """Raise ``BadRequest`` while a member may be too old for lists (R29)."""
         if not self.has_lists:
-            raise BadRequest(
-                "lists, streams and blocking pops need release 0.4.0 on all members; "
-                "kvs status names the older ones"
-            )
+            raise BadRequest(NO_LISTS_YET)

@@ -6,7 +6,7 @@ key, and read-only Redis commands.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
@@ -14,6 +14,8 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
+from twisted_kvs.commands.excerpts import Excerpt, is_sequence, read_first
+from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
 from twisted_kvs.core.causality import Dot, Name, covers, join
@@ -26,6 +28,7 @@ from twisted_kvs.core.messages.results import (
     Examined,
     FateName,
     Listed,
+    Read,
     Replied,
     Sibling,
 )
@@ -47,6 +50,7 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 
 from .request import TOO_BUSY, KeyRequest
 
+_Found = tuple[str, Antichain]
 _KEYS_AHEAD = 10
 """Read-only Redis commands prefetch this many of their keys with one query; few, since
 values may be large."""
@@ -59,8 +63,15 @@ class Lookups:
     """
 
     def __init__(
-        self, runtime: Runtime, members: Members, replica_set: ReplicaSet, lua: Lua
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        lua: Lua,
+        *,
+        may_block: Callable[[], bool],
     ) -> None:
+        self._may_block = may_block
         self._runtime, self._lua = runtime, lua
         self._wall_us, self._rng = runtime.wall_us, runtime.rng
         self._holds = runtime.holds
@@ -93,6 +104,7 @@ class Lookups:
 
         :raises ValueDamaged: if a value is damaged here; another replica should be
             asked.
+        :raises LongStep: if the commands must run again in a later turn.
         """
         replica, (vector, lamport) = self._replica_set.replica, request.payload
         looked: dict[str, Antichain] = {}
@@ -112,8 +124,8 @@ class Lookups:
                 raise LongRead
             return looked[key]
 
-        def listed(first: str) -> Iterator[tuple[str, Antichain]]:
-            for found in replica.antichains.lister(values=False)(first):
+        def noted(keys: Iterator[_Found]) -> Iterator[_Found]:
+            for found in keys:
                 examined.append(found[1])
                 yield found
 
@@ -122,8 +134,12 @@ class Lookups:
             self._wall_us(),
             self._rng,
             lua=self._lua,
-            listed=listed,
+            listed=lambda first: noted(replica.antichains.lister(values=False)(first)),
+            search=lambda *query: noted(replica.antichains.search(*query)),
+            may_block=self._may_block,
+            decoded=replica.editor.decoded,
             holds=self._holds,
+            reads=replica.recent_reads,
             is_stable=replica.is_stable,
         )
         try:
@@ -140,6 +156,24 @@ class Lookups:
         fresh = not (replica.lacks(request.key, vector) or store_view.lacks_rows)
         return Replied(replies=replies, payload=seen, fresh=fresh)
 
+    def with_elements(self, read: Read) -> Read:
+        """Put the first elements of a list or stream in place of its head (R42)."""
+        replica, head = self._replica_set.replica, read.version
+        if head is None or not is_sequence(head.value):
+            return read
+        store_view = StoreView(
+            replica.antichains.durable,
+            0,  # The read has found that the value has not expired.
+            self._rng,
+            self._lua,
+            listed=replica.antichains.lister(values=False),
+            is_stable=replica.is_stable,
+        )
+        kind = kind_of(head.value or b"")
+        value = read_first(Keyspace(store_view, {}, None), head.key, kind).pack()
+        fresh = read.fresh and not store_view.lacks_rows
+        return replace(read, version=replace(head, value=value), fresh=fresh)
+
     def list_keys(self, request: KeyRequest) -> Listed:
         """
         Return one page of keys, or the keys that the client has named.
@@ -150,6 +184,9 @@ class Lookups:
         wall_us = self._wall_us()
         if selection.keys:
             page = read_keys(replica.antichains, selection)
+            if replica.recent_reads and selection.values:
+                for key in selection.keys:
+                    replica.recent_reads.note(key, wall_us)
         else:
             page = find_page(replica.antichains, selection, wall_us=wall_us)
         vector = join(request.payload.vector, page.upto)
@@ -202,7 +239,10 @@ class Lookups:
         hidden = [
             Hidden() if one.value is None else Hidden(_intact(one), one.expires)
             for one in versions
+            # Commands do not reach the rows of a list that has lost.
+            if not (is_sequence(one.value) and Excerpt.of(one.value or b"").after)
         ]
+        omitted += len(versions) - len(hidden)
         return replace(entry, hidden=tuple(hidden), omitted=omitted)
 
     def list_versions(self, request: KeyRequest) -> Examined:

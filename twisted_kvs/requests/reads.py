@@ -8,17 +8,17 @@ to a replica that serves.  Nothing is shown before it is durable.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.excerpts import is_sequence
+from twisted_kvs.commands.workload import LongStep
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import (
     Overloaded,
-    PeerError,
     TooLarge,
     ValueDamaged,
 )
@@ -134,14 +134,15 @@ class ReadRequests:
     def at_once(self, key: str, payload: Payload) -> Read | None:
         """
         Read a key from this node's store without waiting; None if writes of the causal
-        payload are missing, or the value is damaged.
+        payload are missing, or the value is damaged or may have rows.
         """
         replica = self._replica_set.replica
         if payload.vector:
             payload = replica.durable.expand(payload)
         read = replica.read(key, payload, wall_us=self._runtime.wall_us())
-        damaged = read.version is not None and read.version.value == DAMAGED
-        return read if read.fresh and not damaged else None
+        value = read.version.value if read.version else None
+        is_whole = value != DAMAGED and not is_sequence(value)
+        return read if read.fresh and is_whole else None
 
     def look(
         self,
@@ -198,15 +199,18 @@ class ReadRequests:
             payload=result.payload,
             deadline=self._runtime.now() + self._runtime.settings.request_s,
         )
-        if self._standing.serves:
+        lacks = self._replica_set.replica.lacks(request.key, result.payload.vector)
+        if self._standing.serves and not lacks:
             return await self.read(request)
-        for name in self._forwarder.targets()[:1]:
-            with suppress(PeerError):
-                limit_s = self._runtime.settings.long_read_s
-                answer = await self._forwarder.try_one(name, request, limit_s)
-                if isinstance(answer, Replied):
-                    return answer
-        raise Overloaded("no replica has sent these values in time; ask for fewer")
+        # A large value may reach the other replicas later than a read waits for it.
+        primary = self._router.policy.find_primary(request.options.site)
+        names = sorted(self._forwarder.targets(), key=lambda name: name != primary)
+        try:
+            return await self._forwarder.read_large(request, names)
+        except Overloaded:
+            if not self._standing.serves:
+                raise
+        return await self.read(request)
 
     def _begin(
         self,
@@ -243,7 +247,7 @@ class ReadRequests:
             and not meets(read.etag, options.unless)
         ):
             raise ValueDamaged("a value is damaged on the disk of this node")
-        return self._flagged(read)
+        return self._flagged(self._lookups.with_elements(read))
 
     def _flagged(self, found: _Shown) -> _Shown:
         """
@@ -308,8 +312,11 @@ class ReadRequests:
         if request.operation is Operation.GET:
             return self.show(key, payload, request.options)
         await self._lookups.wait_for_turn(request)
-        if request.operation is Operation.QUERY:
-            return self._flagged(self._lookups.query(request))
+        while request.operation is Operation.QUERY:
+            try:
+                return self._flagged(self._lookups.query(request))
+            except LongStep:
+                await self._lookups.wait_for_turn(request)
         found = self._list(request)
         for _ in range(RELISTS_MAX):
             if (

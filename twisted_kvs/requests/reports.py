@@ -13,8 +13,10 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.release import RELEASE
+from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.metrics import CommitMetrics
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.deltas import DeltaReceiver, Pulls
@@ -27,6 +29,7 @@ from twisted_kvs.replication.standing import OwnStanding
 
 from .causal_fetch import CausalFetch
 from .feed.watching import Watches
+from .queues.redelivery import Redelivery
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +38,12 @@ class StoreFigures:
 
     versions: int
     size_bytes: int
+    usage: Usage
+    evicted_keys: int
+    at_cap: bool
+    """Whether writes are refused because of the cap on the data."""
+    disk: tuple[int, int] | None
+    """The free and the total bytes of the store's disk; None if it has none."""
     damaged_values: int
     disk_full: bool
     commits_fail: bool
@@ -50,12 +59,14 @@ class Figures:
     watch_lines: int
     watch_resets: int
     watch_lag_s: float
+    restored_elements: int
     exchanges: dict[str, int]
     versions_applied: dict[str, int]
     pulls: int
     causal_fetches: int
     hash_mismatches: int
     auth_file_mismatches: int
+    cap_mismatches: int
     standing: Standing
     lags_s: dict[str, float]
     clocks_ahead_s: dict[str, float]
@@ -88,16 +99,19 @@ class Reports:
         receiver: DeltaReceiver,
         pulls: Pulls,
         compactor: Compactor,
+        evictor: Evictor,
         lost_writes: LostWrites,
         fetch: CausalFetch,
         watches: Watches,
+        redelivery: Redelivery,
     ) -> None:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
         self._standing, self._protocol, self._seed_join = standing, protocol, seed_join
         self._exchanges, self._receiver, self._pulls = exchanges, receiver, pulls
         self._compactor, self._lost_writes = compactor, lost_writes
         self._fetch, self._watches = fetch, watches
-        self._primary_order = primary_order
+        self._primary_order, self._redelivery = primary_order, redelivery
+        self._evictor = evictor
 
     def store(self) -> StoreFigures:
         """Return the size and health of the store."""
@@ -105,6 +119,10 @@ class Reports:
         return StoreFigures(
             versions=storage.count(),
             size_bytes=storage.size_bytes,
+            usage=storage.usage,
+            evicted_keys=self._evictor.evicted,
+            at_cap=self._evictor.refusal() is not None,
+            disk=storage.disk_space(),
             damaged_values=storage.damaged,
             disk_full=committer.disk_full,
             commits_fail=committer.full,
@@ -132,6 +150,7 @@ class Reports:
             watch_lines=watches.lines,
             watch_resets=watches.resets,
             watch_lag_s=watches.lag_s(),
+            restored_elements=self._redelivery.restored,
             exchanges={one.value: n for one, n in exchanges.outcomes.items()},
             versions_applied={
                 "push": exchanges.pushed,
@@ -141,6 +160,7 @@ class Reports:
             causal_fetches=self._fetch.fetches,
             hash_mismatches=replica_set.hash_mismatches,
             auth_file_mismatches=sum(one not in {"same", None} for one in compared),
+            cap_mismatches=len(self._evictor.other_caps()),
             standing=self._standing.level,
             lags_s=self.lags_s(),
             clocks_ahead_s={peer: replica_set.of(peer).clock_ahead_s for peer in peers},
@@ -221,6 +241,7 @@ class Reports:
             "lamport": durable.lamport,
             "versions": replica_set.storage.count(),
             "size_bytes": replica_set.storage.size_bytes,
+            "data": self._data(),
             "unfolded": committer.result.unfolded,
             "floor": dict(durable.floor),
             "compaction": {
@@ -241,6 +262,23 @@ class Reports:
             "disk_full": committer.disk_full,
             "hash_mismatches": replica_set.hash_mismatches,
             "peers": {peer: self._peer(peer) for peer in sorted(members.peers)},
+        }
+
+    def _data(self) -> dict[str, object]:
+        settings, evictor = self._runtime.settings, self._evictor
+        usage, bypass = (
+            self._replica_set.storage.usage,
+            self._replica_set.replica.bypass,
+        )
+        return {
+            "bytes": usage.data,
+            "bytes_max": settings.data_bytes_max,
+            "tombstone_bytes": usage.tombstones,
+            "policy": settings.eviction_policy,
+            "evicted_keys": evictor.evicted,
+            "refuses_writes": evictor.refusal() is not None,
+            "other_caps": list(evictor.other_caps()),
+            "bypassed": bypass.members if bypass else [],
         }
 
     def _peer(self, peer: Name) -> dict[str, object]:

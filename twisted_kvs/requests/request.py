@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 
 import msgspec
 
+from twisted_kvs.commands.excerpts import is_sequence
 from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Overloaded, Unanswered
 from twisted_kvs.core.messages.requests import (
@@ -15,8 +17,10 @@ from twisted_kvs.core.messages.requests import (
     Write,
 )
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.settings import Settings, transfer_s
 
 _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
+_BATCH = Operation.BATCH  # Attributes of an enum are slow before Python 3.12.
 TOO_BUSY = "overloaded: this node is too busy to begin the request in time"
 _OWN_RESERVE_S, _FORWARDED_RESERVE_S = 0.3, 0.1
 """How long before its deadline a request must start, to leave time for a running Lua
@@ -92,6 +96,28 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         is_own = self.asker_left is None
         return self.limit - (_OWN_RESERVE_S if is_own else _FORWARDED_RESERVE_S)
 
+    @property
+    def transfer_s(self) -> float:
+        """What large values add to the request's time limits; 0 for most requests."""
+        size = 0
+        for write in self.writes:
+            size += len(write.value or b"")
+        for step in self.options.steps:
+            for _, words, _ in step.commands:
+                size += sum(map(len, words))
+        return transfer_s(size)
+
+    def with_time_for_size(self, settings: Settings) -> KeyRequest:
+        """
+        Return a write request with more time if it is large.  Any client then waits for
+        a busy replica and for the disk, as Redis clients do (R13).
+        """
+        if not (more_s := self.transfer_s):
+            return self
+        until = self.waits_until or self.deadline + settings.redis_wait_s
+        deadline = min(self.deadline + more_s, until)
+        return msgspec.structs.replace(self, deadline=deadline, waits_until=until)
+
     def with_options(self, **options: object) -> KeyRequest:
         """Return a copy of the request with these options changed."""
         changed = msgspec.structs.replace(self.options, **options)
@@ -150,11 +176,19 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         return self.options.once or self.conditional
 
     @property
+    def has_lists(self) -> bool:
+        """Whether this is a batch that writes a list or stream (R42)."""
+        if self.operation is not _BATCH:
+            return False
+        hidden = [one.value for one in chain(*(self.options.hidden or {}).values())]
+        return any(map(is_sequence, [one.value for one in self.writes] + hidden))
+
+    @property
     def judges(self) -> bool:
         """
         Whether the request's effect depends on stored values: it has Redis commands, a
-        delete or a condition.
+        list, a delete or a condition.
         """
-        if self.options.steps:
+        if self.options.steps or self.has_lists:
             return True
         return any(w.value is None or w.expects is not None for w in self.writes)

@@ -27,6 +27,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
 from twisted_kvs.web.answers import Answers
 
+from .checks.evictions import check_outcome
 from .checks.sessions import stamp_of
 from .excuses.events import Cause, Event
 from .excuses.promises import CONVERGE_S
@@ -40,6 +41,7 @@ from .faults.quiet_periods import QuietPeriods
 from .faults.site_faults import SiteFaults
 from .model.oracle import Write
 from .scenarios.crdt_compaction import CrdtScenarios
+from .scenarios.evictions import EvictionScenarios
 from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
 from .scenarios.returned_writes import ReturnScenarios
@@ -114,6 +116,7 @@ class Simulation:
         self.scenarios = Scenarios(testbed, self.clients, self.injector)
         self.return_scenarios = ReturnScenarios(testbed, self.clients, self.injector)
         self.release_scenarios = ReleaseScenarios(testbed, self.clients, self.injector)
+        self.evictions = EvictionScenarios(testbed, self.clients, self.injector)
         self.joins = Joins(testbed, self.clients, self.injector)
         self.renewal_scenarios = RenewalScenarios(
             testbed, self.injector, self.redis_races
@@ -143,9 +146,14 @@ class Simulation:
         """Time until the cluster had converged after the end of all faults."""
         if older:
             self.cluster.speaks = dict.fromkeys(self.names, PROTOCOL_MIN)
+        self._more_parts: tuple[object, ...] = ()
+        """The objects with the operations that a subclass adds."""
+        self._start(SITES_START_S if sites else START_S)
+
+    def _start(self, seconds: float) -> None:
         self.cluster.after_step = self._look
         self.cluster.start(self.names)
-        self.cluster.advance(SITES_START_S if sites else START_S)
+        self.cluster.advance(seconds)
 
     def run(
         self,
@@ -197,6 +205,7 @@ class Simulation:
             self.release_scenarios,
             self.renewal_scenarios,
             self.crdt_scenarios,
+            self.evictions,
         )
         parts = (
             *clients,
@@ -209,6 +218,7 @@ class Simulation:
             self.primary_changes,
             self.site_faults,
             *scenarios,
+            *self._more_parts,
         )
         part = next(one for one in parts if method in vars(type(one)).values())
         if self.clients.observe is not None:
@@ -269,8 +279,8 @@ class Simulation:
 
     # After the faults.
 
-    def end_faults(self) -> None:
-        """End all faults, and check that the cluster converges within ten seconds."""
+    def _repair(self) -> float:
+        """End all faults, and return the time from which the cluster can converge."""
         self.redis_races.finish()
         self.crdt_clients.finish()
         self.group_splits.finish()
@@ -282,6 +292,11 @@ class Simulation:
         if self.injector.readd_removed():
             # The last member was added just now.
             began = self.cluster.clock.seconds()
+        return began
+
+    def end_faults(self) -> None:
+        """End all faults, and check that the cluster converges within ten seconds."""
+        began = self._repair()
         # Requests that were lost before fail only now, and their peer is then skipped.
         self.cluster.advance(self.cluster.settings.read_try_s)
         left = CONVERGE_S
@@ -374,7 +389,8 @@ class Simulation:
                 ),
             )
         for key in filter(self.oracle.by_key.get, self.clients.keys):
-            self._check_seals(key, known)
+            if not check_outcome(self.monitor, key, known):
+                self._check_seals(key, known)
         shown: dict[str, Write | None] = {}
         for node in replicas:
             assert node.replica.durable.vv == known, f"{node.me} lacks writes"

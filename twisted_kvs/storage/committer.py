@@ -256,6 +256,8 @@ class Committer:
         for timer in (self._retry, self._folding, self._starting, self._gathering):
             if timer is not None and timer.active():
                 timer.cancel()
+        # A forwarded write may still arrive, and must not cancel this timer again.
+        self._starting = None
 
     def _done(self, result: CommitResult, commit: Commit) -> None:
         self._flying = False
@@ -318,7 +320,7 @@ class Committer:
     def _try_space(self) -> None:
         if self._dead:
             return
-        replica, value_bytes = self.replica, self.settings.value_bytes_max
+        replica, value_bytes = self.replica, self.settings.small_value_bytes_max
         number = replica.staging.try_space(replica.actor, value_bytes)
         self.durable(number).addCallbacks(self._has_space, lambda _: None)
 

@@ -13,12 +13,15 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.gc.compaction import loses_by_range
 from twisted_kvs.core.replica.state import Pasts, ReplicaState
+from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Version
 
-from .api import STORED_COUNTER_MAX, Cursor
+from .api import STORED_COUNTER_MAX, Cursor, Outline
 from .tally import Tally
 
 _COUNTER_BITS = 43
@@ -36,6 +39,11 @@ class Row:
     since: int
     """Number of the commit that made the version visible; 0 while it is hidden because
     the anti-entropy transfer that brought it is incomplete."""
+
+    def outline(self, cursor: Cursor) -> Outline:
+        """Return the version without its value, at its position in a scan."""
+        one = self.version
+        return Outline(one.key, len(one.value or b""), one.ts, one.expires, cursor)
 
 
 class Durable(NamedTuple):
@@ -181,3 +189,8 @@ class Rows:
         return [
             r.version.dot for r in rows if loses_by_range(r.version) and not r.stage
         ]
+
+
+def without_value(version: Version) -> Version:
+    """Return a version as a listing without values shows it."""
+    return replace(version, value=None if version.value is None else UNREAD)

@@ -71,8 +71,10 @@ class NodeCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         figures = self._node.reports.figures()
         yield from self._requests(figures)
+        yield from self._queues(figures)
         yield from self._gossip(figures)
         yield from self._data(figures)
+        yield from self._space(figures)
         yield from self._cluster(figures)
         yield from self._sites(figures)
         yield from self._compaction(figures)
@@ -112,6 +114,13 @@ class NodeCollector(Collector):
                 _add(seconds, [kind.value], counted.seconds)
         yield total
         yield seconds
+        yield _labelled(
+            CounterMetricFamily,
+            "kvs_writes_refused",
+            "Writes of this node's clients that were refused, on both ports.",
+            "cause",
+            port.refused_writes.counts,
+        )
         budgets = {"clients": port.clients, "peers": port.peers}
         yield _labelled(
             GaugeMetricFamily,
@@ -143,6 +152,19 @@ class NodeCollector(Collector):
             "kvs_watch_lag_seconds",
             "How long ago the slowest reader had received everything.",
             figures.watch_lag_s,
+        )
+
+    def _queues(self, figures: Figures) -> Iterator[Metric]:
+        yield GaugeMetricFamily(
+            "kvs_blocked_clients",
+            "Clients of this node that wait in a blocking command, such as BRPOP.",
+            len(self._node.blocked),
+        )
+        yield CounterMetricFamily(
+            "kvs_restored_elements",
+            "Popped elements that this node has put back, because their delivery was "
+            "not confirmed; each may be handed out twice.",
+            figures.restored_elements,
         )
 
     def _gossip(self, figures: Figures) -> Iterator[Metric]:
@@ -189,7 +211,8 @@ class NodeCollector(Collector):
         yield GaugeMetricFamily(
             "kvs_keys",
             "Stored versions: one for each key, plus concurrent versions, overwritten "
-            "ones that are not removed yet, and deletions that are not compacted yet.",
+            "ones that are not removed yet, deletions that are not compacted yet, and "
+            "the rows of long lists and streams.",
             figures.store.versions,
         )
         yield GaugeMetricFamily(
@@ -224,6 +247,42 @@ class NodeCollector(Collector):
             "kvs_disk_full",
             "1 while the disk is full and this node takes no writes.",
             figures.store.disk_full,
+        )
+
+    def _space(self, figures: Figures) -> Iterator[Metric]:
+        store, settings = figures.store, self._node.settings
+        yield GaugeMetricFamily(
+            "kvs_data_bytes", "Size of the keys and values.", store.usage.data
+        )
+        yield _labelled(
+            GaugeMetricFamily,
+            "kvs_data_max_bytes",
+            "The cap on kvs_data_bytes, or 0; with groups, the share of a group.",
+            "policy",
+            {settings.eviction_policy: settings.data_bytes_max or 0},
+        )
+        yield GaugeMetricFamily(
+            "kvs_tombstone_bytes",
+            "Size of the deletions and evictions that are not compacted yet, about.",
+            store.usage.tombstones,
+        )
+        yield CounterMetricFamily(
+            "kvs_evicted_keys", "Keys that this node has evicted.", store.evicted_keys
+        )
+        yield GaugeMetricFamily(
+            "kvs_cap_reached", "1 while the cap makes writes fail.", store.at_cap
+        )
+        yield GaugeMetricFamily(
+            "kvs_cap_mismatches",
+            "Members with another cap or eviction policy than this node.",
+            figures.cap_mismatches,
+        )
+        free, total = store.disk or (0, 0)
+        yield GaugeMetricFamily(
+            "kvs_disk_free_bytes", "Free space on the disk of the store.", free
+        )
+        yield GaugeMetricFamily(
+            "kvs_disk_bytes", "Size of the disk; 0 for a store in memory.", total
         )
 
     def _cluster(self, figures: Figures) -> Iterator[Metric]:

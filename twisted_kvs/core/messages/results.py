@@ -21,7 +21,9 @@ from twisted_kvs.core.wire import Natural
 from .requests import Executed, ExpiryPlace, Hidden
 
 FateName: TypeAlias = Literal["shown", "hidden", "replaced", "unknown"]
-EventName: TypeAlias = Literal["new", "set", "expire", "persist", "del", "expired"]
+EventName: TypeAlias = Literal[
+    "new", "set", "expire", "persist", "del", "expired", "evicted"
+]
 
 
 class _Result(
@@ -142,7 +144,8 @@ class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
 
     replies: list[bytes]
     """The packed outcome of each step (command or transaction) that has run; see
-    ``commands/steps.py``."""
+    ``commands/steps.py``.  Empty, for any read: the values are large, so ask again with
+    ``RequestOptions.patient``."""
 
 
 class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):

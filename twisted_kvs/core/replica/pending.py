@@ -26,11 +26,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
+from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.rows import AFTER_INTERNAL, ROWS, is_internal
 from twisted_kvs.core.versions import Antichain, Version, maximal
@@ -38,11 +40,16 @@ from twisted_kvs.core.versions import Antichain, Version, maximal
 from .reader import Change, VersionReader
 
 CACHE_BYTES_MAX = 16 * 2**20
+LARGE_CACHE_BYTES_MAX = 34 * 2**20
+"""Room for two values of the largest size: to read one from the store takes 60 ms."""
 _KEY_BYTES = 150
 _VERSION_BYTES = 330
 _ACTOR_BYTES = 80
 """Approximate memory, for the cache's limit, of a key without its characters, of a
 version without its value, and of one entry in a causal past."""
+_SEARCHED_AT_ONCE = 500
+KeyFilter: TypeAlias = Callable[[list[str]], list[str]]
+"""A function that returns those of some keys that a search wants."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +95,11 @@ class PendingSiblings:
         self._forgotten: int | None = None
         """The number of the commit in flight that drops all stored data, if there is
         one."""
-        self._recent: LruCache[str, Antichain] = LruCache(CACHE_BYTES_MAX, size=_size)
+        self._recent: LruCache[str, Antichain] = LruCache(
+            CACHE_BYTES_MAX,
+            size=_size,
+            large=LruCache(LARGE_CACHE_BYTES_MAX, size=_size),
+        )
 
     def __len__(self) -> int:
         """Return the number of keys with changes that are not durable."""
@@ -133,19 +144,56 @@ class PendingSiblings:
 
         Large values are not loaded, because hundreds of them would block the node.
         """
-        if len(keys) > 1:
-            self.prepare(keys)
+        if len(keys) == 1:
+            yield from self.durable(keys[0])
+            return
+        self.prepare(keys)
         for key in keys:
-            is_loaded = key in self._steps or self._recent.get(key) is not None
-            if is_loaded or len(keys) == 1:
-                yield from self.durable(key)
-                continue
-            found, siblings = next(self._reader.listed(key, values=False), (key, ()))
-            yield from siblings if found == key else ()
+            yield from self._without_large_values(key)
+
+    def _without_large_values(self, key: str) -> Antichain:
+        """Return the durable siblings of a prepared key; values may be ``UNREAD``."""
+        if key in self._steps or self._recent.get(key) is not None:
+            return self.durable(key)
+        found, siblings = next(self._reader.listed(key, values=False), (key, ()))
+        return siblings if found == key else ()
+
+    def search(
+        self, prefix: str, choose: KeyFilter, *, applied: bool = False
+    ) -> Iterator[tuple[str, Antichain]]:
+        """
+        Yield the chosen keys with a prefix and their siblings, in no order.
+
+        Of the other keys only the names are read.  Values may be ``UNREAD``.
+
+        :param applied: whether to include changes that are not durable yet.
+        :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
+        """
+        step = self._listed_step(applied=applied)
+        first, steps = prefix or FIRST_PLAIN, self._steps
+        for key in choose([k for k in steps if k >= first and k.startswith(prefix)]):
+            yield key, steps[key][step][1]
+        while first.startswith(prefix) and (
+            page := self._reader.keys(first, _SEARCHED_AT_ONCE)
+        ):
+            keys = choose([k for k in page if k.startswith(prefix) and k not in steps])
+            self.prepare(keys)
+            for key in keys:
+                siblings = self._without_large_values(key)
+                # Which of several siblings a read shows depends on their values.
+                yield key, siblings if len(siblings) < 2 else self.durable(key)
+            first = page[-1] + "\0"
 
     def pending_keys(self) -> list[str]:
         """Return the keys with changes that are not durable yet."""
         return list(self._steps)
+
+    def growth_bytes(self) -> int:
+        """Return the bytes of keys and values that the commits in flight add."""
+        changes = self._steps.values()
+        after = usage_of([version for steps in changes for version in steps[-1][1]])
+        before = usage_of([version for steps in changes for version in steps[0][1]])
+        return after.data - before.data
 
     def lister(
         self, *, values: bool = True, applied: bool = False
@@ -159,9 +207,7 @@ class PendingSiblings:
         :param applied: whether to include changes that are not durable yet.
         :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
         """
-        if applied and (self._validations or self._forgotten is not None):
-            raise Overloaded("this node is storing many writes of others; try again")
-        step = -1 if applied else 0
+        step = self._listed_step(applied=applied)
         if not self._steps:
             return partial(_around_rows, partial(self._listed, values=values))
         # The store may already show commits that are not published.
@@ -177,6 +223,12 @@ class PendingSiblings:
             )
 
         return partial(_around_rows, listed)
+
+    def _listed_step(self, *, applied: bool) -> int:
+        """Return which of the steps of a pending key a listing shows."""
+        if applied and (self._validations or self._forgotten is not None):
+            raise Overloaded("this node is storing many writes of others; try again")
+        return -1 if applied else 0
 
     def _listed(self, first: str, *, values: bool) -> Iterator[tuple[str, Antichain]]:
         for key, siblings in self._reader.listed(first, values=values):

@@ -32,6 +32,7 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.executed import LONG_BYTES_MAX, shortened
 from twisted_kvs.core.replica.hidden_siblings import put_hidden
 from twisted_kvs.core.replica.outcomes import Minted
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -174,7 +175,8 @@ class BatchWriter:
         if self.on_minted:
             self.on_minted(batch, before)
         last = written[-1]
-        if first.options.steps and not leq(batch.vector, last.payload.vector):
+        is_derived = first.options.steps or batch.edited
+        if is_derived and not leq(batch.vector, last.payload.vector):
             # The payload names missing writes, which the new versions must not replace.
             batch.unread = join(batch.unread, batch.vector)
         self.pending_acks.confirmed(last, waits=first.waits).addCallbacks(
@@ -186,6 +188,7 @@ class BatchWriter:
     ) -> None:
         payload = with_rest(last.payload, batch.unread)
         fresh = self.standing.serves and not batch.unread
+        is_large = batch.size > LARGE_BYTES
         for accepted, executed in zip(batch.accepted, done, strict=True):
             changed = Changed(
                 executed=executed,
@@ -194,7 +197,8 @@ class BatchWriter:
                 copies=copies,
                 replies=accepted.replies or [],
             )
-            if accepted.request.options.copies > copies:
+            request = accepted.request
+            if request.options.copies > copies or (is_large and request.transfer_s):
                 self.in_flight.run(self._answer_later(accepted, changed, last))
             else:
                 accepted.result.callback(changed)

@@ -9,7 +9,8 @@ the new versions.  No other change of its keys can come in between.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TypeAlias
 
 import msgspec
@@ -18,8 +19,10 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.excerpts import write_excerpts
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
+from twisted_kvs.commands.workload import LongStep
 from twisted_kvs.core.causality import (
     EMPTY,
     VersionVector,
@@ -40,6 +43,7 @@ from twisted_kvs.core.errors import (
     Overloaded,
     SlowDisk,
     StorageFull,
+    TooLarge,
     Unanswered,
 )
 from twisted_kvs.core.gc.retired_actors import has_marker
@@ -55,6 +59,7 @@ from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
 from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -96,9 +101,12 @@ class WriteExecutor:
         pending_acks: PendingAcks,
         batch_writer: BatchWriter,
         lua: Lua,
+        may_block: Callable[[], bool],
         dispatcher: Dispatcher,
+        evictor: Evictor,
     ) -> None:
-        self._lua, self._dispatcher = lua, dispatcher
+        self._lua, self._dispatcher, self._evictor = lua, dispatcher, evictor
+        self._may_block = may_block
         self._primary_order = primary_order
         self._began_at = runtime.now()
         self._runtime = runtime
@@ -140,7 +148,7 @@ class WriteExecutor:
         Execute write requests in their order; a retry of an executed one gets the
         earlier result.
 
-        :returns: the requests for which this reactor turn has no time; never the first.
+        :returns: the requests for which this reactor turn has no time.
         """
         keys = [w.key for request, _ in arrived for w in request.writes[:WRITES_MAX]]
         if len(keys) > 1:
@@ -152,6 +160,9 @@ class WriteExecutor:
             done += 1
             try:
                 self._execute(request, result)
+            except LongStep:
+                done -= 1
+                break
             except Exception:
                 result.errback()
         self._close()
@@ -188,7 +199,7 @@ class WriteExecutor:
         :returns: whether the request may share a batch with others.
         """
         options = request.options
-        shares = not (options.steps or options.hidden) and (
+        shares = not (options.steps or options.hidden or request.has_lists) and (
             self._replica_set.replica.has_all(request.payload.vector, request.upto)
         )
         if request.read_first is not None:
@@ -212,8 +223,16 @@ class WriteExecutor:
             return IdempotencyMismatch(text), []
         if request.needs_primary and (error := self._check_as_primary(request)):
             return error, []
-        if (self._run_steps if request.options.steps else self._write)(accepted):
-            return None
+        if (full := self._evictor.refusal()) and any(w.value for w in request.writes):
+            return full, []
+        try:
+            if (self._run_steps if request.options.steps else self._write)(accepted):
+                return None
+        except (BadRequest, TooLarge) as refusal:
+            if not request.has_lists:
+                raise
+            # As a result: after an error, a proxy would try another node.
+            return refusal, []
         return None, accepted.replies or []
 
     def _check_as_primary(self, request: KeyRequest) -> KVSError | None:
@@ -273,6 +292,7 @@ class WriteExecutor:
             if holds is not None and not holds(key):
                 raise BadRequest(f"{in_words(key)} does not belong to this node")
             size += len(value or b"")
+        self._evictor.charge(size)
         self._replica_set.committer.reserve(size, writes=len(accepted.values))
         batch.add(accepted, size)
         self._open = batch
@@ -349,6 +369,13 @@ class WriteExecutor:
         for write in request.writes:
             if write.value is not None or self._must_delete(write, request):
                 values.append((write.key, write.value, write.expires_at(batch.wall_us)))
+        if request.has_lists:
+            edits = write_excerpts(self._store_view(request, batch), values)
+            # The rows come last: the answer numbers the versions by the writes.
+            merged = {key: (value, expires) for key, value, expires in values}
+            merged |= {key: edit.held or (None, 0) for key, edit in edits.items()}
+            accepted.values = [(key, *held) for key, held in merged.items()]
+            batch.edited = {key for key, edit in edits.items() if edit.merged}
         return self._accept(batch, accepted)
 
     def _run_steps(self, accepted: Accepted) -> bool:
@@ -369,12 +396,10 @@ class WriteExecutor:
             accepted.result.chainDeferred(result)
         return writes
 
-    def _add_steps(self, accepted: Accepted) -> bool:
-        request = accepted.request
-        batch = self._begin(request)
+    def _store_view(self, request: KeyRequest, batch: OpenBatch) -> StoreView:
         replica, rng = self._replica_set.replica, self._runtime.rng
         siblings, editor = replica.antichains.applied, replica.editor
-        store_view = StoreView(
+        return StoreView(
             siblings,
             batch.wall_us,
             rng,
@@ -383,19 +408,33 @@ class WriteExecutor:
             editor,
             self._listed,
             self._runtime.holds,
+            search=partial(replica.antichains.search, applied=True),
+            decoded=editor.decoded,
+            may_block=self._may_block,
             is_repeat=request.unanswered_at is not None,
             has_lists=self._dispatcher.has_lists,
             is_stable=replica.is_stable,
             origin=request.options.origin or self._members.me,
             room=self._dispatcher.room if self._primary_order.is_primary else None,
+            refusal=self._evictor.refusal(),
+            reads=replica.recent_reads,
         )
+
+    def _add_steps(self, accepted: Accepted) -> bool:
+        request = accepted.request
+        batch = self._begin(request)
+        store_view = self._store_view(request, batch)
         goes_on = self._runtime.turn.piece()
         accepted.replies, edits = run_steps(request.options.steps, store_view, goes_on)
         accepted.values = [
             (key, *edit.held) if edit.held else (key, None, 0)
             for key, edit in edits.items()
             # As in ``_must_delete``; the answer waits for a delete that is under way.
-            if edit.changes or visible(store_view.siblings(key)) or self.lacks(request)
+            if edit.changes
+            or visible(store_view.siblings(key))
+            or self.lacks(request)
+            # The value may have been evicted here, and renewed elsewhere (R45).
+            or (self._runtime.settings.evicts and store_view.siblings(key))
         ]
         batch.renewed = {
             k: e.renewed_ts for k, e in edits.items() if e.renewed_ts is not None

@@ -14,9 +14,13 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.store_view import NO_LISTS_YET
 from twisted_kvs.core.errors import (
+    BadRequest,
     NotPrimary,
+    Overloaded,
     StorageFull,
+    TooLarge,
     Unanswered,
 )
 from twisted_kvs.core.messages.requests import (
@@ -27,6 +31,8 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL, LISTS_PROTOCOL, NEED_UPDATE
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -106,6 +112,10 @@ class WriteRequests:
         :param client_left: returns whether the client may have given up.
         """
         self._in_flight.check()
+        for write in writes:
+            is_large = len(write.value or b"") > VALUE_BYTES_MAX
+            if is_large and self._forwarder.version < LARGE_VALUES_PROTOCOL:
+                raise TooLarge(f"values of this size {NEED_UPDATE}")
         now, settings = self._runtime.now(), self._runtime.settings
         request = KeyRequest(
             operation=operation,
@@ -115,7 +125,9 @@ class WriteRequests:
             deadline=deadline or now + settings.request_s,
             waits_until=now + settings.redis_wait_s if waits else 0.0,
             client_left=client_left,
-        )
+        ).with_time_for_size(settings)
+        if request.has_lists:
+            return self._in_flight.run(self._write_lists(request))
         if (
             self._forwarder.answers_alone
             and self._replica_set.committer.prevented is None
@@ -127,6 +139,19 @@ class WriteRequests:
         ):
             return self.coalescer.execute(request).addErrback(self._reroute, request)
         return self._in_flight.run(self._answer_once(request))
+
+    async def _write_lists(self, request: KeyRequest) -> Result:
+        """
+        Route a batch with lists as a push is routed: if two replicas executed it, the
+        lists would have each element twice (R42).
+        """
+        await self._forwarder.ready()
+        if self._forwarder.version < LISTS_PROTOCOL:
+            raise BadRequest(NO_LISTS_YET)
+        if not request.conditional:
+            site = self._forwarder.sites.own
+            request = request.with_options(ordered=True, once=True, site=site)
+        return await self._answer_once(request)
 
     def _has_just_begun(self, deadline: float) -> bool:
         """
@@ -146,10 +171,12 @@ class WriteRequests:
 
     def _reroute(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
         """
-        Route a write anew that failed here because the disk is full, or because this
-        node is no longer the primary.
+        Route a write anew that failed here because the disk is full or behind, or
+        because this node is no longer the primary.
         """
-        failure.trap(StorageFull, NotPrimary)
+        may_wait = request.waits and self._runtime.now() < request.starts_by
+        if not (may_wait and failure.type is Overloaded):
+            failure.trap(StorageFull, NotPrimary)
         return self._in_flight.run(self._answer_once(request))
 
     async def _answer_once(self, request: KeyRequest) -> Result:
