@@ -146,12 +146,16 @@ class LastResortTests(CappedCase):
         self.assertEqual(self.ask("SET", "new", 1), "OK")
 
     def test_writes_faster_than_eviction(self) -> None:
-        """If eviction falls far behind, writes are asked to wait, but deletes work."""
+        """If eviction falls far behind, writes wait, but deletes work."""
         self.start_capped("allkeys-lru", commit_bytes_max=60_000)
         evictor = self.node(0).evictor
         self.fill("k", 100)
         evictor.stop()
         for key in "ab":
             self.assertEqual(self.ask("SET", key, VALUE * 50), "OK")
-        self.assert_refused(self.ask("SET", "c", VALUE), "TRYAGAIN")
+        line = self.connect()
+        line.send("SET", "c", VALUE)
+        self.cluster.advance(2)
+        self.assertEqual(line.received(), [])
         self.assertEqual(self.ask("DEL", "a"), 1)
+        self.assertEqual(line.answer(), "OK")
