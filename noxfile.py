@@ -74,6 +74,8 @@ AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n")
 TRIAL = ("-m", "twisted.trial", "--random=0")
 SIMULATE = (TOOLS / "kvs", "simulate", "--jobs=2", "--min-judged=50")
 """A checker that excuses most of its cases proves little."""
+QUEUES = (*SIMULATE, "--queues", "--min-judged=40")
+"""These histories are so short that many of their pops are near a fault."""
 TWO_AT_ONCE = (*TRIAL, "-j2")
 """For tests that mostly wait, or promise nothing about how long they take."""
 
@@ -214,8 +216,8 @@ def simulation(session: nox.Session) -> None:
     session.run(*SIMULATE, "--merging", "--runs=100", "--seed=1")
     session.run(*SIMULATE, "--groups", "--runs=40", "--seed=11")
     session.run(*SIMULATE, "--sites", "--runs=30", "--seed=1")
-    session.run(*SIMULATE, "--queues", "--runs=40", "--seed=1")
-    session.run(*SIMULATE, "--queues", "--sites", "--runs=20", "--seed=1")
+    session.run(*QUEUES, "--runs=40", "--seed=1")
+    session.run(*QUEUES, "--sites", "--runs=20", "--seed=1")
 
 
 @with_tools
@@ -226,10 +228,10 @@ def seeds(session: nox.Session) -> None:
     session.run(*SIMULATE, "--groups", "--runs=500")
     session.run(*SIMULATE, "--sites", "--runs=300")
     session.run(*SIMULATE, "--sites", "--groups", "--runs=200")
-    session.run(*SIMULATE, "--queues", "--runs=500")
-    session.run(*SIMULATE, "--queues", "--sites", "--runs=400")
+    session.run(*QUEUES, "--runs=500")
+    session.run(*QUEUES, "--sites", "--runs=400")
     # Each of these histories has a split, which excuses most cases near it.
-    session.run(*SIMULATE, "--queues", "--groups", "--runs=100", "--min-judged=25")
+    session.run(*QUEUES, "--groups", "--runs=100", "--min-judged=20")
 
 
 @with_tools

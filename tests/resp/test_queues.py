@@ -8,7 +8,7 @@ from tests.resp.redis_case import RedisCase
 from tests.resp.test_failover import FailoverCase
 from tests.resp.test_lists import internal_keys, jobs
 from tests.resp.test_sites import LOCAL_S, SitesCase
-from twisted_kvs.requests.queues import blocked
+from twisted_kvs.requests.queues import blocked, confirmations
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
@@ -130,6 +130,12 @@ class ReceiptTests(QueueCase):
         reset.hang_up()
         closed.protocol.readConnectionLost()
         self.assert_left([b"a", b"b"])
+
+    def test_a_late_confirmation(self) -> None:
+        """The primary waits for a node that is slow to confirm."""
+        self.patch(confirmations, "CONFIRM_S", 4.0)
+        self.assertEqual(self.pipeline(self.lines[3], "RPUSH q a", "LPOP q"), [1, b"a"])
+        self.assert_left([])
 
     def test_a_removed_node(self) -> None:
         """A node confirms its last pops after its removal, so it can be stopped."""

@@ -74,12 +74,11 @@ QUEUES = (
         "await self.steps.confirmations.finish()",
         "self.steps.confirmations.stop()",
     ),
-    _broken(
+    Mutation(
         "R43",
         "a node holds no receipt when the primary asks",
-        "if k in self._answered or age < open_s",
-        "if False",
-        sites=True,
+        (("if k in self._answered or age < open_s", "if False"),),
+        test="tests.resp.test_queues.ReceiptTests.test_a_late_confirmation",
     ),
     _broken(
         "R43",

@@ -59,11 +59,13 @@ class ListChecks:
         self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
         self._pops: dict[int, list[QueueCall]] = {}
         """The calls that have got each element, by the time of their replies."""
-        finished = {c.jobs[0] for c in self._of(Act.FINISH) if c.answered}
+        busy = {n for c in calls if c.commands[0][0] == b"BLMOVE" for n in c.jobs}
+        busy -= {c.jobs[0] for c in self._of(Act.FINISH) if c.answered}
         for call in sorted(self._of(Act.POP, Act.TAKE), key=lambda one: one.ended):
             for number in call.jobs:
-                # A moved element rightly stays until its client has removed it.
-                if call.key != MOVED or number in finished:
+                # A moved element rightly stays until its client has removed it.  One
+                # that no client knows of is lost.
+                if call.key != MOVED or (number in self._pops and number not in busy):
                     self._pops.setdefault(number, []).append(call)
 
     def check(self) -> None:

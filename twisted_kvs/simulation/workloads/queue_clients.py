@@ -52,7 +52,7 @@ def call_of(act: Act, key: str, *commands: str, left: bool = True) -> QueueCall:
 
 
 @dataclass(eq=False, slots=True)
-class _Client:
+class _Worker:
     number: int
     script: Script
     process: Process
@@ -71,7 +71,7 @@ class QueueClients:
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
         self._testbed, self._cluster, self._http = testbed, testbed.cluster, clients
         self.calls: list[QueueCall] = []
-        self._clients: list[_Client] = []
+        self._clients: list[_Worker] = []
         self._jobs, self._numbers = count(1), count(1)
 
     @operation
@@ -163,7 +163,7 @@ class QueueClients:
         running = [p for p in self._cluster.processes if p.name == name]
         if running and (process := running[number % len(running)]).paused_at is None:
             line = SimulatedRedisClient(self._cluster, process.ports.redis)
-            self._clients.append(_Client(number, script, process, line, patience_s))
+            self._clients.append(_Worker(number, script, process, line, patience_s))
             self.look()
 
     def look(self) -> None:
@@ -178,7 +178,7 @@ class QueueClients:
             elif client.due <= now:
                 self._go_on(client, now)
 
-    def _receive(self, client: _Client) -> None:
+    def _receive(self, client: _Worker) -> None:
         if (call := client.call) is None:
             return
         client.replies += client.line.received()
@@ -188,14 +188,14 @@ class QueueClients:
             call.jobs = call.jobs or jobs_in(client.replies)
             self._end_call(client)
 
-    def _end_call(self, client: _Client) -> None:
+    def _end_call(self, client: _Worker) -> None:
         if client.call is not None:
             client.due = client.call.ended = self._cluster.clock.seconds()
             if self._http.observe is not None:
                 self._http.observe(str(client.call))
             client.call = None
 
-    def _go_on(self, client: _Client, now: float) -> None:
+    def _go_on(self, client: _Worker, now: float) -> None:
         replies, client.replies = client.replies, []
         try:
             step = client.script.send(replies[-1] if replies else None)
@@ -213,7 +213,7 @@ class QueueClients:
             self.calls.append(step)
             client.line.write(b"".join([encode_command(*c) for c in step.commands]))
 
-    def _close(self, client: _Client) -> None:
+    def _close(self, client: _Worker) -> None:
         self._end_call(client)
         self._clients.remove(client)
         client.line.hang_up()
