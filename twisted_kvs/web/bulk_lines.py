@@ -146,7 +146,7 @@ def _hidden_of(item: BulkLine, won: Write) -> tuple[Hidden, ...]:
             raise kind(f"hidden[{at}]: {error}") from None
         hidden.append(Hidden(write.value, write.expires))
     size = len(won.value or b"") + sum(len(one.value or b"") for one in hidden)
-    if size > VALUE_BYTES_MAX:
+    if hidden and size > VALUE_BYTES_MAX:
         raise TooLarge(
             f"the versions have {size} bytes together; the limit is {VALUE_BYTES_MAX}"
         )

@@ -9,7 +9,8 @@ the new versions.  No other change of its keys can come in between.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TypeAlias
 
 import msgspec
@@ -21,6 +22,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.excerpts import write_excerpts
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
+from twisted_kvs.commands.workload import LongStep
 from twisted_kvs.core.causality import (
     EMPTY,
     VersionVector,
@@ -98,9 +100,11 @@ class WriteExecutor:
         pending_acks: PendingAcks,
         batch_writer: BatchWriter,
         lua: Lua,
+        may_block: Callable[[], bool],
         dispatcher: Dispatcher,
     ) -> None:
         self._lua, self._dispatcher = lua, dispatcher
+        self._may_block = may_block
         self._primary_order = primary_order
         self._began_at = runtime.now()
         self._runtime = runtime
@@ -142,7 +146,7 @@ class WriteExecutor:
         Execute write requests in their order; a retry of an executed one gets the
         earlier result.
 
-        :returns: the requests for which this reactor turn has no time; never the first.
+        :returns: the requests for which this reactor turn has no time.
         """
         keys = [w.key for request, _ in arrived for w in request.writes[:WRITES_MAX]]
         if len(keys) > 1:
@@ -154,6 +158,9 @@ class WriteExecutor:
             done += 1
             try:
                 self._execute(request, result)
+            except LongStep:
+                done -= 1
+                break
             except Exception:
                 result.errback()
         self._close()
@@ -396,6 +403,9 @@ class WriteExecutor:
             editor,
             self._listed,
             self._runtime.holds,
+            search=partial(replica.antichains.search, applied=True),
+            decoded=editor.decoded,
+            may_block=self._may_block,
             is_repeat=request.unanswered_at is not None,
             has_lists=self._dispatcher.has_lists,
             is_stable=replica.is_stable,

@@ -18,7 +18,9 @@ from twisted_kvs.commands.store_view import NO_LISTS_YET
 from twisted_kvs.core.errors import (
     BadRequest,
     NotPrimary,
+    Overloaded,
     StorageFull,
+    TooLarge,
     Unanswered,
 )
 from twisted_kvs.core.messages.requests import (
@@ -29,7 +31,8 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import LISTS_PROTOCOL
+from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL, LISTS_PROTOCOL, NEED_UPDATE
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -109,6 +112,10 @@ class WriteRequests:
         :param client_left: returns whether the client may have given up.
         """
         self._in_flight.check()
+        for write in writes:
+            is_large = len(write.value or b"") > VALUE_BYTES_MAX
+            if is_large and self._forwarder.version < LARGE_VALUES_PROTOCOL:
+                raise TooLarge(f"values of this size {NEED_UPDATE}")
         now, settings = self._runtime.now(), self._runtime.settings
         request = KeyRequest(
             operation=operation,
@@ -118,7 +125,7 @@ class WriteRequests:
             deadline=deadline or now + settings.request_s,
             waits_until=now + settings.redis_wait_s if waits else 0.0,
             client_left=client_left,
-        )
+        ).with_time_for_size(settings)
         if request.has_lists:
             return self._in_flight.run(self._write_lists(request))
         if (
@@ -164,10 +171,12 @@ class WriteRequests:
 
     def _reroute(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
         """
-        Route a write anew that failed here because the disk is full, or because this
-        node is no longer the primary.
+        Route a write anew that failed here because the disk is full or behind, or
+        because this node is no longer the primary.
         """
-        failure.trap(StorageFull, NotPrimary)
+        may_wait = request.waits and self._runtime.now() < request.starts_by
+        if not (may_wait and failure.type is Overloaded):
+            failure.trap(StorageFull, NotPrimary)
         return self._in_flight.run(self._answer_once(request))
 
     async def _answer_once(self, request: KeyRequest) -> Result:
