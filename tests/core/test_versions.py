@@ -15,6 +15,7 @@ from tests import strategies as kvs
 from tests.laws import LatticeLaws
 from twisted_kvs.core.causality import Actor, Dot, covers, join, make_actor
 from twisted_kvs.core.names import name_order, parse_name
+from twisted_kvs.core.rows import ADDED_MAX
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
@@ -255,7 +256,7 @@ class WireTests(SynchronousTestCase):
         goods: tuple[dict[str, object], ...] = (
             {"counter": 1},
             {"counter": 2**43 - 2},
-            {"key": "k" * 4097},
+            {"key": "k" * (4097 + ADDED_MAX)},
             {"key": "\N{GRINNING FACE}" * 200},
             {"value": b"1"},
             {"value": None},
@@ -272,7 +273,7 @@ class WireTests(SynchronousTestCase):
             {"counter": 0},
             {"counter": 2**43 - 1},
             {"key": ""},
-            {"key": "k" * 4098},
+            {"key": "k" * (4098 + ADDED_MAX)},
             {"value": bytes(16 * 2**20 + 129)},
             {"value": b""},
             {"value": "text"},

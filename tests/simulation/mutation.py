@@ -24,6 +24,8 @@ class Mutation:
     """The same for ``--sites``."""
     queues: bool = False
     """The same for ``--queues``."""
+    evictions: bool = False
+    """The same for ``--evictions``."""
 
     def __str__(self) -> str:
         """Return rule and description."""

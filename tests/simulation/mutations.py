@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.simulation.broken_crdts import MERGES
+from tests.simulation.broken_evictions import EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
@@ -34,9 +35,19 @@ from tests.simulation.mutation import Mutation
 from tests.simulation.rare import history_for
 from twisted_kvs.simulation.world.cluster import Died
 
-MUTATIONS = (*RULES, *READS, *STEPS, *MERGES, *GROUPS, *SITES, *SITE_LINKS, *QUEUES)
+MUTATIONS = (
+    *RULES,
+    *READS,
+    *STEPS,
+    *MERGES,
+    *GROUPS,
+    *SITES,
+    *SITE_LINKS,
+    *QUEUES,
+    *EVICTIONS,
+)
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
-MODES = "merging", "groups", "sites", "queues"
+MODES = "merging", "groups", "sites", "queues", "evictions"
 NOT_PATCHED = "simulation"
 PROGRAM = """
 import json, sys, twisted_kvs

@@ -12,9 +12,11 @@ from msgspec import Struct
 from twisted_kvs.core.crdt.decoded import DecodedValues
 from twisted_kvs.core.errors import (
     BadRequest,
+    CapReached,
 )
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.replica.pending import KeyFilter
+from twisted_kvs.core.replica.recent_reads import RecentReads
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
@@ -118,6 +120,10 @@ class StoreView:
     """The node to which the clients are connected; it confirms their pops (R43)."""
     room: WaitingRoom | None = None
     """The blocked commands; None unless this node is the cluster's primary (R44)."""
+    refusal: CapReached | None = None
+    """The error for commands that add data, if the node is at its cap (R45)."""
+    reads: RecentReads | None = None
+    """Records which keys the commands read; None unless the node evicts by LRU."""
 
     @property
     def scripts_s(self) -> float:

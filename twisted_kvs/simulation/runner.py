@@ -26,6 +26,7 @@ from typing import TypeAlias
 
 from twisted.logger import globalLogBeginner
 
+from .eviction_histories import with_evictions
 from .excuses.events import Event
 from .fault_kinds import EXTRA_FAULTS, FAULTS, Op
 from .group_histories import draw_groups, draw_plain
@@ -132,6 +133,8 @@ class Order:
     """Whether the histories have splits into groups (shards) and moves of replicas."""
     sites: bool = False
     """Whether the histories are short ones of clusters at distant sites."""
+    evictions: bool = False
+    """Whether the histories are short ones in which nodes evict keys."""
     queues: bool = False
     """Whether the histories are short ones of producers and consumers."""
 
@@ -139,12 +142,15 @@ class Order:
         """Return the plan of the run with this seed, under these options."""
         if self.queues:
             return draw_queues(seed, self.faults, groups=self.groups, sites=self.sites)
+        is_short = self.sites or self.evictions
         if self.groups:
             plan = draw_groups(seed, self.faults, merging=self.merging)
         elif self.merging:
             plan = draw_merging(seed, self.faults)
         else:
-            plan = (draw_plain if self.sites else draw)(seed, self.faults)
+            plan = (draw_plain if is_short else draw)(seed, self.faults)
+        if self.evictions:
+            plan = with_evictions(plan, self.faults)
         return at_sites(plan, self.faults) if self.sites else plan
 
 
@@ -339,6 +345,7 @@ def first_caught(
         groups="groups" in modes,
         sites="sites" in modes,
         queues="queues" in modes,
+        evictions="evictions" in modes,
     )
     for number, seed in enumerate(seeds, 1):
         plan = order.plan(seed)

@@ -59,6 +59,7 @@ from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
 from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -102,8 +103,9 @@ class WriteExecutor:
         lua: Lua,
         may_block: Callable[[], bool],
         dispatcher: Dispatcher,
+        evictor: Evictor,
     ) -> None:
-        self._lua, self._dispatcher = lua, dispatcher
+        self._lua, self._dispatcher, self._evictor = lua, dispatcher, evictor
         self._may_block = may_block
         self._primary_order = primary_order
         self._began_at = runtime.now()
@@ -221,6 +223,8 @@ class WriteExecutor:
             return IdempotencyMismatch(text), []
         if request.needs_primary and (error := self._check_as_primary(request)):
             return error, []
+        if (full := self._evictor.refusal()) and any(w.value for w in request.writes):
+            return full, []
         try:
             if (self._run_steps if request.options.steps else self._write)(accepted):
                 return None
@@ -288,6 +292,7 @@ class WriteExecutor:
             if holds is not None and not holds(key):
                 raise BadRequest(f"{in_words(key)} does not belong to this node")
             size += len(value or b"")
+        self._evictor.charge(size)
         self._replica_set.committer.reserve(size, writes=len(accepted.values))
         batch.add(accepted, size)
         self._open = batch
@@ -411,6 +416,8 @@ class WriteExecutor:
             is_stable=replica.is_stable,
             origin=request.options.origin or self._members.me,
             room=self._dispatcher.room if self._primary_order.is_primary else None,
+            refusal=self._evictor.refusal(),
+            reads=replica.recent_reads,
         )
 
     def _add_steps(self, accepted: Accepted) -> bool:
@@ -423,7 +430,11 @@ class WriteExecutor:
             (key, *edit.held) if edit.held else (key, None, 0)
             for key, edit in edits.items()
             # As in ``_must_delete``; the answer waits for a delete that is under way.
-            if edit.changes or visible(store_view.siblings(key)) or self.lacks(request)
+            if edit.changes
+            or visible(store_view.siblings(key))
+            or self.lacks(request)
+            # The value may have been evicted here, and renewed elsewhere (R45).
+            or (self._runtime.settings.evicts and store_view.siblings(key))
         ]
         batch.renewed = {
             k: e.renewed_ts for k, e in edits.items() if e.renewed_ts is not None
