@@ -238,4 +238,7 @@ class ListChecks:
         find, end = self._faults.find, call.ended
         excuse = find(_REFUSES, call.sent - SILENT_S, end)
         excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)
+        if call.error.startswith("UNKNOWN"):
+            # A replica keeps no long reply for the second copy of a request (R30).
+            excuse = excuse or find((Cause.DUPLICATE,), call.sent, end)
         self._demand("no error", not call.error, excuse, call)
