@@ -7,8 +7,8 @@ from itertools import takewhile
 
 from tests.resp.redis_case import OneNodeCase
 from tests.resp.test_failover import FailoverCase
-from twisted_kvs.commands import lists
-from twisted_kvs.commands.sequences import row_buffer, sequence
+from twisted_kvs.commands import args, lists
+from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core.rows import ROWS, is_internal
 from twisted_kvs.node import Node
 
@@ -117,11 +117,19 @@ class OneNodeTests(OneNodeCase):
 
     def test_long_commands(self) -> None:
         """Pushes and LRANGE run in parts beyond the work quota; a search is refused."""
-        self.patch(row_buffer, "VISITS_MAX", 5000)
+        self.patch(args, "VISITS_MAX", 5000)
         pushed = jobs("j", 3000, 8)
         self.assertEqual(self.ask("LPUSH", "k", *pushed), 3000)
         self.assertEqual(self.ask("LRANGE", "k", 5, -3), pushed[::-1][5:-2])
         self.assert_refused(self.ask("LREM", "k", 0, "x"), "too many elements")
+
+    def test_a_transaction_has_a_quota_for_each_command(self) -> None:
+        """Libraries move thousands of due jobs at once."""
+        self.patch(args, "VISITS_MAX", 500)
+        self.ask("MULTI")
+        for job in jobs("j", 200):
+            self.ask("RPUSH", "k", job)
+        self.assertEqual(self.ask("EXEC"), list(range(1, 201)))
 
     def test_a_stream(self) -> None:
         """Entries are found by their ids, and an emptied stream keeps its last id."""

@@ -21,7 +21,7 @@ from twisted_kvs.core.crdt.contents import (
     pack_content,
 )
 from twisted_kvs.core.crdt.lanes import lanes_of
-from twisted_kvs.core.crdt.positions import INLINE, at_distance
+from twisted_kvs.core.crdt.positions import INLINE, LAST_ID, at_distance
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.values import VALUE_BYTES_MAX
@@ -30,7 +30,7 @@ from .args import Args, integer
 from .keyspace import Keyspace
 from .lists import span
 from .replies import RedisError, Reply
-from .sequences.copies import LAST_ID, copy_in
+from .sequences.copies import copy_in
 from .sequences.tracks import Element
 from .store_view import Edit, StoreView
 from .streams import ID_BYTES, STREAM, id_at, id_text, last_id

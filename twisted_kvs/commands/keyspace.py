@@ -55,7 +55,7 @@ from .sequences.copies import copy_in, copy_out
 from .sequences.row_buffer import RowBuffer
 from .sequences.sequence import SequenceDraft, SequenceView
 from .store_view import Edit, Held, StoreView
-from .workload import KEY_S, VISIT_S, Workload
+from .workload import KEY_S, LIST_S, SCRIPTED_LIST_S, VISIT_S, Workload
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 REPLACED_BYTES_MAX = 8 * 2**20
@@ -354,6 +354,7 @@ class Keyspace:
     def changing(self, key: str, kind: ValueKind) -> SequenceDraft:
         """Open a list or stream for changes; it is valid until it is opened again."""
         self._store_view.check_lists()
+        self.workload.add(LIST_S if self._scripts_s is None else SCRIPTED_LIST_S)
         return SequenceDraft(key, self.draft(key, kind), self.rows)
 
     def offers(self, key: str, kind: ValueKind) -> bool:

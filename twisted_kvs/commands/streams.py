@@ -16,6 +16,7 @@ from itertools import islice, takewhile
 from msgspec.msgpack import decode, encode
 
 from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.crdt.positions import LAST_ID
 from twisted_kvs.core.keys import stored_key
 
 from .args import SYNTAX, Args, integer, wrong_count
@@ -23,7 +24,6 @@ from .keyspace import Keyspace
 from .lists import checked, grown
 from .pops import NO_ARRAY
 from .replies import RedisError, Reply, Shape, Shaped
-from .sequences.copies import LAST_ID
 from .sequences.sequence import SequenceDraft, SequenceView
 from .sequences.tracks import Element
 from .waiting import WouldBlock

@@ -16,6 +16,8 @@ COMMAND_S, KEY_S, VISIT_S = 20e-6, 100e-6, 0.5e-6
 """The time for a command, for loading and writing a key, and for a field or member."""
 EXAMINED_S, MATCHED_S = 2e-6, 25e-6
 """The time for a key that KEYS or SCAN compares with a pattern, and that matches."""
+LIST_S, SCRIPTED_LIST_S = 100e-6, 500e-6
+"""The time for a change of a list; in a script, with the other calls for its job."""
 LONG_S = 0.1
 """Peers must know of a longer step: after 0.4 s they go on without the primary."""
 EXTRA_S_MAX = 1.5

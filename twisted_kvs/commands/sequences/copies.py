@@ -6,13 +6,9 @@ from __future__ import annotations
 
 from twisted_kvs.core.crdt.cells import TAG_BYTES
 from twisted_kvs.core.crdt.contents import Content, Items, ValueKind
-from twisted_kvs.core.crdt.positions import INLINE
+from twisted_kvs.core.crdt.positions import INLINE, LAST_ID
 
 from .sequence import SequenceDraft, SequenceView
-
-LAST_ID = b"i"
-"""The name of the item with the greatest id that a stream has had.  It also keeps a
-stream without entries from counting as deleted."""
 
 
 def copy_out(sequence: SequenceView) -> Items:

@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from twisted_kvs.commands.args import VISITS_MAX, Quota
+from twisted_kvs.commands.args import Quota
 from twisted_kvs.commands.store_view import SEALED, Edit, Held, StoreView
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.rows import INTERNAL_VALUE
@@ -56,13 +56,14 @@ class RowBuffer:
 
     def charge(self, visits: int) -> None:
         """Count work on elements; raise ``LongWalk`` if the quota is used up."""
-        self._quota.visits += visits
-        if self._quota.visits > VISITS_MAX:
+        try:
+            self._quota.visit(visits)
+        except TooLarge:
             raise LongWalk(
                 "this goes through too many elements of a list or stream at once; the "
-                "limit is about 20,000 short ones or 3,000 of 1 kB, and a third of "
-                "that if they are changed"
-            )
+                "limit for one command is about 20,000 short ones or 3,000 of 1 kB, "
+                "and a third of that if they are changed"
+            ) from None
 
     def values(self, key: str) -> list[bytes]:
         """Return the values of all siblings of a row or receipt, still encoded."""

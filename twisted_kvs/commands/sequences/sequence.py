@@ -28,7 +28,13 @@ from twisted_kvs.core.crdt.lanes import (
     row_numbers,
     without,
 )
-from twisted_kvs.core.crdt.positions import INLINE, at_distance, between, outermost
+from twisted_kvs.core.crdt.positions import (
+    INLINE,
+    LAST_ID,
+    at_distance,
+    between,
+    outermost,
+)
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.rows import rows_of
 
@@ -43,8 +49,8 @@ from .tracks import (
     split,
 )
 
-INLINE_BYTES_MAX = 2048
-"""A list keeps pushed elements in its own value up to this size, and needs no row."""
+INLINE_MAX, INLINE_BYTES_MAX = 32, 2048
+"""A list keeps so many pushed elements and bytes in its own value, and needs no row."""
 ELEMENT_BYTES_MAX = 8 * 2**20
 LENGTH_MAX = 2**32 - 1
 """Limit for the elements of a list or stream, as in Redis."""
@@ -77,25 +83,25 @@ class SequenceView:
         gaps = sum([len(lane.runs) for lane in self._lanes.values()])
         rows.charge(len(items) // 4 + gaps // 16)
 
+    def _lane_tracks(self) -> list[LaneTrack]:
+        runs = {name: lane.runs for name, lane in self._lanes.items()}
+        for name, start, stop in self._missing:
+            runs[name] = without(runs.get(name, []), start, stop)
+        return [LaneTrack(self._rows, self._prefix, n, r) for n, r in runs.items() if r]
+
     @property
     def _tracks(self) -> list[Track]:
         if self._known_tracks is None:
-            runs = {name: lane.runs for name, lane in self._lanes.items()}
-            for name, start, stop in self._missing:
-                runs[name] = without(runs.get(name, []), start, stop)
-            inline = [
-                Element(n[1:], c) for n, c in self.items.items() if n[:1] == INLINE
-            ]
-            tracks: list[Track] = [sorted(inline)]
-            tracks += [
-                LaneTrack(self._rows, self._prefix, *one) for one in runs.items()
-            ]
-            self._known_tracks = list(filter(None, tracks))
+            items = sorted(self.items.items())
+            inline = [Element(n[1:], c) for n, c in items if n[:1] == INLINE]
+            self._known_tracks = [inline] if inline else []
+            self._known_tracks += self._lane_tracks()
         return self._known_tracks
 
     def __len__(self) -> int:
-        self._present(lambda: [track[0] for track in self._tracks[:_PROBED_MAX]])
-        return sum(map(len, self._tracks))
+        self._present(lambda: [track[0] for track in self._lane_tracks()[:_PROBED_MAX]])
+        inline = len(self.items) - len(self._lanes) - (LAST_ID in self.items)
+        return inline + sum(map(len, self._lane_tracks()))
 
     def estimated_bytes(self) -> int:
         """Estimate the stored size of all elements from one element of each lane."""
@@ -213,7 +219,8 @@ class SequenceDraft(SequenceView):
     ) -> None:
         self._rows.charge(_PUSH_VISITS)
         state = self.draft.state
-        if not self._lanes and state.history.size + len(content) <= INLINE_BYTES_MAX:
+        fits = state.history.size + len(content) <= INLINE_BYTES_MAX
+        if fits and len(state.items) < INLINE_MAX and not self._lanes:
             state.show(INLINE + position, content, tag)
             return
         name = lane_name(tag[STAMP_BYTES:], len(content), left=left)

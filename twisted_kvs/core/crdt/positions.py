@@ -16,6 +16,9 @@ from .cells import STAMP_BYTES, TAG_BYTES
 INLINE = b"e"
 """The first byte of the name of an item that is an element of a list or stream, stored
 in the value itself and not in a row.  The element's position follows."""
+LAST_ID = b"i"
+"""The name of the item with the greatest id that a stream has had.  It also keeps a
+stream without entries from counting as deleted."""
 _MIDDLE = 2**63
 
 
