@@ -126,11 +126,11 @@ class SharingTests(OneNodeCase):
 
     def test_failed_command(self) -> None:
         """A refused command leaves nothing for the next ones of its pipeline."""
-        self.ask("HSET", "k", "a", bytes(1_040_000))
+        self.ask("HSET", "k", "a", bytes(4_190_000))
         counts = encode_command("HINCRBY", "k", "n", 1)
         too_much = encode_command("HSET", "k", "n", 7, "b", bytes(10_000))
         self.line.write(counts + too_much + counts)
         self.cluster.advance(0.2)
         first, refused, second = self.line.received()
-        self.assert_refused(refused, "the limit is 1048576")
+        self.assert_refused(refused, "the limit is 4194304")
         self.assertEqual((first, second, self.ask("HLEN", "k")), (1, 2, 2))

@@ -206,7 +206,7 @@ class CodecTests(SynchronousTestCase):
         """Keys and values have the right type and length, also within a delta."""
         good = self.plain("Push", 0, [(ACTOR, 1, "k", b"1", 1, {})])
         self.assertIsInstance(Codec().decode_request(good), Push)
-        for key in ("", "k" * 4098, b"k", 1, None):
+        for key in ("", "k" * 5000, b"k", 1, None):
             self.refused(self.plain("Push", 0, [(ACTOR, 1, key, b"1", 1, {})]))
         self.refused(self.plain("Push", 0, [(ACTOR, 1, "k", "text", 1, {})]))
         self.refused(self.plain("Push", 0, [(ACTOR, 1, "k")]))
