@@ -65,6 +65,12 @@ class BlockingTests(QueueCase):
         self.assertIsNone(patient.answer(limit_s=0.5))
         self.assert_served_in_order([self.block(3)])
 
+    def test_input_behind_a_blocked_command(self) -> None:
+        """The node reads on, or it would not notice that the client has closed."""
+        line = self.block(3)
+        line.send("ECHO", bytes(200_000))
+        self.assertEqual(line.transport.producerState, "producing")
+
     def test_moves_wake_each_other(self) -> None:
         """One push passes through a chain of blocked clients."""
         last, first = self.block(3), self.block(1, "BLMOVE a q LEFT LEFT 0")

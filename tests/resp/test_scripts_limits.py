@@ -92,7 +92,7 @@ class ScriptLimitTests(OneNodeCase):
         self.assert_ended(
             "limit",
             "redis.pcall('set', ('x'):rep(5000), 1)",
-            "local s = ('x'):rep(2^10):rep(2^10) redis.pcall('set', 'large', s .. s)",
+            "local s = ('x'):rep(2^20) redis.pcall('hset', 'large', 'f', s:rep(5))",
             "local s = ('x'):rep(2^10):rep(2^10) return {" + "s, " * 9 + "}",
         )
 

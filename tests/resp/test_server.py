@@ -83,7 +83,7 @@ class ReportTests(OneNodeCase):
 
     def test_metrics(self) -> None:
         """Commands count as the requests of HTTP clients do."""
-        for command in ("SET a 1", "GET a", "GET a", "GET b", "MSET a 1 b 2", "LPOP a"):
+        for command in ("SET a 1", "GET a", "GET a", "GET b", "MSET a 1 b 2", "DUMP a"):
             self.ask(*command.split())
         kinds = self.port_of().state.requests.kinds
         found = {str(kind): each.statuses for kind, each in kinds.items()}

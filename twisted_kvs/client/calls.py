@@ -22,6 +22,7 @@ from .results import (
     encode_fields,
     encode_key,
     kind_of,
+    with_length,
 )
 from .sequences import ElementPages
 from .session import Call, Session, Steps, quote
@@ -36,7 +37,7 @@ def read(session: Session, key: Text) -> Steps[Found | None]:
     pages = ElementPages(session, key, found.kind, db=session.db or 0, prefix=key)
     value = yield from pages.all()
     stale = found.stale or pages.stale
-    return found._replace(value=value, length=len(value), stale=stale)
+    return with_length(found._replace(value=value, stale=stale), len(value))
 
 
 def _read_state(session: Session, key: Text) -> Steps[Found | None]:
@@ -58,16 +59,18 @@ def _read_state(session: Session, key: Text) -> Steps[Found | None]:
     value = decode_value(fields)
     if headers.get("kvs-encoding") == "base64":
         value = decode_value({"base64": value})
-    return Found(
-        value=value,
-        etag=headers.get("etag", "").strip('"'),
-        timestamp=fields["timestamp"],
-        node_id=fields["node_id"],
-        expires=headers.get("kvs-expires"),
-        siblings=int(headers.get("kvs-siblings", 1)),
-        stale="kvs-stale" in headers,
-        kind=kind_of(fields),
-        length=fields.get("length"),
+    return with_length(
+        Found(
+            value=value,
+            etag=headers.get("etag", "").strip('"'),
+            timestamp=fields["timestamp"],
+            node_id=fields["node_id"],
+            expires=headers.get("kvs-expires"),
+            siblings=int(headers.get("kvs-siblings", 1)),
+            stale="kvs-stale" in headers,
+            kind=kind_of(fields),
+        ),
+        fields.get("length"),
     )
 
 

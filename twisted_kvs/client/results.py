@@ -39,9 +39,27 @@ class Found(NamedTuple):
     """Whether a newer value may exist that this session should see."""
     kind: str = ""
     """The CRDT type, such as ``counter`` or ``list``; empty for a plain value."""
-    length: int | None = None
-    """The length of a list or stream.  Only ``read`` gets the value of a long one; else
-    it is None."""
+
+    # No field: programs may unpack or compare the eight that were released.
+    @property
+    def length(self) -> int | None:
+        """The length of a list or stream; only ``read`` gets a long one's value."""
+        return getattr(self, "elements", None)
+
+
+class _FoundSequence(Found):
+    """The result of reading a list or stream."""
+
+    elements: int
+
+
+def with_length(found: Found, length: int | None) -> Found:
+    """Return a read's result with the length of its list or stream, if it has one."""
+    if length is None:
+        return found
+    sequence = _FoundSequence(*found)
+    sequence.elements = length
+    return sequence
 
 
 class Written(NamedTuple):
@@ -206,16 +224,18 @@ def decode_found(fields: dict[str, Value], *, stale: bool = False) -> Found | No
     """Return the state of a key in a list or in the feed; None if it has no value."""
     if fields.get("deleted"):
         return None
-    return Found(
-        value=decode_value(fields),
-        etag=fields["etag"],
-        timestamp=fields["timestamp"],
-        node_id=fields["node_id"],
-        expires=fields.get("expires"),
-        siblings=fields.get("siblings", 1),
-        stale=stale,
-        kind=kind_of(fields),
-        length=fields.get("length"),
+    return with_length(
+        Found(
+            value=decode_value(fields),
+            etag=fields["etag"],
+            timestamp=fields["timestamp"],
+            node_id=fields["node_id"],
+            expires=fields.get("expires"),
+            siblings=fields.get("siblings", 1),
+            stale=stale,
+            kind=kind_of(fields),
+        ),
+        fields.get("length"),
     )
 
 

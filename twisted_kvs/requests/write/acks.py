@@ -146,8 +146,9 @@ class PendingAcks:
         :returns: how many replicas have the write.
         """
         runtime, wait_s, wanted = self.runtime, LOOK_S, request.options.copies
-        if request.transfer_s:
+        if request.transfer_s and request.waits:
             # A read at another replica would not wait long enough for a large value.
+            # HTTP clients do not wait for this, or a partition would hold them up.
             members, is_distant = self.members, self.members.sites.is_distant
             others = [name for name in members.replicas() if name != members.me]
             near = [n for n in others if not (members.skipped(n) or is_distant(n))]
