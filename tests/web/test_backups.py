@@ -370,6 +370,7 @@ class HiddenTests(BackupCase):
     def test_too_large_together(self) -> None:
         """A line counts the versions that it cannot hold."""
         self.simulation.injector.partition(0b0001)
+        self.cluster.advance(5)  # A large write gives a silent replica more time.
         for at in (0, 1):
             self.client().put(self.names[at], "k", "x" * (VALUE_BYTES_MAX // 2))
         self.simulation.injector.heal()

@@ -33,6 +33,7 @@ from .results import (
     decode_found,
     decode_json,
     decode_key,
+    with_length,
 )
 from .session import (
     ANSWER_S,
@@ -235,7 +236,9 @@ class ChangeFeed:
         keys = self._keys
         if stale:
             keys = {
-                key: found._replace(stale=True) if isinstance(found, Found) else found
+                key: with_length(found._replace(stale=True), found.length)
+                if isinstance(found, Found)
+                else found
                 for key, found in keys.items()
             }
         self._since = fields["checkpoint"]

@@ -28,10 +28,10 @@ def state(client: Client, key: str, found: Found) -> dict[str, Value]:
     del fields["value"], fields["kind"]
     if found.expires is None:
         del fields["expires"]
-    if found.length is None:
-        del fields["length"]
-    elif found.value is None:
-        return fields | encode_value([], found.kind)
+    if found.length is not None:
+        fields["length"] = found.length
+        if found.value is None:
+            return fields | encode_value([], found.kind)
     return fields | encode_value(found.value, found.kind)
 
 
