@@ -46,7 +46,7 @@ class ReadTests(SequenceCase):
             client.close()
 
     def test_only_the_length(self) -> None:
-        """The feed and kvs why tell the length; an import refuses such a line."""
+        """The feed and kvs why show only the length; an import refuses that line."""
         found = next(iter(self.kvs.watch(""))).keys["q"]
         assert found is not None
         self.assertEqual((found.kind, found.length, found.value), ("list", 2500, None))
