@@ -245,6 +245,14 @@ class FoundTests(SynchronousTestCase):
         """No replica must catch up with writes whose only disk is gone (R15)."""
         run(draw(719000131, tuple(FAULTS)))
 
+    def test_restart_after_the_only_copy_was_a_twins(self) -> None:
+        """No replica must catch up with writes that a stopped twin took away (R15)."""
+        run(draw(901000000, tuple(FAULTS)))
+
+    def test_old_disk_beside_a_node_that_is_no_member(self) -> None:
+        """A replica need not catch up with a node that was never added (R15)."""
+        run(draw(807003623, tuple(FAULTS)))
+
     def test_removal_is_confirmed_before_the_last_writes_arrive(self) -> None:
         """Deleted increments do not return with a removed node's late change (R34)."""
         plan = draw(803000122, tuple(FAULTS))

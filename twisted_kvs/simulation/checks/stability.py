@@ -232,6 +232,9 @@ class StabilityChecks:
 
     def _check_caught_up(self, process: Process) -> None:
         owed, vv = self._owed[process.boot_id], process.node.replica.durable.vv
+        if process.node.members.view:
+            # Later replicas may catch up with this one.
+            self._settled = meet(self._settled, vv)
         if not owed:
             return
         due, excuse = owed, self._excuse_for_missing(process, owed)
@@ -243,8 +246,6 @@ class StabilityChecks:
                 f"{process.name} serves with {vv}, but all replicas had {due}"
             )
         if not leq(owed, vv):
-            # Later replicas may catch up with this one.
-            self._settled = meet(self._settled, vv)
             self._owed = {one: meet(its, vv) for one, its in self._owed.items()}
 
     def _excuse_for_missing(
@@ -255,8 +256,10 @@ class StabilityChecks:
         find = self._timeline.find
         excuse = find(_APART, since=since, node=process.name)
         excuse = excuse or find((Cause.TWIN,), since=since)
+        alone = self._timeline.touched(Cause.NOT_ADDED, since=self._timeline.now)
         has_source = any(
             one is not process
+            and one.name not in alone
             and one.boot_id in self._serving
             and leq(owed, one.node.replica.durable.vv)
             for one in self._cluster.processes
