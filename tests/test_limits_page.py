@@ -27,7 +27,7 @@ from twisted_kvs.lua import process, worker
 from twisted_kvs.requests import pubsub
 from twisted_kvs.requests.queues import blocked
 from twisted_kvs.resp import channels, input_memory, reader, tracing
-from twisted_kvs.resp import connection as redis_connection
+from twisted_kvs.resp import connection_limits as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions
 from twisted_kvs.web import batches, bulk_lines, client_api, commands, parsing
 from twisted_kvs.web.port import connection as http_connection

@@ -77,7 +77,7 @@ QUEUES = (
     Mutation(
         "R43",
         "a node holds no receipt when the primary asks",
-        (("if k in self._answered or age < open_s", "if False"),),
+        (("if k in known or age < open_s", "if False"),),
         test="tests.resp.test_queues.ReceiptTests.test_a_late_confirmation",
     ),
     _broken(

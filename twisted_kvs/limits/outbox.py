@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from twisted.internet.interfaces import ITransport
 
-from twisted_kvs.peers.tls import sender_of
+from twisted_kvs.peers.tls import TlsConnection, sender_of
 
 from .admission import Limited
 
@@ -23,6 +23,11 @@ CLOSE_S = 15.0
 ``BYTES_PER_S_MIN`` of them; then the connection is aborted."""
 BYTES_PER_S_MIN = 64 * 1024
 """The lowest rate at which a client must read its answers; see ``CLOSE_S``."""
+
+
+def reading_limit_s(size: int) -> float:
+    """Return the time limit for a client to read answers of so many bytes."""
+    return CLOSE_S + size / BYTES_PER_S_MIN
 
 
 class Outbox:
@@ -37,6 +42,8 @@ class Outbox:
         """
         sender = sender_of(transport)
         self._send, self.closed_by_peer = sender.send, sender.closed_by_peer
+        self.socket = sender.sender if isinstance(sender, TlsConnection) else sender
+        """The sender below TLS, which knows how much has left this machine."""
         self._all, self._now = unread, now
         self._waiting: list[bytes] = []
         self._full_since = 0.0
@@ -87,5 +94,5 @@ class Outbox:
         """
         if not (self.full and self.unread_bytes):
             return False
-        limit_s = CLOSE_S + (self.unread_bytes + sent_bytes) / BYTES_PER_S_MIN
+        limit_s = reading_limit_s(self.unread_bytes + sent_bytes)
         return self._now() - self._full_since >= limit_s

@@ -3,8 +3,17 @@
 from __future__ import annotations
 
 import socket
+import sys
+from contextlib import suppress
+from typing import Any
 
 from twisted.internet.interfaces import ISystemHandle, ITCPTransport, ITransport
+
+if sys.platform == "linux":
+    import fcntl
+
+_SIOCOUTQNSD = 0x894B
+"""Asks Linux how many bytes of a TCP socket it has not transmitted yet."""
 
 
 class EagerSender:
@@ -25,9 +34,12 @@ class EagerSender:
         handle = transport.getHandle() if ISystemHandle.providedBy(transport) else None
         self._socket = handle if isinstance(handle, socket.socket) else None
         self._full = self._socket is None
+        self.written = 0
+        """How many bytes ``send`` has taken."""
 
     def send(self, data: bytes) -> None:
         """Write to the socket now; the transport buffers what the kernel refuses."""
+        self.written += len(data)
         if not self._full:
             assert self._socket is not None
             try:
@@ -39,6 +51,28 @@ class EagerSender:
             self._full = True
             data = data[sent:]
         self._transport.write(data)
+
+    def unsent_bytes(self) -> int:
+        """Return the bytes in Twisted's send buffer, and on Linux in the kernel's."""
+        if self._socket is None:
+            return 0
+        # Twisted has no public way to ask for this.
+        own: Any = self._transport
+        unsent: int = len(own.dataBuffer) - own.offset + own._tempDataLen
+        if sys.platform == "linux":
+            with suppress(OSError):
+                answer = fcntl.ioctl(self._socket, _SIOCOUTQNSD, bytes(4))
+                unsent += int.from_bytes(answer, sys.byteorder)
+        return unsent
+
+    def was_reset(self) -> bool:
+        """Return whether the other end has reset the connection."""
+        try:
+            if self._socket is not None:
+                self._socket.send(b"")
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+        return False
 
     def closed_by_peer(self) -> bool:
         """

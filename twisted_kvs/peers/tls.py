@@ -50,7 +50,7 @@ class TlsConnection:
     """
 
     transport: Any = None
-    _sender: EagerSender
+    sender: EagerSender
     _tls: ssl.SSLObject | None = None
     """The TLS session; None while the connection is in plain text."""
     _ready = False
@@ -73,7 +73,7 @@ class TlsConnection:
     # The protocol of the TCP connection.
 
     def makeConnection(self, transport: Any) -> None:
-        self.transport, self._sender = transport, EagerSender(transport)
+        self.transport, self.sender = transport, EagerSender(transport)
         self.connectionMade()
 
     def connectionMade(self) -> None:
@@ -133,7 +133,7 @@ class TlsConnection:
     def write(self, data: bytes) -> None:
         """Send; what is written before the handshake is over is dropped."""
         if self._tls is None:
-            self._sender.send(data)
+            self.sender.send(data)
         elif self._ready and not self._ended:
             for piece in _pieces(data):
                 self._tls.write(piece)
@@ -146,7 +146,7 @@ class TlsConnection:
 
     def _flush(self) -> None:
         if self._outgoing.pending:
-            self._sender.send(self._outgoing.read())
+            self.sender.send(self._outgoing.read())
 
     def loseConnection(self) -> None:
         """Close once all data is sent, without waiting for the peer's close_notify."""
@@ -168,7 +168,7 @@ class TlsConnection:
         return self._tls
 
     def closed_by_peer(self) -> bool:
-        return self._sender.closed_by_peer()
+        return self._ended or self.sender.closed_by_peer()
 
 
 # Declared on the class: doing it for each connection would take 0.2 ms.

@@ -42,6 +42,7 @@ class Confirmations:
         self._open: dict[int, float] = {}
         """When each request began that may pop, and has not been answered."""
         self._numbers = count()
+        self._sending: set[str] = set()
         self._answered: dict[str, None] = {}
         self._past = EMPTY_PAYLOAD
         self._timer: IDelayedCall | None = None
@@ -57,6 +58,14 @@ class Confirmations:
     def end(self, number: int) -> None:
         """Let the primary undo the pops since ``begin`` that were not confirmed."""
         del self._open[number]
+
+    def hold(self, receipts: Iterable[str]) -> None:
+        """Keep the primary from undoing pops whose replies are being sent."""
+        self._sending.update(receipts)
+
+    def release(self, receipts: Iterable[str]) -> None:
+        """End ``hold``; the primary undoes the pops that were not confirmed."""
+        self._sending.difference_update(receipts)
 
     def confirm(self, receipts: Iterable[str], past: Payload) -> None:
         """Record that a client gets popped elements; ``past`` covers the pop."""
@@ -93,9 +102,8 @@ class Confirmations:
         now = self._runtime.now()
         open_s = now - min(self._open.values(), default=now) + _IN_TRANSIT_S
         ages = asked.ages_s.items()
-        return HeldReceipts(
-            [k for k, age in ages if k in self._answered or age < open_s]
-        )
+        known = self._sending.union(self._answered)
+        return HeldReceipts([k for k, age in ages if k in known or age < open_s])
 
     async def finish(self) -> None:
         """Confirm the last pops before an orderly stop, or they would be undone."""

@@ -1,0 +1,124 @@
+"""
+Confirms the pops of a Redis connection when their replies have left this machine (R43).
+
+A pop is undone if the connection ends while its reply is still in a send buffer, or if
+the client had closed the connection before the reply.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from msgspec import Struct
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from twisted_kvs.commands.replies import Popped, Reply
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.limits.outbox import Outbox, reading_limit_s
+from twisted_kvs.requests.queues.confirmations import Confirmations
+
+POLL_S = 0.05
+"""How often the send buffers are checked while they hold the reply to a pop."""
+RESET_S = 0.3
+"""A closed socket answers data with a TCP reset within this time.  Nothing else tells
+it from a client that has only ended its input, and still reads."""
+
+
+class _Delivery(Struct):
+    """The unconfirmed pops of one reply."""
+
+    outcome: Popped
+    past: Payload
+    end: int = 0
+    """The offset after the reply in the socket's output.  Until the reply is written,
+    it counts back from the end of the replies that are written with it."""
+    not_before: float = 0.0
+    """Until when a reset may come, if the client's input had ended before the reply."""
+    deadline: float = 0.0
+
+
+class Deliveries:
+    """The pops of one Redis connection whose replies have not left this machine."""
+
+    def __init__(
+        self, outbox: Outbox, confirmations: Confirmations, clock: IReactorTime
+    ) -> None:
+        self._outbox, self._confirmations, self._clock = outbox, confirmations, clock
+        self.unwritten: list[_Delivery] = []
+        self._written: deque[_Delivery] = deque()
+        self._timer: IDelayedCall | None = None
+        self._then: Callable[[], None] | None = None
+
+    def add(self, outcome: Popped, past: Payload) -> None:
+        """Keep the primary from undoing pops; ``past`` covers their writes."""
+        self._confirmations.hold(outcome.receipts)
+        self.unwritten.append(_Delivery(outcome, past))
+
+    def place(self, outcomes: Sequence[Reply], sizes: Sequence[int]) -> None:
+        """Note the size of each reply of a pipeline, which may be cut off anywhere."""
+        ends, end = {}, -sum(sizes)
+        for outcome, size in zip(outcomes, sizes, strict=True):
+            ends[id(outcome)] = end = end + size
+        for one in self.unwritten:
+            one.end = ends.get(id(one.outcome), 0)
+
+    def send(self, replies: bytes) -> None:
+        """Send the replies to the pops that were added since the last call."""
+        outbox, now = self._outbox, self._clock.seconds()
+        not_before = now + RESET_S if outbox.closed_by_peer() else 0.0
+        outbox.put(replies, counted=len(replies))
+        outbox.send()
+        written, unsent = outbox.socket.written, outbox.socket.unsent_bytes()
+        for one in self.unwritten:
+            one.end += written
+            one.not_before, one.deadline = not_before, now + reading_limit_s(unsent)
+        self._written += self.unwritten
+        self.unwritten = []
+        if self._timer is None:
+            self._poll()
+
+    def confirm_sent(self) -> None:
+        """Confirm the pops whose replies have left; the socket must still be open."""
+        if not self._written:
+            return
+        socket, now = self._outbox.socket, self._clock.seconds()
+        sent = socket.written - socket.unsent_bytes()
+        while self._written:
+            one = self._written[0]
+            if one.end > sent or one.not_before:
+                if socket.was_reset():
+                    self.abandon()
+                    return
+                if one.end > sent or now < one.not_before:
+                    return
+            self._confirmations.confirm(one.outcome.receipts, one.past)
+            self._confirmations.release(self._written.popleft().outcome.receipts)
+
+    def _poll(self) -> None:
+        self._timer = None
+        self.confirm_sent()
+        if self._written:
+            self._timer = self._clock.callLater(POLL_S, self._poll)
+        elif self._then is not None:
+            self._then()
+
+    def when_settled(self, then: Callable[[], None]) -> None:
+        """Call ``then`` as soon as no reply to a pop is on its way."""
+        if self._written:
+            self._then = then
+        else:
+            then()
+
+    def is_overdue(self, now: float) -> bool:
+        """Return whether the client takes too long to read the reply to a pop."""
+        return bool(self._written) and now > self._written[0].deadline
+
+    def abandon(self) -> None:
+        """Let the primary undo the unconfirmed pops, because the connection is gone."""
+        for one in (*self._written, *self.unwritten):
+            self._confirmations.release(one.outcome.receipts)
+        self._written, self.unwritten = deque(), []
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
