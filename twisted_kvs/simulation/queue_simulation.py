@@ -15,7 +15,7 @@ from .checks.lists import SERVED_S, SERVED_TRIPS, ListChecks
 from .checks.monitor import PUSHES
 from .excuses.events import Cause
 from .excuses.fault_log import FaultLog
-from .excuses.promises import NO_TURN, SETTLED_S
+from .excuses.promises import DELAYS, DISK_RETRY_S, NO_TURN, SETTLED_S
 from .excuses.stored_jobs import StoredJobs
 from .fault_kinds import Op
 from .faults.queue_faults import QueueFaults
@@ -74,8 +74,8 @@ class QueueSimulation(Simulation):
             self.step(op)
         self._repair()
         if afterwards:
-            settled_s = SETTLED_S + 2 * LOOK_S
-            self._await(lambda: timeline.find(NO_TURN, since=timeline.now - settled_s))
+            faults, settled_s = (*NO_TURN, *DELAYS), SETTLED_S + 2 * LOOK_S
+            self._await(lambda: timeline.find(faults, since=timeline.now - settled_s))
             for op in afterwards:
                 self.step(op)
         self.workers.finish(linger_s=SERVED_S + SERVED_TRIPS * trip_s)
@@ -112,6 +112,9 @@ class QueueSimulation(Simulation):
     def _unsettled(self) -> str | None:
         """Say why the cluster is not ready for the last reads; None if it is."""
         nodes, known = self.cluster.nodes.values(), self.testbed.known()
+        timeline = self.testbed.timeline
+        if timeline.find([Cause.FULL_DISK], since=timeline.now - DISK_RETRY_S):
+            return "a node may not have noticed that its disk has room again"
         if (
             len({(n.members.replicas(), *n.primary_order.queue()[:1]) for n in nodes})
             > 1

@@ -14,6 +14,7 @@ from twisted_kvs.simulation.excuses.events import Cause, Verdicts
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.excuses.promises import (
     CONFIRMED_S,
+    DELAYS,
     HANDOVER,
     NO_ANSWER,
     NO_ORDER,
@@ -32,9 +33,11 @@ QUEUED_S, QUEUED_TRIPS = 0.1, 3
 SERVED_S, SERVED_TRIPS = 0.3, 5
 """The same for its reply, once an element is there or its time is up."""
 _REPEATS = (*NO_ANSWER, *POPPED_TWICE, Cause.DUPLICATE)
-_UNDOES = (*NO_TURN, *HANDOVER, *_REPEATS)
+_UNDOES = (*NO_TURN, *DELAYS, *HANDOVER, *_REPEATS)
 _REFUSES = (*POPPED_TWICE, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
-_SLOWS = (*HANDOVER, Cause.SLOW_DISK, Cause.BUSY)
+_UNCONFIRMED = (*DELAYS, Cause.FULL_DISK)
+_UNREPLICATED = (*_UNCONFIRMED, Cause.DOWN, Cause.REMOVED)
+"""While one of these lasts, a node may lack a pop or its confirmation."""
 _OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
 
 
@@ -60,7 +63,7 @@ class ListChecks:
         self._pops: dict[int, list[QueueCall]] = {}
         """The calls that have got each element, by the time of their replies."""
         busy = {n for c in calls if c.commands[0][0] == b"BLMOVE" for n in c.jobs}
-        busy -= {c.jobs[0] for c in self._of(Act.FINISH) if c.answered}
+        busy -= {c.jobs[0] for c in self._of(Act.FINISH) if self._has_removed(c)}
         for call in sorted(self._of(Act.POP, Act.TAKE), key=lambda one: one.ended):
             for number in call.jobs:
                 # A moved element rightly stays until its client has removed it.  One
@@ -92,14 +95,24 @@ class ListChecks:
         if self._verdicts.judges(f"lists: {part}", excuse) and not holds:
             raise Violation("lists", f"{part}: " + "\n  ".join(map(str, told)))
 
+    def _has_removed(self, call: QueueCall) -> bool:
+        """Return whether a moved element must be gone after its client's LREM."""
+        unordered = self._faults.find(NO_ORDER, call.sent - SETTLED_S, call.ended)
+        return call.answered and not (call.missed and unordered)
+
     def _repeated(self, call: QueueCall) -> Cause | None:
         """Return the fault by which a call may have run twice, or late."""
         return self._faults.find(_REPEATS, call.sent - SETTLED_S, call.ended)
 
     def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
         """Return the event by which calls may be slow, or lose their turn."""
+        delay = self._faults.find(DELAYS, start - self._handover_s, end)
+        return self._requeued(start, end, *calls) or delay
+
+    def _requeued(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
+        """Return the event by which blocked calls may be unknown to the primary."""
         find, lately = self._faults.find, start - self._handover_s
-        found = [find(NO_ORDER, start - SETTLED_S, end), find(_SLOWS, lately, end)]
+        found = [find(NO_TURN, start - SETTLED_S, end), find(HANDOVER, lately, end)]
         found += [find(_OUTSIDE, lately, end, call.node) for call in calls]
         return next(filter(None, found), None)
 
@@ -136,13 +149,18 @@ class ListChecks:
         if self._stored.pushed[number] > 1:
             yield self._repeated(self._pushes[number])
         for pop in pops[:1]:
-            until = pop.ended + self._confirmed_s
-            yield find(POPPED_TWICE, pop.ended - SETTLED_S, until)
+            yield self._split_at(pop.ended)
+            until = self._faults.after(_UNCONFIRMED, pop.ended, self._confirmed_s)
             yield find((Cause.KILL,), pop.ended, until, pop.node)
         # Both sides of a partition may undo a pop that no client has got.
         for at in self._stored.put_back.get(number, ()):
             if not pops or at < pops[0].ended:
-                yield find(POPPED_TWICE, at - SETTLED_S, at + self._confirmed_s)
+                yield self._split_at(at)
+
+    def _split_at(self, at: float) -> Cause | None:
+        """Return the fault by which a primary may lack the writes of a moment."""
+        until = self._faults.after(_UNREPLICATED, at, self._confirmed_s)
+        return self._faults.find(POPPED_TWICE, at - SETTLED_S, until)
 
     def _check_put_back(self) -> None:
         """Check that a pop is undone, and so out of order, only if it had no reply."""
@@ -201,13 +219,21 @@ class ListChecks:
 
     def _check_turns(self, blocking: list[QueueCall]) -> None:
         """Check that no client is served while one that blocked earlier waits on."""
+        queued = {one: self._done_by(one.sent, self._queued_s) for one in blocking}
         for one, other in combinations(blocking, 2):
-            is_behind = one.sent + self._queued_s < other.sent < one.ended
+            is_behind = queued[one] < other.sent < one.ended
             if is_behind and one.key == other.key and other.jobs:
-                until = other.ended + self._served_s
-                excuse = self._disturbed(other.ended, until, one)
+                until = self._done_by(other.ended, self._served_s)
+                excuse = self._requeued(other.ended, until, one)
                 told = "a blocked client was overtaken", one, other
                 self._demand("waiting", one.ended <= until, excuse, *told)
+
+    def _done_by(self, start: float, seconds: float) -> float:
+        """Return when work ends at the latest that takes ``seconds`` without delays."""
+        lately = start - self._handover_s
+        if self._faults.find(DELAYS, lately, start + seconds):
+            return self._faults.after(DELAYS, start, self._handover_s)
+        return start + seconds
 
     def _check_not_stuck(self, call: QueueCall) -> None:
         """Check that a client did not go on waiting beside an element."""

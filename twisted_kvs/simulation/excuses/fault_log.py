@@ -45,3 +45,12 @@ class FaultLog:
                 if cause in causes and (node is None or name in (None, node)):
                     return cause
         return None
+
+    def after(self, causes: Container[Cause], start: float, seconds: float) -> float:
+        """Return when ``seconds`` without ``causes`` have first passed since a time."""
+        for at in range(bisect_left(self._ends, start), len(self._ends)):
+            if at and self._ends[at - 1] >= start + seconds:
+                break
+            if any(cause in causes for cause, _ in self._causes[at]):
+                start = self._ends[at]
+        return start + seconds

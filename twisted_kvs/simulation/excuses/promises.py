@@ -133,5 +133,9 @@ POPPED_TWICE = TWO_WINNERS
 """The faults around a pop after which its elements may be handed out again.  A kill of
 the client's node counts, too."""
 
-NO_TURN = (*NO_ORDER, Cause.SLOW_DISK, Cause.BUSY)
-"""The faults after which blocked clients may be served late, or out of their order."""
+DELAYS = (Cause.PAUSE, Cause.SLOW_NETWORK, Cause.SLOW_DISK, Cause.BUSY)
+"""The faults that only delay pops, their replies and their confirmations."""
+
+NO_TURN = tuple(cause for cause in NO_ORDER if cause not in DELAYS)
+"""The faults after which blocked clients may be served out of their order: partitions,
+and those that change the primary."""

@@ -54,4 +54,11 @@ class StoredJobs:
 
 
 def _jobs_on(disks: set[SimulatedDisk]) -> set[int]:
-    return {*jobs_in([row.version.value for one in disks for row in one.content.rows])}
+    """Return the stored elements; a partly received delta is no copy of them (R7)."""
+    values = [
+        row.version.value
+        for content in [one.content for one in disks]
+        for row in content.rows
+        if row.stage not in content.tally.filling
+    ]
+    return {*jobs_in(values)}

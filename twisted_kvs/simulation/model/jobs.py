@@ -60,6 +60,8 @@ class QueueCall:
     answered: bool = False
     """Whether the call has got a reply that is no error."""
     error: str = ""
+    missed: bool = False
+    """Whether the reply is 0: the call has found nothing to remove."""
     jobs: list[int] = field(default_factory=list)
     """The elements in the arguments, or else in the reply."""
 
