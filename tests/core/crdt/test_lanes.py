@@ -108,6 +108,17 @@ class LaneTests(SynchronousTestCase):
             self.assertEqual(lanes_of(whole.state.items), whole.expected())
             self.assertEqual(join_lanes([one.state for one in order]), whole.expected())
 
+    def test_pushes_to_a_forgotten_lane(self) -> None:
+        """They survive each join, while the older elements of a stale copy do not."""
+        name, state = LANES[0], State(ValueKind.LIST, {}, {}, History(horizon=500))
+        for stamp, stop in (500, 101), (600, 102), (700, 103):
+            history = History(seen={WRITERS[0]: stamp}, lanes={name: stop})
+            stale = State(ValueKind.LIST, {}, {}, history)
+            edge = at_distance(stamp, make_tag(stamp, WRITERS[0]), left=False)
+            stale.show(name, pack_lane(lane := Lane(edge, [100, stop])), LANE_MARK)
+            state = joined(Copy(state), Copy(stale)).state
+            self.assertEqual(lanes_of(state.items), {name: lane} if stamp > 500 else {})
+
 
 class OrderTests(SynchronousTestCase):
     """Indexes and positions agree with the order of a plain list."""

@@ -111,7 +111,10 @@ def _join(kind: ValueKind, horizon: int, one: State, other: State) -> State:
     cells = _join_cells(own, theirs, *histories, lead=lead)
     _store(joined, zip(others, cells, strict=True), other)
     for lane in sorted({*one.history.lanes, *other.history.lanes}):
-        history.lanes[lane] = max([h.unseen(lane) for h in histories])
+        unseen = max([h.unseen(lane) for h in histories])
+        # A forgotten lane stays so: the horizon is only a bound for its numbers.
+        if any(h.lanes.get(lane) == unseen for h in histories):
+            history.lanes[lane] = unseen
     if kind.is_sequence:
         for name in lanes_of(joined.items):
             joined.drop(name)

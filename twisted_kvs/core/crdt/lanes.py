@@ -105,13 +105,17 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
     owned = [lanes_of(one.items) if one.kind.is_sequence else {} for one in states]
     joined = {}
     for name in sorted({name for lanes in owned for name in lanes}):
+        edges = [lanes[name].edge for lanes in owned if name in lanes]
+        last_push = max([edge[-TAG_BYTES:] for edge in edges])
         spared = [
             [*(lanes[name].runs if name in lanes else ()), one.history.unseen(name)]
             for lanes, one in zip(owned, states, strict=True)
+            # A process may push after a sibling has forgotten its lane (R34).  That
+            # sibling cannot tell the new numbers from those that it has removed.
+            if name in one.history.lanes or one.history.has_seen(last_push)
         ]
         runs = without(_common(spared), max([one[-1] for one in spared]), ENDLESS)
         if runs:
-            edges = [lanes[name].edge for lanes in owned if name in lanes]
             joined[name] = Lane(min(edges) if grows_left(name) else max(edges), runs)
     return joined
 
