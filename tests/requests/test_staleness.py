@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.cluster.runtime import Moment
 from twisted_kvs.requests.staleness import StalenessBound
 
 Fake: Any = SimpleNamespace
@@ -28,7 +29,8 @@ class SlowPullTests(SynchronousTestCase):
         settings = Fake(
             staleness_wait_s=1, answer_reserve_s=0, connect_s=1, busy_wait_s=0
         )
-        runtime = Fake(clock=clock, now=clock.seconds, settings=settings, moment=float)
+        runtime = Fake(clock=clock, now=clock.seconds, settings=settings, wall_us=int)
+        runtime.moment = lambda _: Moment(0, 0)
         members = Fake(sites=Fake(longest_delay_s=lambda _: 0))
         staleness_bound = StalenessBound(
             runtime, members, Fake(), pulls=Fake(pull=pull), exchanges=Fake()

@@ -68,6 +68,8 @@ class StalenessBound:
             again = True
             pulled = DeferredList(pulls, consumeErrors=True)
             await pulled.addTimeout(max(0, until - runtime.now()), runtime.clock)
+            # After the wall clock was set back, no pull would seem recent enough.
+            since = since._replace(wall_us=min(since.wall_us, runtime.wall_us()))
             if self._behind(since, request):
                 # This node or the member is busy with a large delta.
                 await deferLater(runtime.clock, settings.busy_wait_s)
