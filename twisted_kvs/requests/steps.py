@@ -142,7 +142,6 @@ class StepRequests:
         self,
         command: Command[Any, Any],
         calls: list[list[str]],
-        past: Payload = EMPTY_PAYLOAD,
         *,
         recent: bool = False,
     ) -> list[Reply]:
@@ -151,7 +150,8 @@ class StepRequests:
         step; return the outcomes of those that have run.
         """
         plans = [self._plan_own(command, call) for call in calls]
-        result = await self.run(plans, Routing(plans[0].needs, True, recent), past)
+        routing = Routing(plans[0].needs, True, recent)
+        result = await self.run(plans, routing, EMPTY_PAYLOAD)
         return list(map(unpack_reply, result.replies))
 
     def _plan_own(self, command: Command[Any, Any], call: list[str]) -> StepPlan:
@@ -161,14 +161,18 @@ class StepRequests:
 
     async def _confirm(self, receipts: list[str], past: Payload) -> None:
         """Remove the receipts of answered pops, even at a removed node (R43)."""
-        with suppress(Removed):
-            await self.run_own(CONFIRM, [receipts], past)
-            return
         limit_s = self._runtime.settings.request_s
+        options = RequestOptions(steps=(self._plan_own(CONFIRM, receipts).step,))
+        with suppress(Removed):
+            await self._forwarder.ready()
+            # Without the barriers of ``run``, for which a stopping node has no time.
+            routing, until = Routing(Needs.WRITES, True), self._runtime.now() + limit_s
+            await self._send((), routing, past, options, until=until, waits=True)
+            return
         request = KeyRequest(
             operation=Operation.STEPS,
             writes=(),
-            options=RequestOptions(steps=(self._plan_own(CONFIRM, receipts).step,)),
+            options=options,
             payload=past,
             deadline=self._runtime.now() + limit_s,
         )

@@ -45,6 +45,7 @@ from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.rows import RECEIPTS
 from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import (
     SEAL_TS,
@@ -202,6 +203,9 @@ class Replica(AppliedState):
         ts = min(max(wall_us, 0), COUNTER_MAX)
         past = join(self.replaced(write[0] for write in writes), payload.vector)
         derived = bool(renewed or edited)
+        if derived and all(key.startswith(RECEIPTS) for key, *_ in writes):
+            # A confirmation must replace its receipt even if it arrives first (R43).
+            derived = False
         if derived and not leq(past, self._vv):
             # A missing write may be a delete or an increment: these must not be lost.
             upto = [v.upto for key, *_ in writes for v in self.antichains.applied(key)]

@@ -79,20 +79,19 @@ class Confirmations:
             and not self._stopped
             and not (self._timer and self._timer.active())
         ):
-            self._timer = self._runtime.clock.callLater(CONFIRM_S, self.flush)
+            self._timer = self._runtime.clock.callLater(CONFIRM_S, self._flush)
 
-    def flush(self) -> Deferred[None]:
+    def _flush(self) -> None:
+        self._lock.run(lambda: ensureDeferred(self._remove_answered()))
+
+    async def _remove_answered(self) -> None:
         """Remove the receipts of all pops that were answered so far."""
-        return ensureDeferred(self._flush())
-
-    async def _flush(self) -> None:
-        async with self._lock:
-            with suppress(KVSError):
-                for _ in range(0, len(self._answered), WRITES_MAX):
-                    keys = list(islice(self._answered, WRITES_MAX))
+        with suppress(KVSError):
+            for _ in range(0, len(self._answered), WRITES_MAX):
+                if keys := list(islice(self._answered, WRITES_MAX)):
                     await self._remove(keys, self._past)
-                    for key in keys:
-                        del self._answered[key]
+                for key in keys:
+                    self._answered.pop(key, None)
         if not self._answered:
             self._past = EMPTY_PAYLOAD
         self._flush_soon()
@@ -110,7 +109,8 @@ class Confirmations:
         self.stop()
         if self._answered:
             flushed: Deferred[None] = Deferred(lambda _: None)
-            self.flush().addBoth(
+            # Without the lock: there may be no time for two requests in a row.
+            ensureDeferred(self._remove_answered()).addBoth(
                 lambda _: None if flushed.called else flushed.callback(None)
             )
             with suppress(DeferredTimeoutError):
