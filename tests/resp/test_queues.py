@@ -4,12 +4,16 @@ Pops and blocked clients through closed connections, failovers and sites (R43, R
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+from twisted.internet.defer import Deferred
 from twisted.python.monkey import MonkeyPatcher
 
 from tests.resp.redis_case import RedisCase
 from tests.resp.test_failover import FailoverCase
 from tests.resp.test_lists import internal_keys, jobs
 from tests.resp.test_sites import LOCAL_S, SitesCase
+from twisted_kvs.commands import steps
 from twisted_kvs.requests.queues import blocked, confirmations
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
@@ -57,6 +61,35 @@ class BlockingTests(QueueCase):
         self.simulation.injector.end(self.first)
         self.cluster.advance(6)
         self.assert_served_in_order(workers)
+
+    def test_a_busy_primary(self) -> None:
+        """A new client does not overtake those for which a request had no time."""
+        workers = [self.block(3) for _ in range(4)]
+        self.patch(steps, "WORK_BYTES_MAX", 0)
+        self.process(self.first).disk.delay_s = 0.05, 0.05
+        self.lines[self.first].send("RPUSH", "q", *"abcd")
+        self.block(self.other)
+        got = [line.answer() for line in workers]
+        self.assertEqual(got, [[b"q", job.encode()] for job in "abcd"])
+
+    def test_an_outcome_goes_to_a_twin(self) -> None:
+        """The worker fetches a job that another process of its name has received."""
+        worker, node = self.block(3), self.node(3)
+        twin = blocked.BlockedClients(replace(node.runtime, boot_id=1))
+        self.patch(node.blocked, "answer", twin.answer)
+        self.lines[self.first].ask("RPUSH", "q", "a")
+        self.assertEqual(worker.answer(limit_s=1.5), [b"q", b"a"])
+
+    def test_the_clock_goes_back(self) -> None:
+        """That does not delay a new connection, for which the primary pulls."""
+        self.lines[3].ask("RPUSH", "q", "a")
+        self.connect(self.first).send("GET", "k")
+        self.cluster.advance(0.0011)
+        worker = self.connect(self.first)
+        worker.send("BLPOP", "q", 0)
+        self.cluster.advance(0.0011)
+        self.cluster.set_skew(self.names[self.first], -60_000_000)
+        self.assertEqual(worker.answer(limit_s=0.2), [b"q", b"a"])
 
     def test_a_timeout_and_a_closed_connection(self) -> None:
         """Neither client takes a later job."""
@@ -156,6 +189,21 @@ class ReceiptTests(QueueCase):
         self.assertEqual(self.pipeline(self.lines[3], "RPUSH q a", "LPOP q"), [1, b"a"])
         self.assert_left([])
 
+    def test_an_early_confirmation(self) -> None:
+        """It counts although the replica that takes it gets the pop only later."""
+        for at in {*range(4)} - {self.other}:
+            self.simulation.injector.cut(self.other, at)
+        self.cluster.advance(5)
+        own, far = (self.node(at).steps.confirmations for at in (3, self.other))
+        self.patch(own, "confirm", far.confirm)
+        self.lines[3].ask("RPUSH", "q", "a")
+        self.assertEqual(self.lines[3].ask("LPOP", "q"), b"a")
+        self.patch(self.node(self.first).redelivery, "beat", lambda: None)
+        self.cluster.advance(2)
+        self.simulation.injector.heal()
+        self.assert_left([])
+        self.assertEqual(internal_keys(self.node(self.first)), [])
+
     def test_a_removed_node(self) -> None:
         """A node confirms its last pops after its removal, so it can be stopped."""
         self.assertEqual(self.pipeline(self.lines[3], "RPUSH q a", "LPOP q"), [1, b"a"])
@@ -173,6 +221,18 @@ class ReceiptTests(QueueCase):
             self.simulation.injector.stop(at)
             self.assertEqual((worker.closed, worker.received()), (True, []))
             self.assert_left([])
+
+    def test_a_stop_behind_a_slow_confirmation(self) -> None:
+        """The last confirmation waits for no earlier one, as to a distant primary."""
+        line, own = self.lines[3], self.node(3).steps.confirmations
+        never: Deferred[None] = Deferred()
+        stalled = self.patch(own, "_remove", lambda *_: never)
+        self.assertEqual(self.pipeline(line, "RPUSH q a b", "LPOP q"), [2, b"a"])
+        self.cluster.advance(0.2)
+        stalled.restore()
+        self.assertEqual(line.ask("LPOP", "q"), b"b")
+        self.simulation.injector.stop(3)
+        self.assert_left([])
 
 
 class UpgradeTests(RedisCase):
@@ -209,6 +269,19 @@ class SitesTests(SitesCase):
         _, replies = self.run_all(commands, 1.5)
         got = [one[0] if isinstance(one, list) else one for one in replies]
         self.assertCountEqual([int(n) for n in got if isinstance(n, bytes)], range(60))
+
+    def test_a_push_that_is_not_committed(self) -> None:
+        """A new client does not take it from one that has waited."""
+        self.spread("ab", 80)
+        at = int(self.node(1).primary_order.is_primary)
+        early, late = self.lines[at], self.connect(at)
+        early.send("BLPOP", "q", 0)
+        self.cluster.advance(0.7)
+        self.cluster.disks[self.names[at]].delay_s = 0.2, 0.2
+        self.lines[1 - at].ask("RPUSH", "q", "x")
+        self.cluster.advance(0.06)
+        late.send("BLPOP", "q", 0)
+        self.assertEqual(early.answer(), [b"q", b"x"])
 
     def test_pushes_are_local(self) -> None:
         """A worker at either site gets the job of either site."""

@@ -49,6 +49,18 @@ QUEUES = (
         "self._note(rows_of(version.key), vv)",
         "pass",
     ),
+    Mutation(
+        "R42",
+        "a sibling that has forgotten a lane removes later pushes to it",
+        (("or one.history.has_seen(last_push)", "or last_push"),),
+        test="tests.core.crdt.test_lanes.LaneTests.test_pushes_to_a_forgotten_lane",
+    ),
+    Mutation(
+        "R43",
+        "a receipt survives a confirmation that has overtaken it",
+        (("if derived and all(key.startswith(", "if False and all(key.startswith("),),
+        test="tests.resp.test_queues.ReceiptTests.test_an_early_confirmation",
+    ),
     _broken(
         "R43",
         "the primary of each site pops",
@@ -98,6 +110,12 @@ QUEUES = (
         "self.room.written(keys if commit.validate is None else None)",
         "pass",
         sites=True,
+    ),
+    Mutation(
+        "R44",
+        "a try takes an element for which older commands wait",
+        (("room.defers(key, self.wait)", "False"),),
+        test="tests.resp.test_queues.BlockingTests.test_a_busy_primary",
     ),
     Mutation(
         "R44",

@@ -367,6 +367,11 @@ class Keyspace:
             raise RedisError(WRONG_TYPE)
         return found is kind
 
+    def must_queue(self, key: str) -> bool:
+        """Return whether a blocking pop must wait for its turn at a key (R44)."""
+        room = self._store_view.room
+        return bool(self.wait and room and room.defers(key, self.wait))
+
     def check_may_pop(self) -> None:
         """Raise ``MustLeaveSite`` unless this node may hand out elements (R43)."""
         self._store_view.check_lists()

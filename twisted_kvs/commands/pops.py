@@ -85,7 +85,7 @@ def move(keyspace: Keyspace, args: Args) -> Reply:
     if len(rest) % 2:
         timeout_at(rest, -1)
     left, element = ends[0] == b"LEFT", None
-    if keyspace.offers(source, LIST):
+    if keyspace.offers(source, LIST) and not keyspace.must_queue(source):
         element = next(keyspace.changing(source, LIST).walk(reverse=not left), None)
     if element is None:
         return _wait(keyspace, [source], None)
@@ -121,6 +121,8 @@ def _take_first(
     for key in keys:
         if not keyspace.offers(key, kind):
             continue
+        if keyspace.must_queue(key):
+            break
         taken: list[Reply]
         if kind is LIST:
             taken = [*_take(keyspace, key, count, left=left)]

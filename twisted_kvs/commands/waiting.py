@@ -14,7 +14,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from twisted_kvs.core.messages.requests import Step, Ticket
+from twisted_kvs.core.messages.requests import Step, Ticket, Wait
 
 from .replies import Shape, Shaped, pack_reply
 
@@ -100,6 +100,22 @@ class WaitingRoom:
         queues = self._queues
         waited = queues if keys is None else filter(queues.__contains__, keys)
         self.ready.update(dict.fromkeys(waited))
+
+    def defers(self, key: str, wait: Wait) -> bool:
+        """
+        Return whether a try must queue although its key has elements, because other
+        commands wait for them.  The key is then served next.
+
+        That happens before the push of another node is committed, and when a request
+        had no time to serve all commands.
+        """
+        known = self._waiters.get(wait.ticket)
+        # The queued copy of a command runs only when it is that command's turn.
+        has_turn = known is not None and known.step.wait is wait
+        if has_turn or key not in self._queues or self._queues[key][0] is known:
+            return False
+        self.ready[key] = None
+        return True
 
     def waiting_for(self, key: str) -> list[Waiter]:
         """

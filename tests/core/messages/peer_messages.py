@@ -239,7 +239,7 @@ def answers() -> SearchStrategy[PeerAnswer]:
         st.builds(Forwarded, NATURALS, st.lists(st.none() | _results(), max_size=3)),
         st.builds(TellAnswer, headers()),
         st.builds(JoinAnswer, headers()),
-        st.builds(ServedAnswer),
+        st.builds(ServedAnswer, NATURALS),
         st.builds(HeldReceipts, st.lists(KEYS, max_size=3)),
         st.builds(PublishAnswer, st.lists(NATURALS, max_size=3)),
         st.builds(SubscriberCounts, st.dictionaries(st.binary(), NATURALS, max_size=3)),

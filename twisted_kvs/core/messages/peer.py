@@ -444,6 +444,9 @@ class Served(PeerMessage, frozen=True, tag="Served"):
 class ServedAnswer(PeerMessage, frozen=True, tag="ServedAnswer"):
     """Acknowledges the outcomes of blocked commands."""
 
+    boot_id: int
+    """The process that has got them; another one may run under the same name."""
+
 
 class AskReceipts(PeerMessage, frozen=True, tag="AskReceipts"):
     """Asks a node which of its clients' pops it may still confirm (R43)."""

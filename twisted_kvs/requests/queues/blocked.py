@@ -68,4 +68,4 @@ class BlockedClients:
         for ticket, outcome in served.outcomes:
             if blocked := self._blocked.get(ticket):
                 blocked.serve(outcome, Payload(served.vector, served.lamport))
-        return ServedAnswer()
+        return ServedAnswer(self._runtime.boot_id)

@@ -89,7 +89,7 @@ class Dispatcher:
                 )
         for ticket, _ in served.outcomes:
             self._sending.pop(ticket, None)
-            if isinstance(answer, ServedAnswer):
+            if answer == ServedAnswer(ticket.boot_id):
                 self.room.delivered(ticket)
         if not isinstance(answer, ServedAnswer):
             # If the node is alive, its next tries fetch the outcomes and queue again.
