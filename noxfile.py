@@ -75,8 +75,7 @@ AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n")
 TRIAL = ("-m", "twisted.trial", "--random=0")
 SIMULATE = (TOOLS / "kvs", "simulate", "--jobs=2", "--min-judged=50")
 """A checker that excuses most of its cases proves little."""
-QUEUES = (*SIMULATE, "--queues", "--min-judged=40")
-"""These histories are so short that many of their pops are near a fault."""
+QUEUES = (*SIMULATE, "--queues")
 TWO_AT_ONCE = (*TRIAL, "-j2")
 """For tests that mostly wait, or promise nothing about how long they take."""
 
@@ -232,8 +231,7 @@ def seeds(session: nox.Session) -> None:
     session.run(*SIMULATE, "--sites", "--groups", "--runs=200")
     session.run(*QUEUES, "--runs=500")
     session.run(*QUEUES, "--sites", "--runs=400")
-    # Each of these histories has a split, which excuses most cases near it.
-    session.run(*QUEUES, "--groups", "--runs=100", "--min-judged=20")
+    session.run(*QUEUES, "--groups", "--runs=100")
     session.run(*SIMULATE, "--evictions", "--runs=300")
     session.run(*SIMULATE, "--evictions", "--merging", "--runs=200")
 

@@ -5,8 +5,12 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.test_runner import ask
+from twisted_kvs.simulation.fault_kinds import Op
+from twisted_kvs.simulation.histories import SETTINGS
+from twisted_kvs.simulation.queue_simulation import QueueSimulation
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order, run_seeds
+from twisted_kvs.simulation.world.sites import Sites
 
 
 class QueueHistoryTests(SynchronousTestCase):
@@ -29,3 +33,41 @@ class QueueHistoryTests(SynchronousTestCase):
         self.assertEqual(broken, [])
         self.assertEqual({event for _, event in totals.verdicts}, {None})
         self.assertEqual(run_seeds(range(3), order)[0].trace, totals.trace)
+
+
+class AllowedOutcomeTests(SynchronousTestCase):
+    """The checker accepts what the guarantees allow after a fault."""
+
+    def test_a_stall_before_the_confirmation(self) -> None:
+        """A pause counts from its start if it becomes a partition."""
+        simulation = QueueSimulation(SETTINGS["brisk"], seed=850004994, nodes=2, k=1)
+        work: list[Op] = [("work_queue", 720), ("produce", 2, 525)]
+        simulation.run([*work, ("pause", 3, 4000), ("advance", 4000)])
+
+    def test_disks_that_were_full_a_moment_ago(self) -> None:
+        """The last pops wait until a node has tried its disk again."""
+        simulation = QueueSimulation(SETTINGS["brisk"], seed=1, nodes=2, k=1)
+        work: list[Op] = [("produce", 0, 1), ("advance", 2500)]
+        simulation.run([*work, ("full", 0, True), ("produce", 0, 2)])
+
+    def test_a_disk_is_lost_during_a_delta(self) -> None:
+        """The parts that another replica has received are no second copy."""
+        settings = SETTINGS["small limits"]
+        simulation = QueueSimulation(settings, seed=850003607, nodes=3, k=2, keys=1)
+        history: list[Op] = [("work_queue", 607), ("line_up", 521), ("advance", 1200)]
+        history += ("duplicate", 50), ("advance", 700), ("work_queue", 950)
+        simulation.run([*history, ("advance", 3), ("wipe", 0), ("advance", 4000)])
+
+    def test_a_move_at_a_silent_primary(self) -> None:
+        """The worker's site may lack the moved element when the worker removes it."""
+        simulation = QueueSimulation(
+            SETTINGS["brisk"],
+            seed=850001537,
+            nodes=3,
+            k=2,
+            keys=1,
+            sites=Sites("abb", 250),
+        )
+        work: list[Op] = [("work_queue", 190), ("produce", 3, 178)]
+        work += ("pause", 3, 1100), ("advance", 700), ("work_queue", 886)
+        simulation.run([*work, ("advance", 50), ("produce", 1, 137)])

@@ -169,7 +169,7 @@ class Plan:
         """
         if self.queues:
             # Only some runs take the time to wait for the end of all excuses.
-            ops = [(name, self.seed) for name in ("work_queue", "line_up")]
+            ops = [(name, self.seed) for name in ("work_queue", "work_off", "line_up")]
             return [] if self.seed % 4 else [*ops]
         again = [op for op in self.history if op[0] in AGAIN]
         if not self.sites and all(op[0] in CLIENTS for op in self.history):

@@ -75,9 +75,11 @@ def draw_queues(
         runs.append([drawn(splits, rng.choice(list(splits)))])
         runs += [[drawn(moves, "move")]] * rng.randrange(2)
     rng.shuffle(runs)
-    if rng.random() < 0.6:
+    if rng.random() < 0.6 or groups or sites:
         # The first pops are confirmed before any fault, and a client waits through it.
         runs.insert(0, [drawn(_CLIENTS, "line_up"), ("advance", 1200)])
+        # A split excuses most of the later cases.
+        runs.insert(0, [("work_off", seed + n) for n in range(1 + groups)])
     plan = Plan(
         seed=seed,
         nodes=rng.choice((2, 3, 3, 3, 4)),

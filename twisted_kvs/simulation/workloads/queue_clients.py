@@ -41,6 +41,8 @@ SIZES = (0, 0, 200, 200, 900, 900, 2100)
 """Bytes of elements, from each size class of lanes.  The largest fits no head (R42)."""
 PAUSES_S = (0, 0, 0.002, 0.02, 0.15, 0.6)
 TIMEOUTS_S = (0, 0, 0.01, 0.2, 1.5)
+BURST = 12
+"""The jobs of ``work_off``: cheap cases for the checker, far from any fault."""
 FINISH_S = 70.0
 """Seconds within which a client must end in a healed cluster, unless it blocks."""
 
@@ -107,6 +109,20 @@ class QueueClients:
             self.connect(rng.randrange(60), self._block(rng, LINE, 0))
             self._cluster.advance(0.11 + 3 * trip_s)
         self.connect(rng.randrange(60), trickle())
+
+    @operation
+    def work_off(self, draw: int) -> None:
+        """Two workers block again after each job, until a burst of jobs is done."""
+        rng = Random(draw)
+
+        def work() -> Script:
+            for _ in range(BURST // 2):
+                call = call_of(Act.POP, LINE, f"BRPOP {LINE} 1.5", left=False)
+                call.timeout_s = 1.5
+                yield call
+
+        for script in work(), work(), _once(self._push(rng, LINE, BURST, left=True)):
+            self.connect(rng.randrange(60), script)
 
     @operation
     def clear_queue(self, node: int, draw: int) -> None:
