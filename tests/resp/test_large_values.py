@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from collections import Counter
 from random import Random
 
+from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.web import test_backups
 from tests.web.test_backups import JSON, PROXY, REPLICA
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.settings import MIB
+from twisted_kvs.core.values import from_stored
 from twisted_kvs.limits.refused_writes import LOG_INTERVAL_S
+from twisted_kvs.replication import large_values
 
 from .redis_case import RedisCase
 
 LARGEST = 16 * MIB
+NOISE = Random(0).randbytes(3 * MIB)
 
 
 class LargeValueTests(test_backups.BackupCase):
@@ -69,6 +74,68 @@ class LargeValueTests(test_backups.BackupCase):
         self.patch(network, "count", hold_up)
         for path in "/v1/raw/k", "/v1/keys?key=k":
             self.assertGreater(len(self.http(PROXY, "GET", path).body), MIB)
+
+
+class PreloadTests(RedisCase):
+    """Three replicas get a large value before its version."""
+
+    def setUp(self) -> None:
+        self.start(3, k=3)
+        self.cluster.advance(3)
+        self.line = self.connect()
+        self.line.ask("SET", "k", "old")
+        self.sent: Counter[str] = Counter()
+        """The whole MiB in the messages of each kind."""
+        self.patch(self.cluster.network, "count", self.count)
+
+    def count(self, link: tuple[Name, Name], packed: bytes, kind: str) -> None:
+        self.sent += Counter({kind: len(packed) // MIB})
+
+    def assert_everywhere(self, content: bytes) -> None:
+        for at in range(3):
+            [version] = self.node(at).replica.antichains.durable("k")
+            self.assertTrue(from_stored(version.value or b"") == content)
+
+    def test_sent_once(self) -> None:
+        """Neither the push nor gossip repeats the value, even to a slow replica."""
+        self.cluster.disks[self.names[2]].delay_s = 1.5, 1.5
+        self.assertEqual(self.line.ask("SETEX", "k", 99, NOISE, limit_s=3), "OK")
+        self.cluster.advance(4)
+        self.assert_everywhere(NOISE)
+        self.assertEqual(self.sent, {"Preload": 6})
+
+    def test_others_go_first(self) -> None:
+        """While a value is being stored, clients write, and read the old value."""
+        stored: Deferred[None] = Deferred()
+        self.patch(self.cluster.disks[self.names[1]], "preload", lambda _: stored)
+        self.line.send("SET", "k", NOISE)
+        self.cluster.advance(0.5)
+        self.assertEqual(self.connect().ask("GETSET", "k", "small"), b"old")
+        self.cluster.advance(0.1)
+        self.assert_everywhere(b"small")
+        stored.callback(None)
+        self.assertEqual(self.line.answer(), "OK")
+        self.assert_everywhere(NOISE)
+
+    def test_value_is_gone(self) -> None:
+        """Replicas pull a value that they have dropped before its push came."""
+        stored: Deferred[None] = Deferred()
+        self.patch(self.cluster.disks[self.names[0]], "preload", lambda _: stored)
+        self.line.send("SET", "k", NOISE)
+        self.cluster.advance(large_values.KEPT_S + 1)
+        stored.callback(None)
+        self.assertEqual(self.line.answer(), "OK")
+        self.assert_everywhere(NOISE)
+        self.assertIn("PullAnswer", self.sent)
+
+    def test_no_room(self) -> None:
+        """Values of failed conditions take limited memory; then pushes are whole."""
+        self.patch(large_values, "RECEIVED_BYTES_MAX", 4 * MIB)
+        self.assertEqual(self.line.ask("SETNX", "k", NOISE), 0)
+        self.assert_everywhere(b"old")
+        self.assertEqual(self.line.ask("SET", "k", NOISE), "OK")
+        self.assert_everywhere(NOISE)
+        self.assertEqual(self.sent["Push"], 6)
 
 
 class RefusalTests(RedisCase):

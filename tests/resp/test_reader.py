@@ -10,6 +10,7 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.resp.reader import (
     ARGUMENTS_MAX,
     LINE_BYTES_MAX,
+    WINDOW_BYTES,
     CommandReader,
     ProtocolFault,
     split_line,
@@ -21,9 +22,9 @@ PIECES = st.sampled_from([b"\r", b"\n", b"\r\n", b"$1", b"$0", b"*1", b"x", b"y"
 WORDS = st.lists(PIECES, max_size=4).map(b"".join)
 
 
-def read(*pieces: bytes) -> list[list[bytes]]:
+def read(*pieces: bytes, bytes_max: int = BYTES_MAX) -> list[list[bytes]]:
     """Return the commands in some input."""
-    reader, commands = CommandReader(BYTES_MAX), []
+    reader, commands = CommandReader(bytes_max), []
     for piece in pieces:
         reader.feed(piece)
         while (command := reader.next()) is not None:
@@ -50,6 +51,20 @@ class ReaderTests(SynchronousTestCase):
         data = b"".join(encode_command(*one) for one in commands)
         self.assertEqual(read(data), commands)
         self.assertEqual(read(data[:-1]), commands[:-1])
+
+    def test_long_argument(self) -> None:
+        """An argument of several windows may be cut anywhere, and counts as memory."""
+        command = [b"SET", b"k", b"\r\n" * WINDOW_BYTES, b"NX"]
+        data = encode_command(*command)
+        size = len(data)
+        for at in range(-13, 0):
+            pieces = data[:50], data[50:at], data[at:] + data
+            self.assertTrue(read(*pieces, bytes_max=size) == [command] * 2)
+        self.assertRaises(ProtocolFault, read, data[:50], data[51:], bytes_max=size)
+        reader = CommandReader(size)
+        reader.feed(data[:WINDOW_BYTES])
+        self.assertFalse(reader.next())
+        self.assertApproximates(reader.held_bytes, WINDOW_BYTES, 200)
 
     def test_memory(self) -> None:
         """What a client announces costs nothing before it arrives."""

@@ -25,6 +25,7 @@ from pathlib import Path
 from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_evictions import EVICTIONS
 from tests.simulation.broken_groups import GROUPS
+from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
@@ -43,6 +44,7 @@ MUTATIONS = (
     *GROUPS,
     *SITES,
     *SITE_LINKS,
+    *PRELOADS,
     *QUEUES,
     *EVICTIONS,
 )

@@ -15,8 +15,9 @@ from twisted_kvs.core.auth.secrets import Secrets, parse_secret_file
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.storage.api import STORE_FORMAT
+from twisted_kvs.storage.directory import check_directory
 from twisted_kvs.storage.schema import FORMAT_MIN
-from twisted_kvs.storage.sqlite import SqliteStorage, check_directory
+from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 
 from .commits import NAME, A, Commits, run_of, version

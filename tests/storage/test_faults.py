@@ -12,8 +12,9 @@ from pathlib import Path
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import DiskFull, StoreLocked, StoreRefused
+from twisted_kvs.storage.directory import check_directory
 from twisted_kvs.storage.faults import explain
-from twisted_kvs.storage.sqlite import IDLE_SNAPSHOTS_MAX, check_directory
+from twisted_kvs.storage.sqlite import IDLE_SNAPSHOTS_MAX
 from twisted_kvs.storage.thread import CallersThread
 
 from .commits import A, B, listed, run_of, version

@@ -10,7 +10,7 @@ from msgspec import Struct
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
+from twisted_kvs.core.values import VALUE_BYTES_MAX, Converted, to_stored
 
 from .replies import RedisError
 
@@ -122,9 +122,13 @@ class Args:
     def keys(self) -> list[str]:
         return [stored_key(self.database, raw) for raw in self.rest()]
 
-    def value(self) -> bytes:
+    def value(self, converted: Converted = ()) -> bytes:
         """Consume the next argument as a string value; return its stored encoding."""
-        return to_stored(self.take(), self.value_bytes_max)
+        content = self.take()
+        for argument, stored in converted:
+            if argument is content:
+                return stored
+        return to_stored(content, self.value_bytes_max)
 
     def integer(self) -> int:
         return integer(self.take())

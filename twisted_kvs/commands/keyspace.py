@@ -103,7 +103,7 @@ class Keyspace:
         :param wait: set if a blocking command may wait.
         """
         self._divisible, self.wait = divisible, wait
-        self._reads = store_view.reads
+        self._reads, self.converted = store_view.reads, store_view.converted
         self._store_view, self._earlier, self._token = store_view, earlier, token
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self._edits: dict[str, Edit] = {}

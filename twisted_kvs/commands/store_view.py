@@ -17,6 +17,7 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.replica.recent_reads import RecentReads
+from twisted_kvs.core.values import Converted
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
@@ -124,6 +125,8 @@ class StoreView:
     """The error for commands that add data, if the node is at its cap (R45)."""
     reads: RecentReads | None = None
     """Records which keys the commands read; None unless the node evicts by LRU."""
+    converted: Converted = ()
+    """The large values that the node has encoded and stored for these commands."""
 
     @property
     def scripts_s(self) -> float:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 
-from twisted_kvs.core.messages.requests import Needs
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.messages.requests import Needs, Step
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import from_stored
 
 from .args import Args, wrong_count
@@ -16,6 +20,11 @@ from .store_view import Held
 _OF_SET = {b"NX": 0, b"XX": 0}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
 _DEPENDENT = frozenset({b"NX", b"XX", b"GET", b"KEEPTTL"})
 _OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
+_KEY_TO_VALUE = {
+    **dict.fromkeys([b"set", b"setnx", b"getset", b"mset", b"msetnx"], 1),
+    **dict.fromkeys([b"setex", b"psetex"], 2),
+}
+"""For the commands that set strings: how many arguments after its key a value is."""
 
 
 def _shown(args: Args, held: Held | None) -> bytes | None:
@@ -43,7 +52,8 @@ def _string(keyspace: Keyspace, key: str) -> Held | None:
 
 def set_(keyspace: Keyspace, args: Args) -> Reply:
     """SET: write a string, with the options NX, XX, GET, KEEPTTL and a TTL."""
-    key, value, options = args.key(), args.value(), args.options(*_OF_SET)
+    key, value = args.key(), args.value(keyspace.converted)
+    options = args.options(*_OF_SET)
     expires = due_of(keyspace, args, options)
     gets, keeps = b"GET" in options, b"KEEPTTL" in options
     before = keyspace.get(key) if gets else None
@@ -67,13 +77,13 @@ def needs_of_set(words: Sequence[bytes]) -> Needs:
 def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     """SETEX, PSETEX: write a string with a TTL."""
     key, expires = args.key(), due(keyspace, args, args.take(), unit)
-    keyspace.put(key, args.value(), expires)
+    keyspace.put(key, args.value(keyspace.converted), expires)
     return OK
 
 
 def getset(keyspace: Keyspace, args: Args) -> Reply:
     """GETSET: write a string, and return the previous value."""
-    key, value = args.key(), args.value()
+    key, value = args.key(), args.value(keyspace.converted)
     before = keyspace.get(key)
     keyspace.put(key, value)
     return _shown(args, before)
@@ -99,24 +109,36 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
     return _shown(args, held)
 
 
-def _pairs(args: Args) -> dict[str, bytes]:
+def _pairs(keyspace: Keyspace, args: Args) -> dict[str, bytes]:
     if len(args) % 2:
         raise wrong_count(args.name)
-    return {args.key(): args.value() for _ in range(len(args) // 2)}
+    return {args.key(): args.value(keyspace.converted) for _ in range(len(args) // 2)}
 
 
 def mset(keyspace: Keyspace, args: Args) -> Reply:
     """MSET: write the string values of several keys."""
-    for key, value in _pairs(args).items():
+    for key, value in _pairs(keyspace, args).items():
         keyspace.put(key, value)
     return OK
 
 
 def msetnx(keyspace: Keyspace, args: Args) -> Reply:
     """MSETNX, SETNX: write string values only if none of the keys exists."""
-    pairs = _pairs(args)
+    pairs = _pairs(keyspace, args)
     if any(keyspace.has(key) for key in pairs):
         return 0
     for key, value in pairs.items():
         keyspace.put(key, value)
     return 1
+
+
+def large_strings(steps: Iterable[Step]) -> Iterator[tuple[str, bytes]]:
+    """Yield the keys that commands set to large strings, each with that argument."""
+    for step in steps:
+        for name, words, database in step.commands:
+            if distance := _KEY_TO_VALUE.get(name):
+                for key, value in zip(words[::2], words[distance::2], strict=False):
+                    if LARGE_BYTES < len(value) <= step.value_bytes_max:
+                        # The command reports an invalid key when it runs.
+                        with suppress(KVSError):
+                            yield stored_key(database, key), value

@@ -30,7 +30,8 @@ LISTS_PROTOCOL = 6
 """The first protocol version with lists, streams and blocking pops (R42 to R44)."""
 LARGE_VALUES_PROTOCOL = 6
 """The first protocol version in which a stored value may have ``STORED_BYTES_MAX``,
-and a replica may ask a proxy for more time to send a large value (R13)."""
+large values are preloaded (R8), and a replica may ask a proxy for more time to send one
+(R13)."""
 NEED_UPDATE = "need release 0.4.0 on all members; kvs status names the older ones"
 
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]

@@ -11,8 +11,10 @@ CRDT     the byte ``CRDT``, then what ``crdt/contents.py`` describes
 
 from __future__ import annotations
 
+import codecs
 import re
-from typing import Annotated, NamedTuple, TypeAlias
+from collections.abc import Iterator, Sequence
+from typing import Annotated, BinaryIO, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -55,6 +57,8 @@ _to_json, _text_of = msgspec.json.encode, msgspec.json.Decoder(str).decode
 Value: TypeAlias = Annotated[
     bytes, msgspec.Meta(min_length=1, max_length=STORED_BYTES_MAX)
 ]
+Converted: TypeAlias = Sequence[tuple[bytes, bytes]]
+"""Arguments of commands, each with the result of ``to_stored`` for it."""
 
 
 class Binary(NamedTuple):
@@ -150,6 +154,32 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
             if len(text) <= STORED_BYTES_MAX:
                 return text
     return pack(Binary(OCTETS, content))
+
+
+def write_stored(content: bytes, stored: BinaryIO, step_bytes: int) -> Iterator[None]:
+    """Fill a buffer with the result of ``to_stored``, a piece with each step."""
+    starts = range(0, len(content), step_bytes)
+    decode = codecs.getincrementaldecoder("utf-8")().decode
+    stored.write(b'"')
+    for at in starts:
+        piece = content[at : at + step_bytes]
+        try:
+            stored.write(_to_json(decode(piece, at == starts[-1]))[1:-1])
+        except UnicodeDecodeError:
+            break
+        if _has_controls(piece) or stored.tell() >= STORED_BYTES_MAX:
+            break
+        yield
+    else:
+        stored.write(b'"')
+        stored.truncate()
+        return
+    stored.seek(0)
+    stored.write(pack(Binary(OCTETS, b"")))
+    for at in starts:
+        stored.write(content[at : at + step_bytes])
+        yield
+    stored.truncate()
 
 
 def from_stored(value: bytes) -> bytes:

@@ -25,7 +25,14 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.forwards import Forward, ForwardGets
-from twisted_kvs.core.messages.peer import Hello, PeerRequest, Publish, Push, Tell
+from twisted_kvs.core.messages.peer import (
+    Hello,
+    PeerRequest,
+    Preload,
+    Publish,
+    Push,
+    Tell,
+)
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.metrics import Traffic
@@ -50,7 +57,7 @@ many connections to a peer are made at the same time."""
 PEERS_MAX = 64
 """Limit for the peers whose connection pools are kept; a peer with requests in progress
 is never evicted."""
-_OFTEN = Push, Forward, ForwardGets, Publish
+_OFTEN = Push, Preload, Forward, ForwardGets, Publish
 """The frequent messages between nodes, which client requests cause.  They bypass treq,
 which would take more CPU time than all the rest."""
 

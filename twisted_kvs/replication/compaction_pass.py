@@ -20,6 +20,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, leq
 from twisted_kvs.core.replica.state import Pasts
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
 from .replica_set import ReplicaSet
@@ -209,7 +210,9 @@ class CompactionPasses:
         seen = (before and before.due) or Expiry(0, START)
         below = goal.due and goal.due._replace(dot=Cursor(goal.due.dot + 1))
         while below is not None:
-            expired = storage.expiring(below, versions_max=self._versions)
+            expired = storage.expiring(
+                below, versions_max=self._versions, bytes_max=LARGE_BYTES
+            )
             found = [one for one in expired if one[0] > seen]
             below = found[-1][0] if found else None
             yield list(dict.fromkeys(key for _, key in found))

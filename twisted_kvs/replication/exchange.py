@@ -39,6 +39,7 @@ from twisted_kvs.core.messages.peer import (
     Hello,
     HelloAnswer,
     PeerAnswer,
+    PreloadedPush,
     Pull,
     PullAnswer,
     Push,
@@ -53,6 +54,7 @@ from twisted_kvs.metrics import Outcome
 
 from .causal_delivery import in_causal_order
 from .deltas import DeltaReceiver, DeltaSender, Pulls
+from .large_values import LargeValues
 from .lost_writes import LostWrites
 from .messenger import Messenger
 from .replica_set import ReplicaSet
@@ -80,6 +82,7 @@ class Exchanges:
     receiver: DeltaReceiver
     pulls: Pulls
     lost_writes: LostWrites
+    large_values: LargeValues
 
     def __post_init__(self) -> None:
         self._shuffle = PeerShuffle()
@@ -297,10 +300,15 @@ class Exchanges:
 
         :returns: the delta, and whether the peer should pull instead: it is too large.
         """
-        if not header.holds_all:
+        if not header.holds_all or self._awaits_push(header, vectors):
             return None, False
         delta = self._make(peer, vectors.vv, one_part=True)
         return delta, delta is None
+
+    def _awaits_push(self, header: Header, vectors: Vectors) -> bool:
+        """Whether a delta would repeat a large value that is being pushed to a peer."""
+        serves = header.standing is Standing.SERVING
+        return serves and self.large_values.is_under_way(vectors.vv)
 
     def _make(
         self,
@@ -371,7 +379,7 @@ class Exchanges:
         elif request.pull_me:
             self.pull(peer)
         delta = None
-        if request.wants:
+        if request.wants and not self._awaits_push(request.header, request.vectors):
             delta = self._make(peer, request.vectors.vv, one_part=request.one_part)
         return ExchangeAnswer(
             header=messenger.header(), vectors=messenger.vectors(peer), delta=delta
@@ -415,6 +423,18 @@ class Exchanges:
             return Refused(error.status, str(error))
         actors = {version.actor for version in request.versions}
         return PushAnswer(dict(restrict(replica.durable.vv, sorted(actors))))
+
+    async def answer_preloaded(
+        self, peer: Name, request: PreloadedPush
+    ) -> PushAnswer | Refused:
+        """Answer a push that refers to preloaded values; pull if they are gone."""
+        try:
+            if push := self.large_values.completed(peer, request):
+                return await self.answer_push(peer, push)
+        finally:
+            self.large_values.forget(peer, request.tickets.values())
+        self.pull(peer)
+        return PushAnswer({})
 
     def _apply_pushed(self, peer: Name, request: Push, versions: list[Version]) -> bool:
         """Apply versions of a push; False if its sender disagrees on lost writes."""

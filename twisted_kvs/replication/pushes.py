@@ -25,6 +25,7 @@ from twisted_kvs.core.replica.cuts import cuts_id
 from twisted_kvs.core.settings import LARGE_BYTES, Settings
 from twisted_kvs.core.versions import Version
 
+from .large_values import LargeValues
 from .messenger import Messenger
 from .replica_set import ReplicaSet
 
@@ -66,11 +67,13 @@ class Pushes:
         replica_set: ReplicaSet,
         *,
         messenger: Messenger,
+        large_values: LargeValues,
     ) -> None:
         self._runtime = runtime
         self._members = members
         self._replica_set = replica_set
         self._messenger = messenger
+        self._large_values = large_values
         self._queues: dict[Name, _Queue] = {}
         self._waiters: dict[Actor, list[_Waiter]] = {}
         """The writes that wait for a replica's acknowledgement, by actor; each list is
@@ -170,7 +173,7 @@ class Pushes:
         while queue.versions:
             queued_bytes = queue.size_bytes
             batch = _next_batch(queue, settings)
-            if queued_bytes - queue.size_bytes > LARGE_BYTES:
+            if is_large := queued_bytes - queue.size_bytes > LARGE_BYTES:
                 # Else the messages for all peers would be encoded in one turn.
                 await self._runtime.turn.keep()
             replica = replica_set.replica
@@ -180,6 +183,8 @@ class Pushes:
                 executed=replica.executed.of(batch),
                 cuts=cuts_id(replica.durable.cuts),
             )
+            if is_large:
+                push = self._large_values.shortened(peer, push)
             # On a thin link a batch takes seconds, and a pull would send it again.
             is_far = self._members.sites.is_far(peer)
             total_s = settings.gossip_total_s if is_far else settings.gossip_progress_s

@@ -27,6 +27,8 @@ from twisted_kvs.core.messages.peer import (
     NextPart,
     PeerAnswer,
     PeerRequest,
+    Preload,
+    PreloadedPush,
     Publish,
     Pull,
     Push,
@@ -130,6 +132,8 @@ class PeerAnswers:
                 return self.exchanges.answer_pull(sender, request)
             case NextPart():
                 return self.sender.next_part(sender, request)
+            case PreloadedPush():
+                return await self.exchanges.answer_preloaded(sender, request)
             case Push():
                 storing = ensureDeferred(self.exchanges.answer_push(sender, request))
                 self.compactor.keep_pace()
@@ -144,6 +148,8 @@ class PeerAnswers:
                 return await self.pubsub.answer(sender, boot_id, request)
             case CountSubscribers():
                 return await self.pubsub.answer_count(sender, request)
+            case Preload():
+                return await self.exchanges.large_values.answer(sender, request)
             case Served():
                 return self.blocked.answer(request)
             case AskReceipts():

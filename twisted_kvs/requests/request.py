@@ -18,6 +18,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import Settings, transfer_s
+from twisted_kvs.core.values import Converted
 
 _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
 _BATCH = Operation.BATCH  # Attributes of an enum are slow before Python 3.12.
@@ -74,6 +75,10 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A hook that reads the in-memory state just before the request's versions are
     created, so that no other write comes between.  If it raises an error, nothing is
     written."""
+    is_large: bool = False
+    """Whether the request has large values that are not preloaded yet."""
+    converted: Converted = ()
+    """The large values of its Redis commands that are preloaded."""
 
     @property
     def key(self) -> str:
@@ -116,7 +121,9 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
             return self
         until = self.waits_until or self.deadline + settings.redis_wait_s
         deadline = min(self.deadline + more_s, until)
-        return msgspec.structs.replace(self, deadline=deadline, waits_until=until)
+        return msgspec.structs.replace(
+            self, deadline=deadline, waits_until=until, is_large=True
+        )
 
     def with_options(self, **options: object) -> KeyRequest:
         """Return a copy of the request with these options changed."""

@@ -9,6 +9,7 @@ nothing after it is certain.  One call of ``next`` looks at a limited amount of 
 
 from __future__ import annotations
 
+import io
 import re
 
 from twisted_kvs.commands.replies import RedisError
@@ -68,6 +69,10 @@ class CommandReader:
         """Bytes of the present command's arguments so far, with dropped ones."""
         self._drop = 0
         """How many of the next bytes belong to an argument that is too large."""
+        self._long: io.BytesIO | None = None
+        """The beginning of an argument that is longer than ``WINDOW_BYTES``."""
+        self._long_bytes = 0
+        """The announced length of that argument."""
 
     @property
     def held_bytes(self) -> int:
@@ -75,6 +80,7 @@ class CommandReader:
         held = len(self._input) - self._at + len(self._later)
         if self._missing:
             kept = min(self._size, self._limits()[1])
+            kept += self._long.tell() if self._long else 0
             held += kept + ARGUMENT_BYTES * (len(self._args) + 1)
         return held
 
@@ -204,8 +210,8 @@ class CommandReader:
         """Parse the buffered arguments; return whether the command is complete."""
         args, data = self._args, self._input
         while self._missing:
-            if self._drop:
-                if not self._skip():
+            if self._drop or self._long:
+                if not (self._collect(self._long) if self._long else self._skip()):
                     return False
                 continue
             if self._at >= len(data):
@@ -225,6 +231,9 @@ class CommandReader:
                 self._drop = length + 2
                 continue
             if end + 2 > len(data):
+                if length > WINDOW_BYTES:
+                    self._long, self._long_bytes = io.BytesIO(), length
+                    continue
                 self._at, self._needed = before, end + 2 - len(data)
                 return False
             if data[end : end + 2] != b"\r\n":
@@ -233,6 +242,21 @@ class CommandReader:
             self._size += length
             self._at = end + 2
             self._missing -= 1
+        return True
+
+    def _collect(self, long: io.BytesIO) -> bool:
+        """Copy input of a long argument as it arrives; return whether it has ended."""
+        end = self._at + self._long_bytes - long.tell()
+        self._at += long.write(self._input[self._at : end])
+        if end + 2 > len(self._input):
+            self._needed = 1
+            return False
+        if self._input[end : end + 2] != b"\r\n":
+            raise ProtocolFault("expected the end of an argument")
+        self._args.append(long.getvalue())
+        self._size += self._long_bytes
+        self._long, self._at = None, end + 2
+        self._missing -= 1
         return True
 
     def _skip(self) -> bool:

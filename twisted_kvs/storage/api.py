@@ -283,12 +283,14 @@ class Storage(VersionReader, Protocol):
         """
 
     def expiring(
-        self, before: Expiry, *, versions_max: int
+        self, before: Expiry, *, versions_max: int, bytes_max: int = 0
     ) -> list[tuple[Expiry, str]]:
         """
         Return the versions whose TTL ends before ``before``, the latest first.
 
         :param versions_max: the most versions to return, > 0.
+        :param bytes_max: a store on disk stops once the values have this many bytes,
+            which the caller would have to read; 0: no limit.
         :returns: positions and keys; also of versions that are not visible.
         """
 
@@ -317,6 +319,17 @@ class Storage(VersionReader, Protocol):
             Fails with ``DiskFull`` if nothing was stored; the store remains usable.
             After any other failure the node must stop.
         """
+
+    async def preload(self, value: bytes) -> None:
+        """
+        Write a large value in slices between commits, so that the commit of a version
+        with this very object is short.  If that fails, the commit writes the value.
+        """
+        return
+
+    def end_preload(self, value: bytes) -> None:
+        """End ``preload``: free the value's space, unless a commit has used it."""
+        return
 
     def snapshot(self) -> Snapshot:
         """

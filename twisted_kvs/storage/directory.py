@@ -34,7 +34,7 @@ from twisted_kvs.core.errors import StoreRefused
 
 from .api import STORE_FORMAT
 from .faults import FULL
-from .schema import FORMAT_KEPT, create_database
+from .schema import FORMAT_KEPT, create_database, look_over
 
 LOCK_FILE = "kvs.lock"
 FORMAT_OF_PARTS = 5
@@ -365,3 +365,28 @@ def sync_directory(path: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def check_directory(
+    directory: str | os.PathLike[str], *, name: Name, fingerprints: tuple[str, ...]
+) -> int | None:
+    """
+    Check whether a store can be opened, without changing anything.
+
+    This is for use before a daemon forks: afterwards everything is closed again, and no
+    thread was started.
+
+    :param name: the name of the node that wants to use the directory.
+    :param fingerprints: identify the node's secrets, the signing one first.
+    :returns: the format of the store; None if there is none yet.
+    :raises StoreRefused: if the store cannot be opened; one line that names the file.
+    """
+    store = StoreDirectory(Path(directory), name=name, fingerprints=fingerprints)
+    try:
+        identity = store.hold()
+        if identity is None:
+            return None
+        format_, _ = look_over(store.database, identity.store)
+        return format_
+    finally:
+        store.release()

@@ -18,6 +18,9 @@ CHECKPOINT_BYTES = 16_000_000
 """The write-ahead log is checkpointed at about this size, which takes 10 to 30 ms if
 the pages are scattered over a file of 40 MB.  Small commits change the same pages again
 and again, so most of them are copied only once."""
+PIECE_WEIGHT = 8
+"""The pieces of large values count this many times towards a checkpoint: each of their
+pages must be copied, and 16 MB of them would take 50 ms."""
 WAL_BYTES_MAX = 2**30
 CAPPED_WAL_BYTES_MIN = 20 * 2**20
 """The least limit for the log of a store with a cap: above its usual size."""
@@ -60,6 +63,8 @@ class Due(enum.IntEnum):
     """The store is idle: schedule ``GIVE_BACK``, ``PACK`` and ``CUT`` as needed."""
     MOVE = 7
     """Move the rows of small commits from the write buffer to the main table."""
+    PIECES = 8
+    """Delete the pieces of large values that no row refers to."""
 
 
 class FileSpace:
@@ -94,6 +99,10 @@ class FileSpace:
         """
         self._pages += pages
         self._removed += removed
+
+    def count_piece(self, size: int) -> None:
+        """Account for a piece of a large value with this many bytes."""
+        self._pages += PIECE_WEIGHT * size // self._page_bytes
 
     @property
     def due(self) -> Due:

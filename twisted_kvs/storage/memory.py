@@ -272,7 +272,7 @@ class MemoryStorage(Storage):
         return self._unsettled.pasts(upto, after, versions_max)
 
     def expiring(
-        self, before: Expiry, *, versions_max: int
+        self, before: Expiry, *, versions_max: int, bytes_max: int = 0
     ) -> list[tuple[Expiry, str]]:
         end = self._expiring.bisect_left(before)
         found = self._expiring.items()[max(end - versions_max, 0) : end]

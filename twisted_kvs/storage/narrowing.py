@@ -32,6 +32,7 @@ from .faults import explain
 from .fresh import select_stored
 from .memory import MemoryStorage
 from .memory_rows import Durable
+from .pieces import copy_pieces
 from .rows import HASH_MASK
 from .schema import (
     START_BUSY_MS,
@@ -163,7 +164,7 @@ class _Copy:
         self, connection: sqlite3.Connection, whole: Path, cache_kib: int
     ) -> None:
         self._execute = execute = connection.execute
-        self._count = _Count()
+        self._connection, self._count = connection, _Count()
         self._dots: list[int] = []
         # A journal would only take space: a failed copy is thrown away.
         execute("PRAGMA journal_mode = OFF")
@@ -198,6 +199,7 @@ class _Copy:
         self._execute("UPDATE main.meta SET value = ? WHERE name = 'record'", (record,))
 
     def commit(self) -> None:
+        copy_pieces(self._connection)
         self._execute("COMMIT")
         # Otherwise the store would switch to WAL when it opens the copy, with a
         # rollback journal that a power cut can leave behind.

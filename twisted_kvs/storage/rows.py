@@ -23,6 +23,7 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, key_hash, version_hash
 
 from .api import STORED_COUNTER_MAX
+from .pieces import read_pieces, row_label
 
 COUNTER_BITS = 43
 ACTORS_MAX = 2 ** (63 - COUNTER_BITS) - 1
@@ -32,9 +33,9 @@ HASH_MASK = 2**64 - 1
 
 Row: TypeAlias = tuple[int, str, bytes, int, bytes | None, int, int, int, int]
 """The columns of the table ``version``, in its order."""
-Columns: TypeAlias = tuple[int, bytes, int, bytes | None, int, int | None]
+Columns: TypeAlias = tuple[int, bytes | int, int, bytes | None, int, int | None]
 """The columns that make a version, without its key: dot, value, ts, past, expires and
-hash."""
+hash.  An integer in place of the value refers to its pieces."""
 
 _encode_past = msgspec.msgpack.Encoder().encode
 _decode_past = msgspec.msgpack.Decoder(list[int]).decode
@@ -176,16 +177,24 @@ class ActorNumbers:
             key_hash(version.key),
         )
 
-    def unpack(self, key: str, columns: Columns) -> Version:
+    def unpack(
+        self, key: str, columns: Columns, snapshot: sqlite3.Connection | None = None
+    ) -> Version:
         """
         Convert a row of the database to a version, and verify its checksum.
 
         :param columns: the row without the key.  If the hash is None, it is not
             compared.
+        :param snapshot: the connection that has read the row, if not the usual one.
         :returns: the version; its value is ``DAMAGED`` if the row does not match its
             hash.
         """
         dot, value, ts, packed, expires, hash_ = columns
+        if isinstance(value, int):
+            label, hash_ = row_label(dot, expires, hash_), None
+            value = read_pieces(snapshot or self._connection, value, label) or DAMAGED
+            if value == DAMAGED:
+                self._on_damage(self.named(dot))
         version = Version(
             self.name(dot >> COUNTER_BITS),
             dot & STORED_COUNTER_MAX,

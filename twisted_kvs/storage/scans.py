@@ -11,9 +11,10 @@ from twisted_kvs.core.gc.usage import measure
 
 from .api import Outline, first_outlines
 from .fresh import select_stored
+from .pieces import LENGTH
 from .schema import Record
 
-_OUTLINE = "key, length(value), ts, expires, dot"
+_OUTLINE = f"key, {LENGTH}, ts, expires, dot"
 BY_DOT = select_stored(_OUTLINE, "dot > ?1 AND dot <= ?2") + " ORDER BY dot"
 # With (expires, dot) > (?, ?), SQLite would pass over all that expire together.
 BY_EXPIRY = (
@@ -22,7 +23,7 @@ BY_EXPIRY = (
     + select_stored(_OUTLINE, "expires != 0 AND expires > ?1")
     + " ORDER BY expires, dot"
 )
-_SIZES = select_stored("CAST(key AS BLOB), length(value), expires, stage", "1")
+_SIZES = select_stored(f"CAST(key AS BLOB), {LENGTH}, expires, stage", "1")
 
 
 def scan(

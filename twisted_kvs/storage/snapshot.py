@@ -31,13 +31,14 @@ from .api import (
     part_bytes,
 )
 from .fresh import select_stored
+from .pieces import LENGTH
 from .reading import DatabaseReader, reads
 from .rows import Columns
 from .schema import Record
 from .tally import Tally
 
 # A large value is read only when it is known to fit into the part.
-_SMALL = f"CASE WHEN length(value) <= {LARGE_BYTES} THEN value END"
+_SMALL = f"CASE WHEN {LENGTH} <= {LARGE_BYTES} THEN value END"
 _COLUMNS = f"key, dot, {_SMALL}, ts, past, expires, hash, key_hash"
 _VALUE = select_stored("value", "dot = ?1")
 
@@ -45,7 +46,9 @@ _VALUE = select_stored("value", "dot = ?1")
 class Source(DatabaseReader, Protocol):
     """The methods of a store that its snapshots use."""
 
-    def unpack(self, key: str, columns: Columns) -> Version:
+    def unpack(
+        self, key: str, columns: Columns, snapshot: sqlite3.Connection | None
+    ) -> Version:
         """Convert a row to a version; see ``ActorNumbers.unpack``."""
 
     def named(self, dot: int) -> Dot:
@@ -124,7 +127,7 @@ class SqliteSnapshot(Snapshot):
                 if found and room <= LARGE_BYTES:
                     return found, last
                 [(value,)] = self._opened.execute(_VALUE, (row[1],))
-            version = unpack(row[0], (row[1], value, *row[3:7]))
+            version = unpack(row[0], (row[1], value, *row[3:7]), self._connection)
             if version.value == DAMAGED or key_hash(row[0]) != row[7]:
                 # Skipping the version is no option: a delta claims to have all writes
                 # up to its version vector (R7).

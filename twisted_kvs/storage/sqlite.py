@@ -19,10 +19,11 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
-from itertools import groupby
+from itertools import accumulate, groupby
 from operator import itemgetter
 from pathlib import Path
 
@@ -92,31 +93,6 @@ IDLE_SNAPSHOTS_MAX = 4
 REST_S = 5.0
 """After this long without a commit the store is idle, and returns all free disk space
 to the file system."""
-
-
-def check_directory(
-    directory: str | os.PathLike[str], *, name: Name, fingerprints: tuple[str, ...]
-) -> int | None:
-    """
-    Check whether a store can be opened, without changing anything.
-
-    This is for use before a daemon forks: afterwards everything is closed again, and no
-    thread was started.
-
-    :param name: the name of the node that wants to use the directory.
-    :param fingerprints: identify the node's secrets, the signing one first.
-    :returns: the format of the store; None if there is none yet.
-    :raises StoreRefused: if the store cannot be opened; one line that names the file.
-    """
-    store = StoreDirectory(Path(directory), name=name, fingerprints=fingerprints)
-    try:
-        identity = store.hold()
-        if identity is None:
-            return None
-        format_, _ = look_over(store.database, identity.store)
-        return format_
-    finally:
-        store.release()
 
 
 class SqliteStorage(Storage):
@@ -388,10 +364,13 @@ class SqliteStorage(Storage):
 
     @reads
     def expiring(
-        self, before: Expiry, *, versions_max: int
+        self, before: Expiry, *, versions_max: int, bytes_max: int = 0
     ) -> list[tuple[Expiry, str]]:
-        found = self._reader.execute(EXPIRING, (*before, versions_max))
-        return [(Expiry(expires, Cursor(dot)), key) for expires, dot, key in found]
+        rows = self._reader.execute(EXPIRING, (*before, versions_max)).fetchall()
+        if bytes_max:
+            sizes = list(accumulate(row[3] for row in rows))
+            del rows[bisect_left(sizes, bytes_max) + 1 :]
+        return [(Expiry(expires, Cursor(dot)), key) for expires, dot, key, _ in rows]
 
     @reads
     def snapshot(self) -> SqliteSnapshot:
@@ -433,6 +412,7 @@ class SqliteStorage(Storage):
 
         def publish(written: tuple[Record, Due]) -> None:
             record, due = written
+            writer.pieces.release()
             self._staged_bytes = record.staged_bytes
             self._tally = record.tally(self._fences)
             if len(self._fences) > len(self._tally.active_fences):
@@ -450,6 +430,26 @@ class SqliteStorage(Storage):
         write = partial(write_commit, writer, commit, self._directory)
         self._thread.run(write).addCallbacks(publish, fail_with)
         return done
+
+    async def preload(self, value: bytes) -> None:
+        if (writer := self._writer) is None:
+            return
+        step, more = partial(writer.write_piece, writer.pieces.preload(value)), True
+        try:
+            while more and self._writer is writer and self._broken is None:
+                writer.pieces.release()
+                more, due = await self._thread.run(step)
+                self._maintain(due)
+        except DiskFull:
+            pass  # The commit writes the value itself, or reports the error.
+        except sqlite3.Error:
+            self._maintenance_failed(Failure())
+
+    def end_preload(self, value: bytes) -> None:
+        if self._writer is not None:
+            self._schedule_rest()
+            end = partial(self._writer.pieces.end_preload, value)
+            self._thread.run(end).addErrback(self._maintenance_failed)
 
     def rest(self) -> None:
         """
@@ -482,6 +482,7 @@ class SqliteStorage(Storage):
         try:
             # In slices, so that commits can run between them.
             while due and (writer := self._writer) is not None:
+                writer.pieces.release()
                 if due is Due.CHECKPOINT:
                     due = await self._checkpoint(writer)
                 else:
@@ -543,8 +544,10 @@ class SqliteStorage(Storage):
 
     # For snapshots; documented in snapshot.Source.
 
-    def unpack(self, key: str, columns: Columns) -> Version:
-        return self._actors.unpack(key, columns)
+    def unpack(
+        self, key: str, columns: Columns, snapshot: sqlite3.Connection | None
+    ) -> Version:
+        return self._actors.unpack(key, columns, snapshot)
 
     def named(self, dot: int) -> Dot:
         return self._actors.named(dot)

@@ -17,17 +17,19 @@ from twisted_kvs.core.values import CRDT
 
 from .api import STORED_COUNTER_MAX, Cursor
 from .fresh import select_stored
+from .pieces import IS_PLAIN_REFERENCE, LENGTH
 from .rows import ActorNumbers
 from .schema import IS_UNSETTLED
 
 _INDEXED = "version INDEXED BY version_unsettled"
 _IS_WANTED = f"stage = ?1 AND {IS_UNSETTLED} AND dot > ?2 AND dot <= ?3"
 _LOSES_BY_RANGE = (
-    f"{_IS_WANTED} AND length(value) BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
-    f" AND substr(value, 1, 1) != x'{CRDT.hex()}'"
+    f"{_IS_WANTED} AND ({IS_PLAIN_REFERENCE}"
+    f" OR {LENGTH} BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
+    f" AND substr(value, 1, 1) != x'{CRDT.hex()}')"
 )
 """The SQL condition for rows whose causal history can be dropped without a look at
-their key: small values that are no CRDTs.  It mirrors ``compaction.loses_by_range``."""
+their key: short rows that hold no CRDT.  It mirrors ``compaction.loses_by_range``."""
 
 
 def _select(columns: str, where: str) -> str:
@@ -35,7 +37,7 @@ def _select(columns: str, where: str) -> str:
 
 
 _FIRST = " ORDER BY dot LIMIT ?4"
-_UNSETTLED = _select("dot, key, length(value)", _IS_WANTED) + _FIRST
+_UNSETTLED = _select(f"dot, key, {LENGTH}", _IS_WANTED) + _FIRST
 _END = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST})"  # noqa: S608  # constant
 # With max(), SQLite takes the other columns from that row.
 _LAST = (

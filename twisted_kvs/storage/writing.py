@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 import sqlite3
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeAlias, TypeVar
 
 import msgspec
@@ -27,9 +27,11 @@ from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import measure, usage_of
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, GraveyardChanges, ReplicaState
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, version_hash
 
+from . import queries as sql
 from .api import STORED_COUNTER_MAX
 from .faults import report_full_disk
 from .file_space import Due, FileSpace
@@ -41,10 +43,10 @@ from .fresh import (
     is_move_due,
     move_fresh,
     prepare_arrivals,
-    select_stored,
     store_small,
 )
 from .listed import drop_listed, listed_stages, read_fence, store_listed
+from .pieces import PieceWriter, row_label
 from .rows import COUNTER_BITS, HASH_MASK, ActorNumbers, Row, join_hashes
 from .scans import stored_stages
 from .schema import PAGE_BYTES, Record, follow_protocol, make_record
@@ -74,33 +76,6 @@ ROWS_AT_ONCE = 500
 """Rows per INSERT statement, at most.  Each statement releases the GIL, and while the
 reactor is busy it may take 5 ms to get it back.  So rows share statements."""
 
-_STAGED = "FROM version INDEXED BY version_stage WHERE stage = ? AND stage != 0"
-_SLICE = f"SELECT dot {_STAGED} ORDER BY dot LIMIT ?"
-_DELETE_SLICE = f"DELETE FROM version WHERE dot IN ({_SLICE})"  # noqa: S608  # constant
-_SETTLE = (
-    "UPDATE version INDEXED BY version_stage SET stage = 0"
-    " WHERE stage = ? AND stage != 0 AND dot <= ?"
-)
-_OF_STAGES = (
-    "SELECT dot, stage, hash, key, past FROM version INDEXED BY version_key"
-    " WHERE stage IN"
-)
-_DOTS = (
-    "SELECT json_group_array(dot) FROM"
-    " (SELECT dot FROM version WHERE dot > ? AND dot <= ? ORDER BY dot LIMIT ?)"
-)
-_PRESENT = (
-    "SELECT json_group_array(json_array(dot, stage, hash, key, size, expires)) FROM ("  # noqa: S608  # constant
-    + select_stored(
-        "dot, stage, hash, key, length(value) AS size, expires",
-        "dot IN (SELECT value FROM json_each(?1))",
-    )
-    + ")"
-)
-"""The query that finds the stored rows for a list of dots.  Like ``_DOTS`` it returns
-one row of JSON, because SQLite releases the GIL for each row."""
-_KEYS_OF = "SELECT key FROM version WHERE dot IN (SELECT value FROM json_each(?))"
-_BURY = "INSERT OR REPLACE INTO gone VALUES (?, ?)"
 _INSERT = "INSERT INTO version VALUES "
 _ONE_ROW = "(?, ?, ?, ?, ?, ?, ?, ?, ?)"
 assert _ONE_ROW.count("?") == _ROW_COLUMNS
@@ -144,6 +119,7 @@ class CommitWriter:
         # At the start it is not known how many rows were removed: assume all.
         removed = max(1, self._tally.rows) if record is not None else 0
         self.space = FileSpace(connection, removed=removed)
+        self.pieces = PieceWriter(connection, self.space.count_piece)
         parameters_max = connection.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER)
         self._rows_at_once = min(ROWS_AT_ONCE, parameters_max // _ROW_COLUMNS)
         # The record takes one more row, and empty rows may follow.
@@ -161,6 +137,10 @@ class CommitWriter:
         self._state = commit.state
         return record
 
+    def write_piece(self, steps: Iterator[bool]) -> tuple[bool, Due]:
+        """Run a step of ``preload``; return whether one follows, and ``due``."""
+        return self._in_transaction(lambda: next(steps, False)), self.due
+
     def close(self) -> None:
         """Close the connection; if it is the last one, SQLite checkpoints the log."""
         self._connection.close()
@@ -172,7 +152,9 @@ class CommitWriter:
             return due
         if self._garbage:
             return Due.SWEEP
-        return Due.MOVE if is_move_due(self._fresh, self._tally.rows) else due
+        if is_move_due(self._fresh, self._tally.rows):
+            return Due.MOVE
+        return Due.PIECES if self.pieces.has_excess else due
 
     def maintain(self, due: Due) -> None:
         """
@@ -194,7 +176,10 @@ class CommitWriter:
                 self.space.cut()
             case Due.MOVE:
                 self._in_transaction(self._move_fresh)
+            case Due.PIECES:
+                self._in_transaction(self.pieces.sweep)
             case Due.REST:
+                self.pieces.keep_no_spare()
                 self._in_transaction(self._move_fresh)
                 self.space.rest(self._tally.rows)
 
@@ -223,7 +208,7 @@ class CommitWriter:
                 if begun:
                     self._begin()
                 result = change()
-                if self._connection.in_transaction:
+                if is_explicit := self._connection.in_transaction:
                     self._connection.execute("COMMIT")
         except BaseException:
             self._tally, self.fences, self._garbage = before, fences, garbage
@@ -234,6 +219,8 @@ class CommitWriter:
             raise
         finally:
             self._actors.find_stored()
+        if is_explicit:
+            self.pieces.find_garbage()
         return result
 
     def _begin(self) -> None:
@@ -337,6 +324,7 @@ class CommitWriter:
             and not (commit.stage or commit.validate or commit.forget_all)
             and max(len(commit.insert), len(commit.remove)) <= self._small_rows
             and sum([len(v.value or b"") for v in commit.insert]) <= SMALL_BYTES
+            and sum([len(v.value or b"") for v in commit.removed]) <= LARGE_BYTES
         )
 
     def _move_fresh(self) -> None:
@@ -402,7 +390,7 @@ class CommitWriter:
             if self._tally.valid:
                 # A valid stage may still hold versions that these rows overwrite.
                 # Without the rows' pasts nothing would show that.
-                select = f"{self._visible()} AND key IN ({_KEYS_OF})"
+                select = f"{self._visible()} AND key IN ({sql.KEYS_OF})"
                 self._drop_dominated(select, (encoded,))
             smaller += self._unsettled.forget(encoded)
         if smaller:
@@ -414,14 +402,14 @@ class CommitWriter:
             gone = self._connection.execute("DELETE FROM gone").rowcount
             self.space.count(1 + gone * _ROW_BYTES // PAGE_BYTES)
         graves = [(self._actors.dot(dot), key) for dot, key in burials.graves]
-        self._connection.executemany(_BURY, graves)
+        self._connection.executemany(sql.BURY, graves)
         self.space.count(1 + len(graves) * _ROW_BYTES // PAGE_BYTES)
 
     def _covered(self, stage: int, covered: VersionVector) -> list[_Present]:
         found = []
         for above, upto in self._actors.spans(covered, {}):
             found += self._connection.execute(
-                f"SELECT dot, stage, hash, key {_STAGED} AND dot > ? AND dot <= ?",
+                f"SELECT dot, stage, hash, key {sql.STAGED} AND dot > ? AND dot <= ?",
                 (stage, above, upto),
             ).fetchall()
         return found
@@ -431,14 +419,14 @@ class CommitWriter:
         if not left:
             self._remove_doomed(stage, count)
             return
-        slice_ = self._connection.execute(_SLICE, (stage, count)).fetchall()
+        slice_ = self._connection.execute(sql.SLICE, (stage, count)).fetchall()
         last = slice_[-1][0]
         # All visible versions of the keys in this slice, in one statement.
         self._drop_dominated(
-            f"{self._visible()} AND key IN (SELECT key {_STAGED} AND dot <= ?)",
+            f"{self._visible()} AND key IN (SELECT key {sql.STAGED} AND dot <= ?)",
             (stage, last),
         )
-        moved = self._connection.execute(_SETTLE, (stage, last)).rowcount
+        moved = self._connection.execute(sql.SETTLE, (stage, last)).rowcount
         self.space.count(moved * _ROW_BYTES // PAGE_BYTES)
         if moved:
             self._tally.count_folded(stage, moved)
@@ -450,7 +438,7 @@ class CommitWriter:
             if upto <= looked:
                 continue
             (encoded,) = self._connection.execute(
-                _DOTS, (max(above, looked), upto, room)
+                sql.DOTS, (max(above, looked), upto, room)
             ).fetchone()
             dots = msgspec.json.decode(encoded, type=list[int])
             actor = self._actors.name(upto >> COUNTER_BITS)
@@ -472,7 +460,7 @@ class CommitWriter:
 
     def _visible(self) -> str:
         stages = ", ".join(map(str, (0, *self._tally.valid)))
-        return f"{_OF_STAGES} ({stages})"
+        return f"{sql.OF_STAGES} ({stages})"
 
     def _drop_dominated(self, select: str, parameters: tuple[object, ...]) -> None:
         antichains = defaultdict(list)
@@ -499,7 +487,7 @@ class CommitWriter:
         )
 
     def _forget_all(self) -> None:
-        self._connection.execute("DELETE FROM version")
+        self.pieces.delete_all_rows()
         self._connection.execute("DELETE FROM listed")
         self._connection.execute("DELETE FROM gone")
         self.fences = {}
@@ -510,7 +498,7 @@ class CommitWriter:
         rows = SWEEP_ROWS
         while rows and self._garbage:
             gone = self._connection.execute(
-                _DELETE_SLICE, (self._garbage[0], rows)
+                sql.DELETE_SLICE, (self._garbage[0], rows)
             ).rowcount
             rows -= gone
             self.space.count(self._scattered(gone), removed=gone)
@@ -533,7 +521,7 @@ class CommitWriter:
         if not dots:
             return []
         (rows,) = self._connection.execute(
-            _PRESENT, (msgspec.json.encode(dots),)
+            sql.PRESENT, (msgspec.json.encode(dots),)
         ).fetchone()
         return msgspec.json.decode(rows, type=list[_Sized])
 
@@ -568,14 +556,20 @@ class CommitWriter:
     def _insert(self, rows: list[Row], stage: int) -> None:
         if not rows:
             return
+        self._count_added(rows, stage)
+        stored = [r if len(r[2]) <= LARGE_BYTES else self._attach(r) for r in rows]
         for done in range(0, len(rows), self._rows_at_once):
-            chunk = rows[done : done + self._rows_at_once]
+            chunk = stored[done : done + self._rows_at_once]
             self._connection.execute(
                 _INSERT + ", ".join([_ONE_ROW] * len(chunk)),
                 [column for row in chunk for column in row],
             )
-        self._count_added(rows, stage)
         self.space.count(_pages(rows) + self._scattered(len(rows)))
+
+    def _attach(self, row: Row) -> tuple[object, ...]:
+        """Return the row of a large value with the reference to its pieces."""
+        label = row_label(row[0], row[7], row[6])
+        return *row[:2], self.pieces.attach(row[2], label), *row[3:]
 
     def _scattered(self, rows: int) -> int:
         # Estimates how many leaf pages of the key index hold this many random keys.

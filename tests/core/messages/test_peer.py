@@ -48,7 +48,7 @@ class TagTests(SynchronousTestCase):
         self.assert_tags(
             PeerRequest,
             "AskReceipts CountSubscribers Exchange Forward ForwardGets Hello Join "
-            "NextPart Publish Pull Push Served Tell",
+            "NextPart Preload PreloadedPush Publish Pull Push Served Tell",
         )
 
     def test_answers(self) -> None:
@@ -56,7 +56,7 @@ class TagTests(SynchronousTestCase):
         self.assert_tags(
             PeerAnswer,
             "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer PartAnswer "
-            "PublishAnswer PullAnswer PushAnswer Refused ServedAnswer "
+            "PreloadAnswer PublishAnswer PullAnswer PushAnswer Refused ServedAnswer "
             "SubscriberCounts TellAnswer",
         )
 

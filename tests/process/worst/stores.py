@@ -15,7 +15,8 @@ from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.versions import winner
 from twisted_kvs.service.options import directory_name
-from twisted_kvs.storage.sqlite import SqliteStorage, check_directory
+from twisted_kvs.storage.directory import check_directory
+from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 
 from .registers import number_of

@@ -37,11 +37,12 @@ from twisted_kvs.core.causality import (
     leq,
     meet,
 )
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, winner
 
 RANGE_VALUE_BYTES_MAX = 1024
-"""Only values up to this size have their causal past dropped in bulk.  That rewrites
+"""Only rows with a value up to this size lose their causal past in bulk.  That rewrites
 each row, so this limits the bytes that one range rewrites."""
 
 
@@ -96,11 +97,13 @@ def forget_stable(
 def loses_by_range(version: Version) -> bool:
     """
     Return whether compaction can drop a version's causal past in bulk, without reading
-    its siblings: true for small values that are not CRDTs.
+    its siblings: true for values that are not CRDTs, and are small or so large that
+    they are stored apart from their rows.
     """
     value = version.value
-    small = value is not None and len(value) <= RANGE_VALUE_BYTES_MAX
-    return bool(version.past) and small and not merges(value)
+    if value is None or RANGE_VALUE_BYTES_MAX < len(value) <= LARGE_BYTES:
+        return False
+    return bool(version.past) and not merges(value)
 
 
 def _is_emptied(won: Version | None) -> bool:

@@ -20,7 +20,15 @@ from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Version
 
 from .forwards import Forward, Forwarded, ForwardGets
-from .peer import MESSAGE_BYTES_MAX, Delta, Header, PeerAnswer, PeerRequest, Vectors
+from .peer import (
+    MESSAGE_BYTES_MAX,
+    Delta,
+    Header,
+    PeerAnswer,
+    PeerRequest,
+    Preload,
+    Vectors,
+)
 from .requests import Executed
 from .results import Changed, Read
 
@@ -31,7 +39,7 @@ SAMPLE_SHARE_MAX = 2 / 3
 the message is sent uncompressed; so is one shorter than a sample.  Clients wait
 meanwhile, and on a fast link compression costs more time than it saves: 70 ms to save a
 quarter of 16 MiB of base64."""
-_FORWARDED = Forward, Forwarded, ForwardGets
+_FORWARDED = Forward, Forwarded, ForwardGets, Preload
 _PLAIN, _ZSTD = b"\0", b"\1"
 # ValueError: a text is not valid UTF-8.
 _NOT_UNDERSTOOD = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)

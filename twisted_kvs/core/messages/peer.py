@@ -32,7 +32,7 @@ from twisted_kvs.core.cluster.view import Member, ReplicaCount
 from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.protocol import PROTOCOL_MIN, Protocol
 from twisted_kvs.core.settings import NO_EVICTION, Settings
-from twisted_kvs.core.values import VALUE_BYTES_MAX
+from twisted_kvs.core.values import STORED_BYTES_MAX, VALUE_BYTES_MAX, Value
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, SiteName, WireVector
 
@@ -349,6 +349,28 @@ class Push(PeerMessage, frozen=True, kw_only=True, tag="Push"):
     versions that its sender wrongly takes for lost (R28)."""
 
 
+class PreloadedPush(Push, frozen=True, kw_only=True, tag="PreloadedPush"):
+    """A push without the large values that the receiver has got by ``Preload``."""
+
+    tickets: dict[Natural, Natural] = {}
+    """For the index of each version without its value, the ticket of that value."""
+
+
+class Preload(PeerMessage, frozen=True, tag="Preload"):
+    """Sends a piece of a large value to a replica, before the value is written (R8)."""
+
+    ticket: Natural
+    """A random number that names the value."""
+    key: str
+    length: Annotated[int, msgspec.Meta(ge=1, le=STORED_BYTES_MAX)]
+    position: Natural
+    content: Value
+
+
+class PreloadAnswer(PeerMessage, frozen=True, tag="PreloadAnswer"):
+    """Acknowledges a piece of a large value; promises nothing."""
+
+
 class PushAnswer(PeerMessage, frozen=True, tag="PushAnswer"):
     """Acknowledges pushed writes, once the accepted versions are on disk."""
 
@@ -488,6 +510,8 @@ PeerRequest: TypeAlias = (
     | Pull
     | NextPart
     | Push
+    | PreloadedPush
+    | Preload
     | Forward
     | ForwardGets
     | Tell
@@ -503,6 +527,7 @@ PeerAnswer: TypeAlias = (
     | PullAnswer
     | PartAnswer
     | PushAnswer
+    | PreloadAnswer
     | Forwarded
     | TellAnswer
     | JoinAnswer

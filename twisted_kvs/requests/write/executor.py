@@ -418,6 +418,7 @@ class WriteExecutor:
             room=self._dispatcher.room if self._primary_order.is_primary else None,
             refusal=self._evictor.refusal(),
             reads=replica.recent_reads,
+            converted=request.converted,
         )
 
     def _add_steps(self, accepted: Accepted) -> bool:

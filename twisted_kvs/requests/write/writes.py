@@ -7,14 +7,17 @@ A request is a single write or delete, a batch, or Redis commands (R13, R22, R23
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import io
+from collections.abc import AsyncIterator, Callable
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.store_view import NO_LISTS_YET
+from twisted_kvs.commands.strings import large_strings
 from twisted_kvs.core.errors import (
     BadRequest,
     NotPrimary,
@@ -32,7 +35,9 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL, LISTS_PROTOCOL, NEED_UPDATE
-from twisted_kvs.core.values import VALUE_BYTES_MAX
+from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.core.values import MEDIA_TYPE_MAX, VALUE_BYTES_MAX, write_stored
+from twisted_kvs.replication.large_values import PIECE_BYTES, LargeValues
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
@@ -65,6 +70,7 @@ class WriteRequests:
         fetch: CausalFetch,
         staleness_bound: StalenessBound,
         executor: WriteExecutor,
+        large_values: LargeValues,
         in_flight: InFlight,
         standing: OwnStanding,
         on_executed: Callable[[], None],
@@ -77,6 +83,7 @@ class WriteRequests:
         self._fetch = fetch
         self._staleness_bound = staleness_bound
         self._executor = executor
+        self._large_values = large_values
         self.coalescer = WriteCoalescer(
             runtime, replica_set.committer, executor, on_executed=on_executed
         )
@@ -130,6 +137,7 @@ class WriteRequests:
             return self._in_flight.run(self._write_lists(request))
         if (
             self._forwarder.answers_alone
+            and not request.is_large
             and self._replica_set.committer.prevented is None
             and (deadline is None or waits or self._has_just_begun(deadline))
             and options.id not in self._under_way
@@ -208,6 +216,8 @@ class WriteRequests:
         """
         if self._executor.find(request) is None:
             check_caught_up(self._standing, request)
+            if request.is_large:
+                return await self._execute_large(request)
             request, _ = await self._staleness_bound.prepare(request)
             if self._executor.lacks(request):
                 wait = self._fetch.for_read if request.judges else self._fetch.for_write
@@ -223,3 +233,28 @@ class WriteRequests:
         left_s = max(request.limit - self._runtime.now(), 0)
         limit_s = left_s + self._runtime.settings.push_ack_s
         return await executing.addTimeout(limit_s, self._runtime.clock, too_slow)
+
+    async def _execute_large(self, request: KeyRequest) -> Result:
+        """Preload the large values of a request, and then execute it."""
+        converted: list[tuple[bytes, bytes]] = []
+        left_s = request.deadline - self._runtime.now()
+
+        async def values() -> AsyncIterator[tuple[str, bytes]]:
+            for write in request.writes:
+                if write.value and len(write.value) > LARGE_BYTES:
+                    yield write.key, write.value
+            for key, content in large_strings(request.options.steps):
+                # A buffer that has to grow is copied in one piece.
+                stored = io.BytesIO(bytes(len(content) + MEDIA_TYPE_MAX))
+                for _ in write_stored(content, stored, PIECE_BYTES):
+                    await deferLater(self._runtime.clock, 0)
+                converted.append((content, value := stored.getvalue()))
+                yield key, value
+
+        async with self._large_values.preloaded(values()):
+            request.check_client()
+            # The request still needs its time to wait for missing writes and copies.
+            deadline = min(self._runtime.now() + left_s, request.limit)
+            return await self.execute(
+                replace(request, is_large=False, converted=converted, deadline=deadline)
+            )

@@ -1,0 +1,258 @@
+"""
+Out-of-line storage: a large value is stored in pieces, apart from its row.
+
+SQLite writes a row as a whole, even to change one column, and all commits wait for
+that.  Pieces can be written one at a time between commits, before their version exists.
+The commit of the version then writes only a row, whose column ``value`` holds an
+integer: the *reference*, ``number of the value << 27 | is a CRDT << 26 | length``.
+
+Invariant: each reference that has pieces is either in one row of ``version``, or in the
+table ``loose``.  After a restart all loose values are garbage.
+
+The tables are created with the first large value in a store of ``PIECES_FORMAT``.  An
+older format keeps all values in their rows, where the last release finds them.
+"""
+
+from __future__ import annotations
+
+import io
+import sqlite3
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+
+from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.core.values import merges
+
+PIECES_FORMAT = 6
+PIECE_BYTES = 2**20
+SPARE_BYTES = 17 * 2**20
+"""A busy store keeps this much garbage, whose pages the next large value takes over.
+Otherwise it would vacuum the file after each overwrite, and then enlarge it again."""
+_NUMBER_SHIFT = 27
+_CRDT_BIT = 2**26
+_LENGTH_MASK = _CRDT_BIT - 1
+_LABEL = -1
+"""The position of the piece that repeats dot, expiry and hash of the value's row.  A
+read compares these and the CRC of each piece, in a third of the time of the hash."""
+
+LENGTH = (
+    f"CASE typeof(value) WHEN 'integer' THEN value & {_LENGTH_MASK}"
+    " ELSE length(value) END"
+)
+"""The SQL expression for the length of a row's value; it does not read the value."""
+IS_PLAIN_REFERENCE = f"(typeof(value) = 'integer' AND NOT value & {_CRDT_BIT})"
+"""The SQL condition for rows whose value is stored in pieces, and is no CRDT."""
+_SCHEMA = (
+    """CREATE TABLE IF NOT EXISTS piece (
+    reference INTEGER NOT NULL,
+    position INTEGER NOT NULL, -- of the first byte in the value
+    crc INTEGER NOT NULL,
+    content BLOB NOT NULL,
+    UNIQUE (reference, position)
+)""",
+    "CREATE TABLE IF NOT EXISTS loose (reference INTEGER PRIMARY KEY)",
+    """CREATE TRIGGER IF NOT EXISTS loosen AFTER DELETE ON version
+    WHEN typeof(OLD.value) = 'integer'
+    BEGIN INSERT OR IGNORE INTO loose VALUES (OLD.value); END""",
+)
+_READ = "SELECT crc, content FROM piece WHERE reference = ? ORDER BY position"
+_DELETE_ONE = (
+    "DELETE FROM piece WHERE rowid ="
+    " (SELECT rowid FROM piece WHERE reference = ? ORDER BY position DESC LIMIT 1)"
+)
+_FORGET_EMPTY = (
+    "DELETE FROM loose WHERE reference = ?1"
+    " AND NOT EXISTS (SELECT 1 FROM piece WHERE reference = ?1)"
+)
+
+
+def row_label(dot: int, expires: int, hash_: int | None) -> bytes:
+    """Return the bytes that tie the pieces of a value to the columns of its row."""
+    return f"{dot} {expires} {hash_}".encode()
+
+
+def read_pieces(
+    connection: sqlite3.Connection, reference: int, label: bytes
+) -> bytes | None:
+    """Return a value that is stored in pieces; None if it or its row is damaged."""
+    length = reference & _LENGTH_MASK
+    # Unlike a join of all pieces, this holds the value in memory only once.
+    value = io.BytesIO(bytes(length))
+    with closing(connection.execute(_READ, (reference,))) as pieces:
+        if pieces.fetchone() != (_crc(reference, _LABEL, label), label):
+            return None
+        for crc, piece in pieces:
+            if type(piece) is not bytes or crc != _crc(reference, value.tell(), piece):
+                return None
+            value.write(piece)
+    return value.getvalue() if value.tell() == length else None
+
+
+def copy_pieces(connection: sqlite3.Connection) -> None:
+    """Copy the pieces of this database's rows from the attached database ``whole``."""
+    if _has_tables(connection, "whole"):
+        for statement in _SCHEMA:
+            connection.execute(statement)
+        connection.execute(
+            "INSERT INTO main.piece SELECT * FROM whole.piece WHERE reference IN"
+            " (SELECT value FROM main.version WHERE typeof(value) = 'integer')"
+        )
+
+
+def _has_tables(connection: sqlite3.Connection, database: str = "main") -> bool:
+    return bool(connection.execute(f"PRAGMA {database}.table_info(loose)").fetchall())
+
+
+def _crc(reference: int, position: int, content: bytes | memoryview) -> int:
+    return zlib.crc32(content, zlib.crc32(b"%d %d" % (reference, position)))
+
+
+class PieceWriter:
+    """Writes and deletes the pieces of large values, in its caller's transactions."""
+
+    def __init__(
+        self, connection: sqlite3.Connection, count: Callable[[int], None]
+    ) -> None:
+        """:param count: gets the bytes of each piece that is written or deleted."""
+        self._connection, self._execute = connection, connection.execute
+        self._count = count
+        self._number = 0
+        """The greatest number of a value; 0 while the store has never had one."""
+        self._preloaded: dict[int, tuple[bytes, int]] = {}
+        """The values that are written before their commit, by ``id``, each with its
+        reference."""
+        self._complete: set[int] = set()
+        """The references of those preloaded values whose pieces are all durable."""
+        self._garbage: Sequence[int] = ()
+        self._deletable: Sequence[int] = ()
+        self._spare_bytes = 0
+        self.has_excess = False
+        """Whether there is more garbage than the store keeps."""
+        if _has_tables(connection):
+            [(last,)] = self._execute("SELECT ifnull(max(reference), 0) FROM piece")
+            self._number = (last >> _NUMBER_SHIFT) + 1
+            self.find_garbage()
+
+    # Writing.
+
+    def preload(self, value: bytes) -> Iterator[bool]:
+        """
+        Write the pieces of a value before its commit, one with each step.
+
+        Run each step in a transaction of its own, and none after one has failed.  The
+        pieces are kept until a commit inserts the same object, or ``end_preload``.
+        """
+        if id(value) in self._preloaded or not self._is_allowed():
+            return
+        reference = self._begin(value)
+        self._preloaded[id(value)] = value, reference
+        for position in range(0, len(value), PIECE_BYTES):
+            self._write_piece(reference, position, value)
+            yield True
+            if self._preloaded.get(id(value), (b"", 0))[1] != reference:
+                return
+        self._complete.add(reference)
+
+    def end_preload(self, value: bytes) -> None:
+        """Turn a preloaded value into garbage, unless a commit has used it."""
+        self._take(value)
+        self.find_garbage()
+
+    def attach(self, value: bytes, label: bytes) -> bytes | int:
+        """Return what a new row holds in place of a large value; write its pieces."""
+        assert len(value) > LARGE_BYTES
+        if not self._is_allowed():
+            return value
+        if not (reference := self._take(value)):
+            reference = self._begin(value)
+            for position in range(0, len(value), PIECE_BYTES):
+                self._write_piece(reference, position, value)
+        self._insert(reference, _LABEL, label)
+        self._execute("DELETE FROM loose WHERE reference = ?", (reference,))
+        return reference
+
+    def _is_allowed(self) -> bool:
+        [(format_,)] = self._execute("PRAGMA user_version")
+        return bool(format_ >= PIECES_FORMAT)
+
+    def _take(self, value: bytes) -> int:
+        """Forget a preloaded value; return its reference if it is complete, else 0."""
+        _, reference = self._preloaded.pop(id(value), (b"", 0))
+        if reference not in self._complete:
+            return 0
+        self._complete.remove(reference)
+        return reference
+
+    def _begin(self, value: bytes) -> int:
+        assert len(value) <= _LENGTH_MASK
+        for statement in _SCHEMA:
+            self._execute(statement)
+        self._number += 1
+        self._spare_bytes = SPARE_BYTES
+        reference = (
+            self._number << _NUMBER_SHIFT | _CRDT_BIT * merges(value) | len(value)
+        )
+        self._execute("INSERT INTO loose VALUES (?)", (reference,))
+        return reference
+
+    def _write_piece(self, reference: int, position: int, value: bytes) -> None:
+        # So the garbage cannot grow faster than it is deleted.
+        self._delete_piece()
+        piece = memoryview(value)[position : position + PIECE_BYTES]
+        self._insert(reference, position, piece)
+        self._count(len(piece))
+
+    def _insert(self, reference: int, position: int, piece: bytes | memoryview) -> None:
+        row = reference, position, _crc(reference, position, piece), piece
+        self._execute("INSERT INTO piece VALUES (?, ?, ?, ?)", row)
+
+    # Garbage.
+
+    def find_garbage(self) -> None:
+        """Look for values without a row; call it after rows may have been deleted."""
+        if self._number and _has_tables(self._connection):
+            preloaded = {reference for _, reference in self._preloaded.values()}
+            loose = self._execute("SELECT reference FROM loose LIMIT 100")
+            self._garbage = [one for (one,) in loose if one not in preloaded]
+            size = sum([one & _LENGTH_MASK for one in self._garbage])
+            self.has_excess = size > self._spare_bytes
+
+    def release(self) -> None:
+        """
+        Allow the garbage found so far to be deleted.
+
+        The reading thread calls this between reads, because a read fetches a row and
+        its pieces in two transactions.
+        """
+        self._deletable = self._garbage
+
+    def keep_no_spare(self) -> None:
+        """Have all garbage deleted, until the next large value is written."""
+        self._spare_bytes = 0
+
+    def sweep(self) -> None:
+        """Delete one piece of garbage."""
+        self._delete_piece()
+        # Some builds of SQLite overwrite deleted pages.
+        self._count(PIECE_BYTES)
+
+    def _delete_piece(self) -> None:
+        for reference in self._deletable:
+            label = reference, _LABEL
+            self._execute(
+                "DELETE FROM piece WHERE (reference, position) = (?, ?)", label
+            )
+            deleted = self._execute(_DELETE_ONE, (reference,)).rowcount
+            self._execute(_FORGET_EMPTY, (reference,))
+            if deleted:
+                return
+
+    def delete_all_rows(self) -> None:
+        """Empty the table ``version``; all its large values become garbage."""
+        # With the trigger, SQLite would delete the rows one by one.
+        self._execute("DROP TRIGGER IF EXISTS loosen")
+        self._execute("DELETE FROM version")
+        if _has_tables(self._connection):
+            self._execute("INSERT OR IGNORE INTO loose SELECT reference FROM piece")
+            self._execute(_SCHEMA[-1])
