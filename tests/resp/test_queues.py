@@ -69,8 +69,9 @@ class BlockingTests(QueueCase):
         self.process(self.first).disk.delay_s = 0.05, 0.05
         self.lines[self.first].send("RPUSH", "q", *"abcd")
         self.block(self.other)
-        got = [line.answer() for line in workers]
-        self.assertEqual(got, [[b"q", job.encode()] for job in "abcd"])
+        self.cluster.advance(1)
+        got = [line.received() for line in workers]
+        self.assertEqual(got, [[[b"q", job.encode()]] for job in "abcd"])
 
     def test_an_outcome_goes_to_a_twin(self) -> None:
         """The worker fetches a job that another process of its name has received."""
