@@ -184,6 +184,17 @@ class ReceiptTests(QueueCase):
         closed.protocol.readConnectionLost()
         self.assert_left([b"a", b"b"])
 
+    def test_a_long_pop(self) -> None:
+        """More elements return than one push could add."""
+        pushed = jobs("j", 12_000, 10)
+        self.lines[3].ask("RPUSH", "q", *pushed)
+        gone, primary = self.connect(3), self.node(self.first)
+        gone.send("LPOP", "q", len(pushed))
+        self.cluster.advance(1, until=lambda: bool(primary.redelivery._seen_at))
+        gone.hang_up()
+        self.assertEqual(self.lines[3].ask("LLEN", "q"), 0)
+        self.assert_left(pushed)
+
     def test_a_late_confirmation(self) -> None:
         """The primary waits for a node that is slow to confirm."""
         self.patch(confirmations, "CONFIRM_S", 4.0)

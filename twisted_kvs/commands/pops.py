@@ -28,6 +28,8 @@ from .waiting import WouldBlock
 ZSET = ValueKind.ZSET
 NO_ARRAY = Shaped(Shape.MISSING, [])
 _ENDS = b"LEFT", b"RIGHT"
+_RESTORED_MAX = 250
+"""So many elements of any size fit into the work quota of one push."""
 
 
 def timeout_at(words: Sequence[bytes], at: int) -> float:
@@ -176,7 +178,13 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
         return 0
     is_new = not keyspace.has(key)
     if receipt.kind is LIST:
-        keyspace.changing(key, LIST).push(receipt.contents[::-1], left=receipt.left)
+        contents = receipt.contents[::-1]
+        for at in range(0, len(contents), _RESTORED_MAX):
+            part = contents[at : at + _RESTORED_MAX]
+            keyspace.changing(key, LIST).push(part, left=receipt.left)
+            keyspace.end_command()
+            # Pushes cost more than pops, and no limit may keep elements from returning.
+            keyspace.used.visits = keyspace.used.earlier = 0
     else:
         draft = keyspace.draft(key, ZSET)
         members = zip(receipt.contents, receipt.scores, strict=True)
