@@ -6,12 +6,15 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
+from twisted.internet.defer import ensureDeferred
+from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.commands.conflicts import explain
 from twisted_kvs.cli.commands.keys import state
 from twisted_kvs.client import backup
-from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.errors import BadRequest, Unanswered
+from twisted_kvs.web.answers import Answers
 
 from .memory import AsyncInMemory, InMemory, MemoryClient, TwistedInMemory, World
 
@@ -126,6 +129,40 @@ class BackupTests(SequenceCase):
         for expected in (None, JOBS[1:]):
             backup.load(self.kvs, popping(), only_new=True)
             self.assertEqual(self.kvs.get("q"), expected)
+
+    def test_slow_nodes(self) -> None:
+        """An export waits for a busy node, and an import for slow disks."""
+        cluster, run = self.world.cluster, Answers.run
+        self.patch(Answers, "run", lambda *a: deferLater(cluster.clock, 4, late, a))
+
+        def late(arguments: Any) -> object:
+            return ensureDeferred(run(*arguments))
+
+        saved = list(backup.export(self.kvs))
+        self.patch(Answers, "run", run)
+        self.kvs.delete("q")
+        for process in cluster.processes:
+            process.disk.delay_s = 1.5, 1.5
+        backup.load(self.kvs, saved)
+        self.world.wait(lambda: False, 6)
+        self.assertEqual(self.kvs.get("q"), JOBS)
+
+    def test_a_silent_primary(self) -> None:
+        """No second replica appends a part, and the error names the list."""
+        saved, world = list(backup.export(self.kvs)), self.world
+        [primary] = [
+            one for one in world.cluster.processes if one.node.primary_order.is_primary
+        ]
+
+        def interrupted() -> Iterator[bytes]:
+            for piece in saved:
+                if b'"job 1000"' in piece:
+                    world.wait(lambda: False, 0.5)
+                    world.cluster.pause(primary)
+                yield piece
+
+        with self.assertRaisesRegex(Unanswered, "'q' may be incomplete"):
+            backup.load(self.kvs, interrupted())
 
     def test_a_line_out_of_place(self) -> None:
         """A load cannot begin within a list, skip a part, or have one twice."""

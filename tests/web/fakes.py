@@ -120,6 +120,7 @@ class FakeOperations:
         writes: tuple[Write, ...],
         payload: Payload,
         options: RequestOptions = NO_OPTIONS,
+        waits: bool = False,
         client_left: object = None,
     ) -> Deferred[Any]:
         self.written, self.options = writes, options

@@ -31,6 +31,8 @@ from .watching import ChangeFeed
 LOAD_S = 60.0
 """Timeout for each send of a bulk load, and for its answer.  An overloaded node may
 retry one batch for 30 s."""
+PAGE_S = 15.0
+"""How long an export waits for a node's part of a list, which may have 8 MiB."""
 RESET = b'{"type":"reset"}'
 POSTPONED_MAX = 5000
 """An export reads long lists last, since the feed names a busy one again and again.  It
@@ -146,9 +148,12 @@ class _Pages:
             self._client._session, key, kind, db=db, prefix=self._prefix
         )
         while not pages.has_ended:
-            page = uniform(self._client._run(pages.next()), kind)
+            page = uniform(self._client._run(pages.next(PAGE_S)), kind)
             if pages.stale:
-                raise Unanswered(f"no node has all of {key!r} now; export again")
+                raise Unanswered(
+                    f"the nodes that were asked still lack elements of {key!r}; export "
+                    "again when they have caught up"
+                )
             if page or end:
                 part = encode_value(page, kind) | (end if pages.has_ended else {})
             elif offset:

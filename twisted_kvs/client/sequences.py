@@ -11,7 +11,7 @@ from .results import (
     to_base64,
     words_of,
 )
-from .session import Call, Session, Steps
+from .session import PAUSE_MAX_S, Call, Pause, Session, Steps
 
 
 class ElementPages:
@@ -28,8 +28,12 @@ class ElementPages:
         self._cursor = "0"
         self.has_ended = self.stale = False
 
-    def next(self) -> Steps[list[Value]]:
-        """Return the next elements, each as ``str``, or ``bytes`` if it is no text."""
+    def next(self, patience_s: float = 0.0) -> Steps[list[Value]]:
+        """
+        Return the next elements, each as ``str``, or ``bytes`` if it is no text.
+
+        :param patience_s: how long to wait for a slow node, and for one that is behind.
+        """
         name = {"base64": to_base64(self._key)}
         command = "KVS.ELEMENTS", name, self._kind, self._cursor
         members = encode_fields({"commands": [command], "db": self._db})[1:-1]
@@ -40,8 +44,13 @@ class ElementPages:
             prefix=self._prefix,
             key=self._key,
             reads=True,
+            extra_s=patience_s,
         )
         answer = yield from self._session.request(call)
+        for _ in range(int(patience_s / PAUSE_MAX_S)):
+            if answer.stale:
+                yield Pause(PAUSE_MAX_S)
+                answer = yield from self._session.request(call)
         self._cursor, page = answer.fields["results"][0]
         self.has_ended, self.stale = self._cursor == "0", self.stale or answer.stale
         return list(map_items(page, self._kind, _decoded))

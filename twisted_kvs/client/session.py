@@ -160,6 +160,8 @@ class Call(NamedTuple):
     """Whether the request only reads, although it is no GET."""
     once: bool = False
     """Whether the request must not be retried once it may have been executed."""
+    extra_s: float = 0.0
+    """Further time that each node gets for its answer."""
 
     @property
     def changes(self) -> bool:
@@ -278,6 +280,7 @@ class Session:
     def request(self, call: Call) -> Steps[NodeAnswer]:
         """Ask one node after the other until one answers or time is over."""
         until, pause_s, tries = self.now() + self.timeout_s, PAUSE_S, 0
+        until += call.extra_s * (1 + len(self.nodes))
         doubt: Unanswered | None = None
         refusal: KVSError | None = None
         unreached: type[NoNodeReached] = NoNodeReached
@@ -369,7 +372,7 @@ class Session:
             request = self.encode(call, to, ",".join(payloads))
             # All ports share the time of one try, so the next node gets its turn.
             answer_s = ANSWER_S - min(now - began, PROBE_S)
-            answer_s += len(request) / REQUEST_BYTES_PER_S
+            answer_s += len(request) / REQUEST_BYTES_PER_S + call.extra_s
             response = yield Send(to, request, min(left_s, answer_s), left_s)
             if to is node or not isinstance(response, NoResponse):
                 break

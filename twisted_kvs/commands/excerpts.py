@@ -129,12 +129,14 @@ def write_excerpts(
 
     :param values: each with its key and expiry time.
     :raises BadRequest: if another client's write keeps one from being appended.
+    :raises Unanswered: if another replica may have written them.
     """
     edits: dict[str, Edit] = {}
     for key, value, expires in values:
         if value and is_sequence(value):
             # Each has its own work quota; the batch has a limit for all elements.
             keyspace = Keyspace(store_view, {}, None)
+            keyspace.check_first_run()
             _write(keyspace, key, value, expires)
             edits |= keyspace.finish(VALUE_BYTES_MAX)
     if store_view.room:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import secrets
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -29,6 +29,7 @@ from twisted.logger import Logger
 from twisted_kvs.commands.excerpts import Excerpt, is_sequence
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
+from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import (
     BadRequest,
     ConditionFailed,
@@ -202,7 +203,8 @@ class Load:
             try:
                 data = await self._body.next(limit_s=limit_s)
             except KVSError as error:
-                raise _at(self._number + 1, error) from None
+                begun = [self._sequence.key] if self._sequence else []
+                raise _at(self._number + 1, error, begun) from None
             if data == b"":
                 await self._write_batch()
                 continue
@@ -323,7 +325,7 @@ class Load:
             await self._try(batch, writes)
         except KVSError as error:
             if self._failed is None or batch.first < (self._failed.at or 0):
-                self._failed = _at(batch.first, error)
+                self._failed = _at(batch.first, error, batch.appended)
 
     async def _try(self, batch: _Batch, writes: tuple[Write, ...]) -> None:
         """Make writes of a batch; try again while the node is overloaded."""
@@ -403,6 +405,16 @@ def _too_long(bytes_max: int) -> KVSError:
     return TooLarge(f"the line is too long; the limit is {bytes_max} bytes")
 
 
-def _at(number: int, error: KVSError) -> KVSError:
-    """Return an error that names the first line which is not stored."""
-    return type(error)(f"line {number}: {error}", at=number)
+def _at(number: int, error: KVSError, begun: Iterable[str] = ()) -> KVSError:
+    """
+    Return an error that names the first line which is not stored.
+
+    :param begun: the lists and streams that this line may continue.
+    """
+    message = f"line {number}: {error}"
+    for key in begun:
+        message += (
+            f". The list or stream {in_words(key)} may be incomplete: overwrite it by "
+            "a load with all its lines"
+        )
+    return type(error)(message, at=number)

@@ -228,7 +228,7 @@ class WriteExecutor:
         try:
             if (self._run_steps if request.options.steps else self._write)(accepted):
                 return None
-        except (BadRequest, TooLarge) as refusal:
+        except (BadRequest, TooLarge, Unanswered) as refusal:
             if not request.has_lists:
                 raise
             # As a result: after an error, a proxy would try another node.

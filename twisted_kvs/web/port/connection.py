@@ -157,7 +157,7 @@ class Connection(Protocol):
             self._hang_up()
         elif self.incoming is not None:
             self.incoming.fail(
-                Overloaded("this node was suspended; send the rest again")
+                Overloaded("this node was suspended or stalled; send the rest again")
             )
 
     # Input.
