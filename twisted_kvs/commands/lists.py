@@ -31,7 +31,8 @@ def grown(sequence: SequenceView, count: int) -> int:
 
 def push(keyspace: Keyspace, args: Args, *, left: bool, creates: bool) -> Reply:
     """LPUSH, RPUSH, LPUSHX, RPUSHX: add elements to one end; return the length."""
-    key, contents = args.key(), [checked(args, one) for one in args.rest()]
+    key, contents = args.key(), args.rest()
+    checked(args, max(contents, key=len))
     if not (creates or keyspace.has(key)):
         return 0
     sequence = keyspace.changing(key, LIST)

@@ -19,6 +19,7 @@ from .keyspace import Keyspace
 from .lists import LIST, checked
 from .replies import RedisError, Reply
 
+_SORT_VISITS = 3
 _LOOKUP_VISITS = 2
 """The cost, in visits of the work quota, of each key that BY or GET reads."""
 
@@ -95,7 +96,9 @@ def _elements(keyspace: Keyspace, args: Args, key: str) -> list[bytes]:
     """Return the elements of a collection in its own order; a set's by their bytes."""
     kind = keyspace.kind(key)
     if kind is LIST:
-        return [one.content for one in keyspace.sequence(key, LIST).walk()]
+        sequence = keyspace.sequence(key, LIST)
+        sequence.charge(_SORT_VISITS * len(sequence))
+        return [one.content for one in sequence.walk()]
     if kind is ValueKind.ZSET:
         names = keyspace.ranking(key).names
         args.quota.visit(len(names))

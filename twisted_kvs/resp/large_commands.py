@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from typing import cast
 
 from msgspec.structs import replace
+from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.args import QUOTA_BYTES, Quota, wrong_count
 from twisted_kvs.commands.command import RedisCall
@@ -116,6 +117,8 @@ async def _read_list(client: RedisClient, call: RedisCall) -> Reply:
     key, *indexes = call.words
     cursor, count, texts, quota = b":".join(indexes), 0, list[bytes](), Quota()
     while cursor != b"0":
+        # One page in each turn of the reactor.
+        await deferLater(client.shared.node.runtime.clock, 0)
         await client.shared.turn.keep()
         page = client.call(b"KVS.ELEMENTS", [key, b"list", cursor])
         [reply] = await _run_some(client, [plan([page], {}, client.token())])

@@ -10,9 +10,12 @@ from twisted_kvs.core.crdt.positions import INLINE, LAST_ID
 
 from .sequence import SequenceDraft, SequenceView
 
+_COPY_VISITS = 3
+
 
 def copy_out(sequence: SequenceView) -> Items:
     """Return the items of a value that holds all elements itself."""
+    sequence.charge(_COPY_VISITS * len(sequence))
     items = {INLINE + one.position: one.content for one in sequence.walk()}
     if LAST_ID in sequence.items:
         items[LAST_ID] = sequence.items[LAST_ID]

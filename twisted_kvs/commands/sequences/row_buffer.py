@@ -15,7 +15,7 @@ from twisted_kvs.core.rows import INTERNAL_VALUE
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX
 from twisted_kvs.core.versions import has_any_value
 
-READ_VISITS, WRITE_VISITS, BYTES_PER_VISIT = 30, 50, 80
+READ_VISITS, WRITE_VISITS, BYTES_PER_VISIT = 30, 140, 80
 """What reading and writing a row cost of a command's work quota."""
 SEALS_MAX = 200
 """How many emptied rows a command removes itself; the sweeper removes the others."""
@@ -61,8 +61,8 @@ class RowBuffer:
         except TooLarge:
             raise LongWalk(
                 "this goes through too many elements of a list or stream at once; the "
-                "limit for one command is about 20,000 short ones or 3,000 of 1 kB, "
-                "and a third of that if they are changed"
+                "limit for one command is about 20,000 short ones, 3,000 of 1 kB or "
+                "8 MB of large ones, and a quarter of that if they are changed"
             ) from None
 
     def values(self, key: str) -> list[bytes]:

@@ -60,7 +60,7 @@ takes 18 bytes of the key's value, which every change rewrites."""
 _PROBED_MAX = 8
 """Of so many lanes one element is read before a list is counted.  That finds lanes
 whose rows are gone, as when an old disk has brought back a deleted list."""
-_PUSH_VISITS, _CUT_VISITS = 8, 10
+_PUSH_VISITS, _CUT_VISITS = 12, 10
 
 _T = TypeVar("_T")
 
@@ -75,7 +75,7 @@ class SequenceView:
     def __init__(self, key: str, items: Items, rows: RowBuffer) -> None:
         """:param items: the content of the key's own value."""
         self.key, self.items, self._rows = key, items, rows
-        self._prefix = rows_of(key)
+        self._prefix, self.charge = rows_of(key), rows.charge
         self._lanes = lanes_of(items)
         self._missing: list[tuple[bytes, int, int]] = []
         """The lane, start and stop of each range of numbers without rows."""
@@ -196,8 +196,9 @@ class SequenceDraft(SequenceView):
         super().__init__(key, draft.state.items, rows)
         self.draft = draft
 
-    def push(self, contents: Iterable[bytes], *, left: bool) -> bytes:
+    def push(self, contents: list[bytes], *, left: bool) -> bytes:
         """Add elements to one end of a list, one by one; return the last position."""
+        self._rows.charge(_PUSH_VISITS * len(contents))
         distance, position = outermost(self.edges()), b""
         for content in contents:
             tag = self.draft.new_tag()
@@ -210,6 +211,7 @@ class SequenceDraft(SequenceView):
     def extend(self, entries: Iterable[tuple[bytes, bytes]]) -> None:
         """Add entries to a stream, given their ascending ids and their contents."""
         for entry_id, content in entries:
+            self._rows.charge(_PUSH_VISITS)
             tag = self.draft.new_tag()
             self._append(entry_id + tag, content, tag, left=False)
         self._store()
@@ -217,7 +219,6 @@ class SequenceDraft(SequenceView):
     def _append(
         self, position: bytes, content: bytes, tag: bytes, *, left: bool
     ) -> None:
-        self._rows.charge(_PUSH_VISITS)
         state = self.draft.state
         fits = state.history.size + len(content) <= INLINE_BYTES_MAX
         if fits and len(state.items) < INLINE_MAX and not self._lanes:

@@ -22,6 +22,8 @@ from .row_buffer import Row, RowBuffer
 
 WALK_VISITS = 2
 """What passing one element costs of a command's work quota."""
+_LARGE_BYTES_PER_VISIT, _LARGE_VISITS_MAX = 128, 20_000
+"""What passing an element with a row of its own costs besides."""
 
 
 class Element(Struct, frozen=True, order=True, gc=False):
@@ -91,6 +93,9 @@ class LaneTrack:
                 yield Element(entry[0], entry[2], name, number)
             left -= len(numbers)
             self._rows.charge(WALK_VISITS * len(numbers))
+            if len(shared) == 1:
+                visits = len(row[first][2]) // _LARGE_BYTES_PER_VISIT
+                self._rows.charge(min(visits, _LARGE_VISITS_MAX))
 
 
 Track: TypeAlias = LaneTrack | list[Element]
