@@ -69,6 +69,15 @@ class PieceTests(SqliteCase):
         self.assertEqual(self.storage.by_counter(A, 0, 9)[0].length, len(NEW))
         self.assertEqual(list(self.storage.versions_of(["k", "small"])), ["small"])
 
+    def test_prefetch(self) -> None:
+        """A prefetched value is not read again, and never shown for a newer one."""
+        self.successResultOf(self.storage.prefetch("k"))
+        self.overwrite(NEW)
+        self.assert_holds(NEW)
+        self.successResultOf(self.storage.prefetch("k"))
+        run_sql(self.path, "DELETE FROM piece")
+        self.assertTrue(self.storage.versions("k")[0].value == NEW)
+
     def test_commit_is_short(self) -> None:
         """The commit of a preloaded value does not write it again."""
         self.preload(NEW)

@@ -19,7 +19,6 @@ from dataclasses import KW_ONLY, dataclass
 
 from msgspec.structs import asdict, replace
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
-from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
@@ -49,8 +48,6 @@ KEPT_S = 5.0
 PUSH_S = 2.0
 """For how long gossip leaves a large version to its push."""
 RECENT_MAX = 64
-PAUSE_S = 0.005
-"""The pause after a pass over a large value: time for a small commit and its answer."""
 
 
 @dataclass(slots=True)
@@ -91,9 +88,7 @@ class LargeValues:
         """Refuse the writes whose values are not preloaded yet."""
         self._stopped = True
 
-    async def _pause(self) -> None:
-        if not self._stopped:
-            await deferLater(self.runtime.clock, PAUSE_S)
+    def _check_running(self) -> None:
         if self._stopped:
             raise Overloaded("this node is stopping")
 
@@ -105,9 +100,12 @@ class LargeValues:
 
     async def _store(self, key: str, value: bytes) -> None:
         await self._storage.preload(value)
-        await self._pause()
-        # Cache the old value in a turn of its own: the write is going to read it.
-        self.replica_set.replica.antichains.applied(key)
+        # Cache the old value, which the write is going to read.
+        antichains = self.replica_set.replica.antichains
+        if not (self._stopped or antichains.is_in_memory(key)):
+            await self._storage.prefetch(key)
+        self._check_running()
+        antichains.applied(key)
 
     # At the node that writes.
 
@@ -126,7 +124,7 @@ class LargeValues:
             async with self._one_at_a_time:
                 await self._agree()
                 async for key, value in writes:
-                    await self._pause()
+                    self._check_running()
                     ending.callback(self._storage.end_preload, value)
                     ending.callback(self._sent.pop, id(value), None)
                     self._sent[id(value)] = {}
@@ -135,7 +133,7 @@ class LargeValues:
                     await self._store(key, value)
                 for sent in sending:
                     await sent
-                await self._pause()
+                self._check_running()
             yield
 
     def _near_replicas(self) -> list[Name]:

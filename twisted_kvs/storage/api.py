@@ -320,6 +320,10 @@ class Storage(VersionReader, Protocol):
             After any other failure the node must stop.
         """
 
+    async def prefetch(self, key: str) -> None:
+        """Load the large values of a key on another thread, for a read that follows."""
+        return
+
     async def preload(self, value: bytes) -> None:
         """
         Write a large value in slices between commits, so that the commit of a version

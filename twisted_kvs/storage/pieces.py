@@ -20,9 +20,13 @@ import sqlite3
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
+from typing import TypeAlias
 
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import merges
+
+Prefetched: TypeAlias = dict[tuple[int, bytes], bytes | None]
+"""Large values by reference and ``row_label``; None if damaged or just deleted."""
 
 PIECES_FORMAT = 6
 PIECE_BYTES = 2**20
@@ -57,6 +61,10 @@ _SCHEMA = (
     BEGIN INSERT OR IGNORE INTO loose VALUES (OLD.value); END""",
 )
 _READ = "SELECT crc, content FROM piece WHERE reference = ? ORDER BY position"
+_OF_KEY = (
+    "SELECT value, dot, expires, hash FROM version"
+    " WHERE key = ? AND typeof(value) = 'integer'"
+)
 _DELETE_ONE = (
     "DELETE FROM piece WHERE rowid ="
     " (SELECT rowid FROM piece WHERE reference = ? ORDER BY position DESC LIMIT 1)"
@@ -87,6 +95,15 @@ def read_pieces(
                 return None
             value.write(piece)
     return value.getvalue() if value.tell() == length else None
+
+
+def read_values_of(connection: sqlite3.Connection, key: str) -> Prefetched:
+    """Return the values of a key that are stored in pieces."""
+    found = {}
+    for reference, *columns in connection.execute(_OF_KEY, (key,)).fetchall():
+        label = row_label(*columns)
+        found[reference, label] = read_pieces(connection, reference, label)
+    return found
 
 
 def copy_pieces(connection: sqlite3.Connection) -> None:

@@ -23,7 +23,7 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, key_hash, version_hash
 
 from .api import STORED_COUNTER_MAX
-from .pieces import read_pieces, row_label
+from .pieces import Prefetched, read_pieces, row_label
 
 COUNTER_BITS = 43
 ACTORS_MAX = 2 ** (63 - COUNTER_BITS) - 1
@@ -73,7 +73,12 @@ class ActorNumbers:
         self._last_past: tuple[VersionVector, bytes | None] = {}, None
         """The last past (causal history) that was encoded, and its encoding.  A cache:
         the versions of a batch have the same past."""
+        self._prefetched: Prefetched = {}
         self.refresh()
+
+    def offer(self, prefetched: Prefetched) -> None:
+        """Let ``unpack`` use these large values, in place of those offered before."""
+        self._prefetched = prefetched
 
     def refresh(self) -> None:
         rows = self._connection.execute(
@@ -192,7 +197,11 @@ class ActorNumbers:
         dot, value, ts, packed, expires, hash_ = columns
         if isinstance(value, int):
             label, hash_ = row_label(dot, expires, hash_), None
-            value = read_pieces(snapshot or self._connection, value, label) or DAMAGED
+            value = (
+                self._prefetched.pop((value, label), None)
+                or read_pieces(snapshot or self._connection, value, label)
+                or DAMAGED
+            )
             if value == DAMAGED:
                 self._on_damage(self.named(dot))
         version = Version(

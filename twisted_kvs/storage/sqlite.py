@@ -27,7 +27,7 @@ from itertools import accumulate, groupby
 from operator import itemgetter
 from pathlib import Path
 
-from twisted.internet.defer import Deferred, ensureDeferred, fail, succeed
+from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -78,6 +78,7 @@ from .thread_calls import (
     checkpoint_beside,
     checkpoint_slice,
     maintain_slice,
+    read_beside,
     write_commit,
 )
 from .unsettled import UnsettledRows
@@ -135,6 +136,7 @@ class SqliteStorage(Storage):
         self._writer: CommitWriter | None = None
         self._maintaining = False
         self._maintained: Deferred[None] = succeed(None)
+        self._prefetching = DeferredLock()
         self._damaged = DamagedValues(self._directory.database)
         self._broken: Failure | None = None
         self._tell_broken: Callable[[Failure], None] = lambda failure: None
@@ -199,6 +201,7 @@ class SqliteStorage(Storage):
     async def _close(self, writer: CommitWriter) -> None:
         try:
             await self._maintained
+            await self._prefetching.run(succeed, None)
             # Closing the last connection checkpoints the log, which takes time: so it
             # does not happen on the reactor's thread.
             await self._thread.run(writer.close)
@@ -273,6 +276,10 @@ class SqliteStorage(Storage):
                 else:
                     found[key] = self._visible(key, small)
         return found
+
+    async def prefetch(self, key: str) -> None:
+        read = partial(read_beside, self._directory.database, key)
+        self._actors.offer(await self._prefetching.run(self._thread.run_beside, read))
 
     def _visible(self, key: str, rows: Iterable[FoundRow]) -> Antichain:
         unpack = self._actors.unpack
@@ -448,6 +455,7 @@ class SqliteStorage(Storage):
     def end_preload(self, value: bytes) -> None:
         if self._writer is not None:
             self._schedule_rest()
+            self._actors.offer({})
             end = partial(self._writer.pieces.end_preload, value)
             self._thread.run(end).addErrback(self._maintenance_failed)
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 from twisted_kvs.core.replica.state import Commit
 
 from .directory import StoreDirectory
 from .file_space import Due, checkpoint_log
+from .pieces import Prefetched, read_values_of
 from .schema import (
+    SNAPSHOT_CACHE_KIB,
     Record,
     connect,
 )
@@ -44,3 +48,12 @@ def checkpoint_beside(path: Path) -> None:
         checkpoint_log(connection)
     finally:
         connection.close()
+
+
+def read_beside(path: Path, key: str) -> Prefetched:
+    """Read the large values of a key on a connection of its own."""
+    try:
+        with closing(connect(path, cache_kib=SNAPSHOT_CACHE_KIB)) as connection:
+            return read_values_of(connection, key)
+    except sqlite3.Error:
+        return {}  # The ordinary read of the key reports it.

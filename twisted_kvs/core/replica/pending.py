@@ -41,7 +41,7 @@ from .reader import Change, VersionReader
 
 CACHE_BYTES_MAX = 16 * 2**20
 LARGE_CACHE_BYTES_MAX = 34 * 2**20
-"""Room for two values of the largest size: to read one from the store takes 60 ms."""
+"""Room for two values of the largest size: to read one from the store takes 25 ms."""
 _KEY_BYTES = 150
 _VERSION_BYTES = 330
 _ACTOR_BYTES = 80
@@ -112,6 +112,10 @@ class PendingSiblings:
             self._recent.put(key, siblings)
         return siblings
 
+    def is_in_memory(self, key: str) -> bool:
+        """Return whether the siblings of a key are known without reading the store."""
+        return key in self._steps or self._recent.get(key) is not None
+
     def prepare(self, keys: Iterable[str]) -> None:
         """Load keys into the cache with one query, unless their values are large."""
         unread = [
@@ -153,7 +157,7 @@ class PendingSiblings:
 
     def _without_large_values(self, key: str) -> Antichain:
         """Return the durable siblings of a prepared key; values may be ``UNREAD``."""
-        if key in self._steps or self._recent.get(key) is not None:
+        if self.is_in_memory(key):
             return self.durable(key)
         found, siblings = next(self._reader.listed(key, values=False), (key, ()))
         return siblings if found == key else ()
