@@ -24,6 +24,7 @@ class BytesTests(ProcessCase):
 
         def ask(method: str, body: bytes | None = None) -> tuple[int, bytes]:
             headers = {"Idempotency-Key": str(len(body))} if body else {}
+            proxy.close()  # After a timeout the connection takes no further request.
             proxy.request(method, "/v1/raw/photo", body=body, headers=headers)
             answer = proxy.getresponse()
             payloads.append(answer.getheader("KVS-Causal-Payload", ""))
