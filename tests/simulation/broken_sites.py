@@ -98,7 +98,7 @@ SITES = (
     _broken(
         "R39",
         "a far decision is answered before its writes are at the site",
-        "await self.barrier(result.payload)",
+        "await self.bring_to_site(result.payload)",
         "pass",
         found="plain_command_after_a_far_decision",
     ),

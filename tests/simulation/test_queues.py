@@ -34,6 +34,18 @@ class QueueHistoryTests(SynchronousTestCase):
         self.assertEqual({event for _, event in totals.verdicts}, {None})
         self.assertEqual(run_seeds(range(3), order)[0].trace, totals.trace)
 
+    def test_a_slow_disk_at_the_site_of_a_worker(self) -> None:
+        """The worker finds the job that the distant primary has moved for it."""
+        settings, seed, sites = (
+            SETTINGS["brisk and local"],
+            903001095,
+            Sites("abab", 80),
+        )
+        work: list[Op] = [("work_queue", 963), ("work_off", seed), ("line_up", 115)]
+        work += ("advance", 1200), ("slow", 1, 900), ("advance", 700)
+        work += ("work_queue", 646), ("advance", 750)
+        QueueSimulation(settings, seed=seed, k=2, sites=sites).run(work)
+
 
 class AllowedOutcomeTests(SynchronousTestCase):
     """The checker accepts what the guarantees allow after a fault."""
@@ -53,7 +65,7 @@ class AllowedOutcomeTests(SynchronousTestCase):
     def test_a_disk_is_lost_during_a_delta(self) -> None:
         """The parts that another replica has received are no second copy."""
         settings = SETTINGS["small limits"]
-        simulation = QueueSimulation(settings, seed=850003607, nodes=3, k=2, keys=1)
+        simulation = QueueSimulation(settings, seed=850003607, nodes=3, k=2)
         history: list[Op] = [("work_queue", 607), ("line_up", 521), ("advance", 1200)]
         history += ("duplicate", 50), ("advance", 700), ("work_queue", 950)
         simulation.run([*history, ("advance", 3), ("wipe", 0), ("advance", 4000)])
@@ -65,7 +77,6 @@ class AllowedOutcomeTests(SynchronousTestCase):
             seed=850001537,
             nodes=3,
             k=2,
-            keys=1,
             sites=Sites("abb", 250),
         )
         work: list[Op] = [("work_queue", 190), ("produce", 3, 178)]

@@ -13,6 +13,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
@@ -32,6 +33,7 @@ from .queues.confirmations import Confirmations
 from .reads import ReadRequests
 from .request import KeyRequest
 from .routing.forwarding import Forwarder
+from .routing.policy import RETRY_S
 from .write.writes import WriteRequests
 
 
@@ -135,7 +137,7 @@ class StepRequests:
         assert isinstance(result, Replied | Changed), result
         if leaves_site:
             # After the reply, all Redis clients of this node would wait for its writes.
-            await self.barrier(result.payload)
+            await self.bring_to_site(result.payload)
         return result
 
     async def run_own(
@@ -183,6 +185,18 @@ class StepRequests:
                     return
         raise NotServing("no replica has taken the confirmation of pops")
 
+    async def bring_to_site(self, past: Payload) -> None:
+        """
+        Wait until this site has the writes of a step that the cluster's primary has
+        run, also behind a slow disk; give up if that primary cannot supply them (R39).
+        """
+        runtime, at_primary = self._runtime, RequestOptions(ordered=True)
+        until = runtime.now() + runtime.settings.failover_s
+        while not await self.barrier(past) and runtime.now() < until:
+            if not await self._read_nothing(past, at_primary):
+                return
+            await deferLater(runtime.clock, RETRY_S)
+
     async def barrier(self, past: Payload) -> Payload | None:
         """
         Wait until the primary of this site has the writes of a payload (R39).
@@ -192,6 +206,11 @@ class StepRequests:
         options = RequestOptions(
             ordered=not self._sites.is_solitary, site=self._sites.own
         )
+        return await self._read_nothing(past, options)
+
+    async def _read_nothing(
+        self, past: Payload, options: RequestOptions
+    ) -> Payload | None:
         with suppress(KVSError):
             found = await self._reads.look(
                 Operation.QUERY, "", past, options, waits=True

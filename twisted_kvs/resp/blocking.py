@@ -163,7 +163,7 @@ class BlockingCommand:
             return None
         outcome, past, _ = self._served
         if self._node.members.sites.own:
-            await self._node.steps.barrier(past)
+            await self._node.steps.bring_to_site(past)
         self._client.shared.session.learn(past)
         return self._accept(unpack_reply(outcome))
 
