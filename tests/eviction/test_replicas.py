@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import math
 
+from twisted_kvs.core.causality import covers
+from twisted_kvs.core.versions import visible
+
 from .capped import CAP, VALUE, CappedCase
 
 
@@ -108,6 +111,31 @@ class PartitionTests(CappedCase):
         self.ask_other("SET", "late", "kept")
         self.heal()
         self.assertEqual(self.ask_other("MGET", "key", "late"), [None, b"kept"])
+
+    def test_no_older_value_for_a_moment(self) -> None:
+        """No replica shows an outdated value once it knows of the newer write."""
+        self.ask_other("SET", "key", "second")
+        self.ask("SET", "key", "third")
+        [newer] = self.node(0).replica.antichains.durable("key")
+        self.churn(0)
+        self.ask("DEL", *self.held()[:10])
+        self.cluster.network.heal()
+        for _ in range(5000):
+            self.cluster.advance(0.001)
+            for replica in [self.node(at).replica for at in range(3)]:
+                if covers(replica.durable.vv, newer.dot):
+                    self.assertIsNone(visible(replica.antichains.durable("key")))
+        self.assertTrue(covers(self.node(2).replica.durable.vv, newer.dot))
+
+    def test_member_that_does_not_evict(self) -> None:
+        """The others evict the outdated values of a member that has no cap."""
+        self.restart(2, data_bytes_max=None)
+        self.connect(2).ask("SET", "key", "second")
+        self.ask("SET", "key", "third")
+        self.churn(0)
+        self.ask("DEL", *self.held()[:10])
+        self.heal()
+        self.assertIsNone(self.ask("GET", "key"))
 
     def test_missing_writes(self) -> None:
         """Eviction goes on if all new values come after a write that is missing."""

@@ -50,6 +50,18 @@ EVICTIONS = (
         "PartitionTests.test_no_older_value_after_a_long_time",
     ),
     _broken(
+        "a bypassed member sends its outdated values",
+        "if self.replica_set.bypassed_by():",
+        "if False:",
+        "PartitionTests.test_no_older_value_for_a_moment",
+    ),
+    _broken(
+        "a bypassed member catches up while it has outdated values",
+        "if replica_set.bypassed_by():",
+        "if False:",
+        "PartitionTests.test_no_older_value_for_a_moment",
+    ),
+    _broken(
         "LRU counts only the reads of its own node",
         "reads=sent.times",
         "reads={}",

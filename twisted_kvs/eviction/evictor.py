@@ -9,7 +9,7 @@ of the other side after a partition, is evicted in the background.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass
 from operator import attrgetter
 
@@ -18,11 +18,11 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import EMPTY, Name, actor_name, join
+from twisted_kvs.core.causality import EMPTY, Actor, Name, VersionVector, join
 from twisted_kvs.core.crdt.contents import content_of, kind_of
 from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded
-from twisted_kvs.core.messages.peer import Cap
+from twisted_kvs.core.messages.peer import Bypass, Cap
 from twisted_kvs.core.replica.eviction import evict
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import merges
@@ -84,7 +84,7 @@ class Evictor:
         """The commit after which the store's scans no longer list evicted keys."""
         self._was_over = self._stopped = False
         self._timer: IDelayedCall | None = None
-        self._purging: Iterator[bool] | None = None
+        self._purging: tuple[Actor, Iterator[bool]] | None = None
         self._logged_caps: dict[Name, Cap] = {}
         self._logged_at = -math.inf
 
@@ -147,7 +147,7 @@ class Evictor:
         self._victims.refresh()
         is_over = self._excess(self._cap) > 0 or self._receives
         # Not at once: the writer's evictions, or a peer's reads, may be on their way.
-        if (is_over and self._was_over) or self._replica.bypass or self._debt:
+        if (is_over and self._was_over) or self._must_purge or self._debt:
             self._schedule()
         self._was_over = is_over
         self._exhausted &= is_over or not self._settings.evicts
@@ -281,39 +281,56 @@ class Evictor:
         if goes_on or self._receives:
             self._schedule()
 
+    @property
+    def _must_purge(self) -> bool:
+        return bool(self._replica.bypass or self.replica_set.bypassed_by())
+
     def _purge(self) -> bool:
         """Do a slice of ``_evict_bypassed``; return whether another one is due."""
-        if self._replica.bypass is None:
+        if not self._must_purge:
             self._purging = None
             return False
-        self._purging = self._purging or self._evict_bypassed()
-        goes_on = next(self._purging)
+        # Under a new actor, earlier evictions may have been rolled back (R6).
+        if self._purging is None or self._purging[0] != self._replica.actor:
+            self._purging = self._replica.actor, self._evict_bypassed()
+        goes_on = next(self._purging[1])
         self._commit()
         return goes_on
 
     def _evict_bypassed(self) -> Iterator[bool]:
         """
-        Evict what members wrote while compaction went on without them, as it arrives:
-        a tombstone that is gone may have hidden it.
+        Evict what members wrote while compaction went on without them: a tombstone that
+        is gone may have hidden it.  Such a member does that before it exchanges deltas,
+        and the replica that has bypassed it evicts what arrives nevertheless.
 
-        Yields after each slice whether more has arrived.
+        Yields after each slice whether more is left.
         """
-        replica, done, actor = self._replica, EMPTY, self._replica.actor
+        replica, done = self._replica, EMPTY
         while True:
-            if actor != replica.actor:  # Evictions may have been rolled back (R6).
-                done, actor = EMPTY, replica.actor
+            while (peer := self.replica_set.bypassed_by()) and (heard := peer.bypass):
+                yield from self._evict_outdated(heard, EMPTY)
+                # A delta shows the durable state.
+                commit = replica.last_commit
+                while replica.durable_commit < commit:
+                    yield True
+                peer.purged = heard
             if bypass := replica.bypass:
                 is_over = self.compactor.has_heard_bypassed()
-                vv = replica.durable.vv.items()
-                upto = {a: n for a, n in vv if actor_name(a) in bypass.members}
-                for found in self._victims.written(join(done, bypass.had), upto):
-                    old = [one for one in found if one.ts <= bypass.until_us]
-                    self.evict({one.key: bypass.until_us for one in old})
-                    yield True
-                done = upto
+                done = yield from self._evict_outdated(bypass, done)
                 if is_over and replica.bypass is bypass:
                     replica.set_bypass(None)
             yield False
+
+    def _evict_outdated(
+        self, bypass: Bypass, done: VersionVector
+    ) -> Generator[bool, None, VersionVector]:
+        """Evict bypassed writes above ``done`` in slices; return up to which vector."""
+        upto = bypass.writes_in(self._replica.durable.vv)
+        for found in self._victims.written(join(done, bypass.had), upto):
+            old = [one for one in found if one.ts <= bypass.until_us]
+            self.evict({one.key: bypass.until_us for one in old})
+            yield True
+        return upto
 
     def other_caps(self) -> dict[Name, Cap]:
         """Return the members whose cap or policy differs from this node's."""

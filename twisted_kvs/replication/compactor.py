@@ -33,10 +33,9 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.gc.compaction import stable
 from twisted_kvs.core.gc.retired_actors import may_retire
-from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.messages.peer import Bypass, Standing
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.replica.crdt_editor import Forgettable, writer_of
-from twisted_kvs.core.replica.state import Bypass
 from twisted_kvs.storage.api import START, Expiry
 
 from .compaction_pass import CompactionGoal, CompactionPasses, Interrupted

@@ -315,8 +315,8 @@ class DeltaReceiver:
         has any.
 
         :returns: whether it was applied and is durable; False if this node lacks writes
-            that the delta builds on, disagrees with the peer about lost writes, or is
-            receiving another multi-part delta.
+            that the delta builds on, disagrees with the peer about lost writes, must
+            evict outdated values first, or is receiving another multi-part delta.
         :raises KVSError: if the peer stopped sending or the disk is full; nothing is
             applied then.
         """
@@ -326,6 +326,8 @@ class DeltaReceiver:
         # Check before applying: this node's next write must not reuse a dot of the
         # delta.
         replica_set.notice_clash(peer, delta.claim)
+        if replica_set.bypassed_by():
+            return False
         if delta.session:
             return self.receiving is None and await self._take_parts(peer, delta)
         commit = replica_set.replica.apply_delta(delta)

@@ -319,6 +319,8 @@ class Exchanges:
         staged: VersionVector = EMPTY,
     ) -> Delta | None:
         """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
+        if self.replica_set.bypassed_by():
+            return None
         crosses = crosses_sites(self.members, peer)
         scale = PART_SCALE if crosses and not one_part else 1
         delta = self.sender.make(

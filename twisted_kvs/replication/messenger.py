@@ -173,6 +173,7 @@ class Messenger:
             auth=self._runtime.auth_marks()[0],
             site=self._runtime.settings.site,
             cap=Cap.of(self._runtime.settings),
+            bypass=replica.bypass,
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -214,7 +215,7 @@ class Messenger:
         state.actor, state.redis = header.actor, header.redis
         state.retired, state.log = header.retired, header.log
         state.wall_us, state.release = header.wall_us, header.release
-        state.auth, state.cap = header.auth, header.cap
+        state.auth, state.cap, state.bypass = header.auth, header.cap, header.bypass
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())

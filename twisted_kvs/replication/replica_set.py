@@ -24,7 +24,7 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.cluster.gossip import digest
 from twisted_kvs.core.gc.retired_actors import NOTHING
-from twisted_kvs.core.messages.peer import Cap, RedisAddress, Standing, Vectors
+from twisted_kvs.core.messages.peer import Bypass, Cap, RedisAddress, Standing, Vectors
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import WriteAges
 from twisted_kvs.storage.api import Storage
@@ -90,6 +90,10 @@ class PeerState:
     """The fingerprint of the peer's auth file: ``Header.auth`` of its last message."""
     cap: Cap | None = None
     """The peer's cap on its data; None if it has none (R45)."""
+    bypass: Bypass | None = None
+    """The members for which the peer's compaction has not waited (R45)."""
+    purged: Bypass | None = None
+    """The peer's last ``bypass`` whose outdated values this node has evicted."""
     standing: Standing = Standing.LAGGING
     place: int = 0
     """The peer's place in the failover order of the primary; 0: it cannot be the
@@ -186,6 +190,24 @@ class ReplicaSet:
         for state in self._states.values():
             state.report = None
             state.acknowledged, state.stored = CaughtUp(), CaughtUp()
+
+    def bypassed_by(self) -> PeerState | None:
+        """
+        Return a peer that may have dropped the tombstones which hide values of this
+        node.  This node exchanges no deltas until it has evicted these values (R45).
+        """
+        members, vv = self._members, self.replica.durable.vv
+        if not self._runtime.settings.evicts or self.committer.full or members.removed:
+            return None
+        for state in self._states.values():
+            if (
+                (bypass := state.bypass) is not None
+                and bypass != state.purged
+                and members.me in bypass.members
+                and not leq(bypass.writes_in(vv), bypass.had)
+            ):
+                return state
+        return None
 
     def serving_peers(self) -> list[Name]:
         """

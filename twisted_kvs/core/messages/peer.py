@@ -27,7 +27,7 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 
-from twisted_kvs.core.causality import Actor, Name
+from twisted_kvs.core.causality import Actor, Name, VersionVector, actor_name
 from twisted_kvs.core.cluster.view import Member, ReplicaCount
 from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.protocol import PROTOCOL_MIN, Protocol
@@ -93,6 +93,20 @@ class Cap(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return f"a cap of {size} bytes with {self.policy}" if size else "no cap"
 
 
+class Bypass(msgspec.Struct, frozen=True, kw_only=True):
+    """The record that compaction has gone on without some absent members (R45)."""
+
+    members: list[Name]
+    had: WireVector
+    """The writes of these members that the replica had before."""
+    until_us: Natural
+    """The wall clock at the last pass without them."""
+
+    def writes_in(self, vv: VersionVector) -> VersionVector:
+        """Return the entries of a version vector that belong to these members."""
+        return {a: n for a, n in vv.items() if actor_name(a) in self.members}
+
+
 class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
     """
     The sender's state, sent with gossip and membership messages.  What it says about
@@ -151,6 +165,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """The name of the sender's site; empty if it has none (R39)."""
     cap: Cap | None = None
     """The sender's cap on its data, to detect differing settings; None: it has none."""
+    bypass: Bypass | None = None
+    """The members for which the sender's compaction has not waited (R45)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):

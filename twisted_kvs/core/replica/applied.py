@@ -25,6 +25,7 @@ from twisted_kvs.core.causality import (
     own_writes,
 )
 from twisted_kvs.core.gc.retired_actors import NOTHING, Retired
+from twisted_kvs.core.messages.peer import Bypass
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import WireVector
 
@@ -39,7 +40,7 @@ from .pending import PendingSiblings
 from .reader import VersionReader
 from .recent_reads import RecentReads
 from .staging import Staging
-from .state import Bypass, Commit, GraveyardChanges, ReplicaState
+from .state import Commit, GraveyardChanges, ReplicaState
 from .writers import Writers
 
 

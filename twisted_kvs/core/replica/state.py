@@ -6,22 +6,13 @@ from dataclasses import dataclass
 
 import msgspec
 
-from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
+from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.cluster.view import NO_MEMBERSHIP, ViewRecord
+from twisted_kvs.core.messages.peer import Bypass
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Cuts, Natural, WireVector
 
 from .stage_changes import StagePart, ValidateStage
-
-
-class Bypass(msgspec.Struct, frozen=True, kw_only=True):
-    """The record that compaction has gone on without some absent members (R45)."""
-
-    members: list[Name]
-    had: WireVector
-    """The writes of these members that the replica had before."""
-    until_us: Natural
-    """The wall clock at the last pass without them."""
 
 
 class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
