@@ -440,6 +440,15 @@ class LogTests(SqliteCase):
         self.assertLess(self.storage.wal_bytes, held + 20 * 2**20)
         self.assertEqual(len(self.visible()), 100)
 
+    def test_log_stays_short_while_folding(self) -> None:
+        """To fold a delta of large values takes no room for a second copy of it."""
+        for n in range(1, 51):
+            self.stage(1, version(B, n, f"k{n}", value=bytes(2**20)))
+        self.finish(self.commits.validate(1, {B: 50}))
+        while self.storage.result.unfolded:
+            self.finish(self.commits.of(fold=500))
+            self.assertLess(self.storage.wal_bytes, 24 * 2**20)
+
     def test_log_shrinks_although_transfers_resume(self) -> None:
         """A peer that asks for a new snapshot at once does not keep the old log."""
         self.close()

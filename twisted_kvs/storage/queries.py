@@ -44,6 +44,7 @@ WITHOUT_VALUES = FROM_KEY.replace(
 # For commits.
 STAGED = "FROM version INDEXED BY version_stage WHERE stage = ? AND stage != 0"
 SLICE = f"SELECT dot {STAGED} ORDER BY dot LIMIT ?"
+SIZES = f"SELECT dot, length(value) {STAGED} ORDER BY dot LIMIT ?"
 DELETE_SLICE = f"DELETE FROM version WHERE dot IN ({SLICE})"  # noqa: S608  # constant
 SETTLE = (
     "UPDATE version INDEXED BY version_stage SET stage = 0"

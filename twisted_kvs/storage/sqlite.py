@@ -132,7 +132,7 @@ class SqliteStorage(Storage):
         self._clock = clock
         self._resting: IDelayedCall | None = None
         self._wrote = False
-        self._wal_bytes_max = wal_bytes_max
+        self._wal_bytes_max, self._log_is_full = wal_bytes_max, False
         self._writer: CommitWriter | None = None
         self._maintaining = False
         self._maintained: Deferred[None] = succeed(None)
@@ -428,7 +428,10 @@ class SqliteStorage(Storage):
                 }
             self._wrote = True
             self._schedule_rest()
-            self._maintain(due)
+            # The writer only estimates the log, too roughly for a store with a cap.
+            limit = self._wal_bytes_max
+            self._log_is_full = limit < WAL_BYTES_MAX and self.wal_bytes > limit
+            self._maintain(Due.CHECKPOINT if self._log_is_full else due)
             done.callback(self._tally.result)
 
         def fail_with(failure: Failure) -> None:
@@ -491,8 +494,9 @@ class SqliteStorage(Storage):
             # In slices, so that commits can run between them.
             while due and (writer := self._writer) is not None:
                 writer.pieces.release()
-                if due is Due.CHECKPOINT:
+                if due is Due.CHECKPOINT or self._log_is_full:
                     due = await self._checkpoint(writer)
+                    self._log_is_full = False
                 else:
                     due = await self._thread.run(partial(maintain_slice, writer, due))
         finally:

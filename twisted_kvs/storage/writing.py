@@ -61,6 +61,8 @@ _Sized: TypeAlias = tuple[int, int, int, str, int, int]
 """``_Present``, and the length of the version's value and its expiry."""
 
 SWEEP_ROWS = 1000
+FOLD_BYTES = 2 * 2**20
+"""Limit for the staged values that one commit folds: SQLite writes them again."""
 EXAMINED_PER_REMOVED = 20
 """Bounds one step of removing the versions that a full resynchronisation found deleted:
 it examines at most this many versions per version that it may remove, since usually
@@ -419,15 +421,18 @@ class CommitWriter:
         if not left:
             self._remove_doomed(stage, count)
             return
-        slice_ = self._connection.execute(sql.SLICE, (stage, count)).fetchall()
-        last = slice_[-1][0]
+        slice_ = self._connection.execute(sql.SIZES, (stage, count)).fetchall()
+        last = size = 0
+        for dot, length in slice_:
+            if size < FOLD_BYTES:
+                last, size = dot, size + length + _ROW_BYTES
         # All visible versions of the keys in this slice, in one statement.
         self._drop_dominated(
             f"{self._visible()} AND key IN (SELECT key {sql.STAGED} AND dot <= ?)",
             (stage, last),
         )
         moved = self._connection.execute(sql.SETTLE, (stage, last)).rowcount
-        self.space.count(moved * _ROW_BYTES // PAGE_BYTES)
+        self.space.count(size // PAGE_BYTES)
         if moved:
             self._tally.count_folded(stage, moved)
 
