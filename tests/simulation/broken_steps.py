@@ -196,6 +196,18 @@ STEPS = (
         ".test_a_plain_write_waits_for_a_slow_disk",
     ),
     Mutation(
+        "R30",
+        "a long step does not extend the primary's allowed silence",
+        (("self.members.expect_silence(peer)", "pass"),),
+        test="tests.resp.test_long_steps.NoticeTests.test_peers_wait",
+    ),
+    Mutation(
+        "R30",
+        "the notice of a long step expires while the step runs",
+        (("began < self._may_block_until", "runtime.now() < self._may_block_until"),),
+        test="tests.resp.test_long_steps.NoticeTests.test_slow_before_it_is_long",
+    ),
+    Mutation(
         "R33",
         "an increment is repeated at the next primary",
         (("if self._store_view.is_repeat:", "if False:"),),

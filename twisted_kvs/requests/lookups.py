@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from msgspec.structs import replace
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
@@ -69,7 +70,7 @@ class Lookups:
         replica_set: ReplicaSet,
         lua: Lua,
         *,
-        may_block: Callable[[], bool],
+        may_block: Callable[[float], bool],
     ) -> None:
         self._may_block = may_block
         self._runtime, self._lua = runtime, lua
@@ -136,7 +137,7 @@ class Lookups:
             lua=self._lua,
             listed=lambda first: noted(replica.antichains.lister(values=False)(first)),
             search=lambda *query: noted(replica.antichains.search(*query)),
-            may_block=self._may_block,
+            may_block=partial(self._may_block, self._runtime.now()),
             decoded=replica.editor.decoded,
             holds=self._holds,
             reads=replica.recent_reads,

@@ -39,7 +39,7 @@ TICK_S = 0.05
 NOTICE_S = 0.1
 """How long a node waits for its peers to confirm the notice of a long step."""
 NOTICE_VALID_S = 0.5
-"""A step that becomes long later than this after a notice needs a new one."""
+"""A long step that begins later than this after a notice needs a new one."""
 
 
 @dataclass(slots=True, eq=False)
@@ -84,15 +84,18 @@ class KeepAlive:
         """Ends the wait for the answers to the notice of a long step."""
         self._finishing = False
 
-    def may_block(self) -> bool:
+    def may_block(self, began: float) -> bool:
         """
         Return whether the peers expect a long step to block this node now.
 
         If not, tell them.  The turn budget has no time until they have answered.
+
+        :param began: when the step began.  A slow step would outlast each notice
+            before it turns out to be long, and never end.
         """
         runtime, members = self._runtime, self._members
         peers = sorted(set(members.alive()) - {members.me})
-        if not peers or self._finishing or runtime.now() < self._may_block_until:
+        if not peers or self._finishing or began < self._may_block_until:
             return True
         if self._noticing is None:
             runtime.turn.hold()

@@ -101,7 +101,7 @@ class WriteExecutor:
         pending_acks: PendingAcks,
         batch_writer: BatchWriter,
         lua: Lua,
-        may_block: Callable[[], bool],
+        may_block: Callable[[float], bool],
         dispatcher: Dispatcher,
         evictor: Evictor,
     ) -> None:
@@ -410,7 +410,7 @@ class WriteExecutor:
             self._runtime.holds,
             search=partial(replica.antichains.search, applied=True),
             decoded=editor.decoded,
-            may_block=self._may_block,
+            may_block=partial(self._may_block, self._runtime.now()),
             is_repeat=request.unanswered_at is not None,
             has_lists=self._dispatcher.has_lists,
             is_stable=replica.is_stable,
