@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.commands import workload
+from twisted_kvs.commands import keyspace, workload
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.store_view import Edit
 from twisted_kvs.lua import process
@@ -32,6 +32,36 @@ class SizeTests(OneNodeCase):
         self.assert_refused(self.ask("EVAL", FIND, 0, "wp:1:*"), "100 that match")
         self.patch(workload, "EXAMINED_MAX", 5000)
         self.assert_refused(self.ask("EVAL", FIND, 0, "*:none"), "5000 keys")
+
+    def test_search_with_any_pattern(self) -> None:
+        """A script finds what KEYS finds, also among names that are not text."""
+        self.ask("MSET", "aä*b", 1, b"a\0\xff[b", 1, "a-b\\", 1)
+        for pattern in "*ä\\*b", b"*\0\xff\\[b", "a[xyz-]*", "?-b\\", "*[^long]b", "":
+            found = self.ask("EVAL", FIND, 0, pattern)
+            self.assertEqual(found, self.ask("KEYS", pattern), pattern)
+
+    def test_deletes_of_listed_keys(self) -> None:
+        """Deletes that the Lua process sends together act as if sent one by one."""
+        each = "for _, k in ipairs(redis.call('keys', '*')) do %s end "
+        clear = each % "assert(redis.call('del', k) == 1)"
+        refused = each % "assert(redis.pcall('del', k).err)"
+        elsewhere = "redis.call('select', 1) assert(redis.call('del', k) == 0)"
+        for script, reply, left in (
+            (clear + "return 7", "7", 0),
+            (clear + "return redis.call('exists', 'c')", "0", 0),
+            (clear + "return redis.call('unlink', 'c')", "0", 0),
+            (clear + "return redis.call('incr', 'c')", "1", 1),
+            (clear + "error('late')", "late", 0),
+            (clear + "while true do end", "nothing was written", 3),
+            ("#!lua flags=no-writes\n" + refused, "None", 3),
+            (each % elsewhere, "None", 3),
+        ):
+            self.ask("MSET", "a", 5, "b", 5, "c", 5)
+            self.assertIn(reply, str(self.ask("EVAL", script, 0)), script)
+            self.assertEqual(self.ask("DBSIZE"), left, script)
+        self.patch(keyspace, "STEP_WRITES_MAX", 2)
+        self.assert_refused(self.ask("EVAL", clear, 0), "too many keys")
+        self.assertEqual(self.ask("EVAL", FIND, 0, "*"), [b"a", b"b", b"c"])
 
     def test_time_for_keys(self) -> None:
         """A script gets CPU time for each key that it uses."""

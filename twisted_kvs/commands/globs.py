@@ -67,6 +67,14 @@ def fixed_bytes(pattern: bytes) -> bytes:
     return re.sub(rb"(?s)\\(.)", rb"\1", found[0])
 
 
+def needle(pattern: bytes) -> str:
+    """Return the longest printable ASCII text that each match of a pattern contains."""
+    parts = [part[0] for part in _PART.finditer(pattern)]
+    fixed = b"".join([b"\0" if one[0] in b"*?[" else one[-1:] for one in parts])
+    runs: list[bytes] = re.split(rb"[^ -~]", fixed)
+    return max(runs, key=len).decode()
+
+
 def literal(text: str) -> bytes:
     """Escape a text, so that as a glob pattern it matches only itself."""
     return re.sub(rb"[*?\[\\]", rb"\\\g<0>", text.encode())

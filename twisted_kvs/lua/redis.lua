@@ -7,6 +7,12 @@ local DEPTH_MAX = 100
 -- State of the running script.  `ask` sends an encoded request to the node and returns
 -- its answer; `protocol` is the RESP version that the script has chosen.
 local ask, protocol
+-- Libraries clear a cache by one DEL for each key of a SCAN, and a round trip to the
+-- node takes longer than a DEL.  Such a DEL must return 1, so it is sent later, with
+-- others.  `listed`: the keys that are known to exist; `may_delete`: whether the node
+-- has accepted a DEL of this script; `deferred`: the DEL that it has yet to get.
+local listed, may_delete, deferred
+local DEFERRED_MAX = 500
 
 local function failure(text) return {err = "ERR " .. text} end
 
@@ -22,6 +28,33 @@ local library = {
   REDIS_VERSION = "7.0.0", REDIS_VERSION_NUM = 0x070000,
 }
 
+local function flush()
+  local words = deferred
+  deferred = nil
+  if words then ask(cmsgpack.encode_call(words, protocol)) end
+end
+
+local function execute(words)
+  local name, key = words[1]:upper(), words[2]
+  local deletes = listed and #words == 2 and (name == "DEL" or name == "UNLINK") and listed[key]
+  if deletes then listed[key] = nil else listed = nil end
+  if deletes and may_delete then
+    deferred = deferred or {"DEL"}
+    deferred[#deferred + 1] = key
+    if #deferred > DEFERRED_MAX then flush() end
+    return 1
+  end
+  flush()
+  local reply = ask(cmsgpack.encode_call(words, protocol))
+  if deletes then
+    may_delete = reply == 1
+  elseif (name == "KEYS" or name == "SCAN") and not reply.err then
+    listed = {}
+    for _, found in ipairs(name == "SCAN" and reply[2] or reply) do listed[found] = true end
+  end
+  return reply
+end
+
 local function call(...)
   local words, count = {...}, select("#", ...)
   if count == 0 then return failure("Please specify at least one argument for this redis lib call") end
@@ -33,7 +66,7 @@ local function call(...)
       return failure("Lua redis lib command arguments must be strings or integers")
     end
   end
-  return ask(cmsgpack.encode_call(words, protocol))
+  return execute(words)
 end
 
 library.pcall = call
@@ -126,6 +159,7 @@ end
 
 return {
   library = library,
-  reset = function(asking) ask, protocol = asking, 2 end,
+  reset = function(asking) ask, protocol, may_delete = asking, 2, false end,
+  finish = function() listed = nil; flush() end,
   reply = function(value) return shape(value, 1) end,
 }

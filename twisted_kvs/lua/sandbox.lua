@@ -239,7 +239,9 @@ local function run(source, name, keys, args)
   modules.redis.reset(ask)
   local ok, result = xpcall(setfenv(script, globals), with_place)
   setfenv(script, {})
+  local flushed, failure = pcall(modules.redis.finish)
   if ended then return {"limit", "the script was ended"} end
+  assert(passed(flushed, failure))
   if passed(ok, result) then
     ok, result = passed(pcall(modules.redis.reply, result))
     return {ok and "result" or "limit", result}

@@ -22,15 +22,8 @@ function flush_group(Redis $redis, string $group): int|string
         end
         return deleted
         LUA;
-    // An overloaded machine gives a script too little time.
-    for ($tries = 1; ; $tries++) {
-        try {
-            $deleted = $redis->eval($script, ["wp:*:$group:*"]);
-            return $deleted === false ? $redis->getLastError() : $deleted;
-        } catch (RedisException $error) {
-            $tries < 10 && str_contains($error->getMessage(), 'TRYAGAIN') or throw $error;
-        }
-    }
+    $deleted = $redis->eval($script, ["wp:*:$group:*"]);
+    return $deleted === false ? $redis->getLastError() : $deleted;
 }
 
 [$here, $there] = [connected($address), connected($other)];

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from twisted_kvs.commands.args import SYNTAX, Args, database_of, integer, wrong_count
 from twisted_kvs.commands.command import Command, by_name
-from twisted_kvs.commands.globs import fixed_bytes, matcher
+from twisted_kvs.commands.globs import fixed_bytes, matcher, needle
 from twisted_kvs.commands.keys import type_
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
@@ -45,11 +45,13 @@ def _select(keyspace: Keyspace, args: Args) -> Reply:
 def _find(keyspace: Keyspace, database: int, pattern: bytes) -> list[bytes]:
     matches, prefixes = matcher(pattern), beginnings(database, fixed_bytes(pattern))
     tried = len(pattern.partition(b"*")[2])
+    # A stored key has this text unchanged, and to look for it is ten times faster.
+    text = needle(pattern)
 
     def choose(keys: list[str]) -> list[str]:
         compared = sum(map(len, keys)) * tried // _COMPARED_PER_KEY
         keyspace.workload.search(examined=max(len(keys), compared))
-        chosen = [key for key in keys if matches(database_and_name(key)[1])]
+        chosen = [k for k in keys if text in k and matches(database_and_name(k)[1])]
         keyspace.workload.search(matched=len(chosen))
         return chosen
 
