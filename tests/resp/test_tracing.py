@@ -25,6 +25,15 @@ class SlowlogTests(OneNodeCase):
     def entries(self) -> Any:
         return self.ask("SLOWLOG", "GET", -1)
 
+    def test_several_settings(self) -> None:
+        """CONFIG SET takes several settings, all of them or none."""
+        ask, slow = self.connect().ask, b"slowlog-log-slower-than"
+        self.assertEqual(ask("CONFIG", "SET", "slowlog-max-len", 5, slow, 7), "OK")
+        self.assert_refused(
+            ask("CONFIG", "SET", slow, 8, "slowlog-max-len", -1), "0 to"
+        )
+        self.assertEqual(ask("CONFIG", "GET", slow), [slow, b"7"])
+
     def test_entries(self) -> None:
         """Only slow commands are logged, shortened, the newest first."""
         self.ask("CLIENT", "SETNAME", "shop")

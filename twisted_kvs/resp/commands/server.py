@@ -50,12 +50,15 @@ def config(client: RedisClient, args: Args) -> Reply:
             wanted = [matcher(pattern.lower()) for pattern in set(patterns)]
             options = _options(client).items()
             return {k: v for k, v in options if any(one(k) for one in wanted)}
-        case b"SET", [option, value] if option.lower() == _EVENTS:
-            _choose_events(client, read_flags(value))
-            return OK
-        case b"SET", [option, value] if option.lower() in {SLOWER_THAN, MAX_LEN}:
-            configure_slowlog(client, option.lower(), integer(value))
-            return OK
+        case b"SET", [_, *_] as words if len(words) % 2 == 0:
+            given = dict(zip(map(bytes.lower, words[::2]), words[1::2], strict=True))
+            if given.keys() <= {_EVENTS, SLOWER_THAN, MAX_LEN}:
+                flags = read_flags(given.pop(_EVENTS)) if _EVENTS in given else None
+                if given:
+                    configure_slowlog(client, {k: integer(v) for k, v in given.items()})
+                if flags is not None:
+                    _choose_events(client, flags)
+                return OK
         case b"RESETSTAT", []:
             return OK
     raise RedisError(

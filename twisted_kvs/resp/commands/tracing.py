@@ -48,16 +48,14 @@ def slowlog(client: RedisClient, args: Args) -> Reply:
     raise RedisError("ERR expected SLOWLOG GET, LEN or RESET")
 
 
-def configure_slowlog(client: RedisClient, option: bytes, number: int) -> None:
+def configure_slowlog(client: RedisClient, given: dict[bytes, int]) -> None:
     """Set the threshold or the length of the slow log, for CONFIG SET."""
     _check_rights(client)
     tracer = client.shared.tracer
-    if option == SLOWER_THAN:
-        tracer.configure(slow_us=number, length=tracer.length)
-    elif 0 <= number <= SLOW_ENTRIES_MAX:
-        tracer.configure(slow_us=tracer.slow_us, length=number)
-    else:
+    length = given.get(MAX_LEN, tracer.length)
+    if not 0 <= length <= SLOW_ENTRIES_MAX:
         raise RedisError(f"ERR slowlog-max-len must be from 0 to {SLOW_ENTRIES_MAX}")
+    tracer.configure(slow_us=given.get(SLOWER_THAN, tracer.slow_us), length=length)
 
 
 def monitor(client: RedisClient, args: Args) -> Reply:
