@@ -218,7 +218,7 @@ def database_of(raw: bytes) -> int:
 
 def integer(raw: bytes, error: str = NO_INTEGER) -> int:
     """Parse a signed 64-bit integer as Redis does: no plus, no leading zeros."""
-    if _INTEGER.fullmatch(raw) and int(raw) in INTEGERS:
+    if _INTEGER.fullmatch(raw) and (len(raw) < 19 or int(raw) in INTEGERS):
         return int(raw)
     raise RedisError(error)
 

@@ -538,7 +538,8 @@ class Keyspace:
         return size
 
     def _siblings(self, key: str) -> Antichain:
-        return self._antichains.get(key) or self._store_view.siblings(key)
+        loaded = self._antichains.get(key)
+        return self._store_view.siblings(key) if loaded is None else loaded
 
     def _exists(self, key: str) -> bool:
         draft = self._drafts.get(key)

@@ -127,6 +127,18 @@ class PendingSiblings:
             for key, siblings in self._reader.versions_of(unread).items():
                 self._recent.put(key, siblings)
 
+    def reading_ahead(self, keys: list[str]) -> Callable[[str], Antichain]:
+        """Return ``applied`` for a caller that will ask for ``keys`` in their order."""
+        starts = range(0, len(keys), _SEARCHED_AT_ONCE)
+        pages = {keys[at]: keys[at : at + _SEARCHED_AT_ONCE] for at in starts}
+
+        def applied(key: str) -> Antichain:
+            if key in pages:
+                self.prepare(pages.pop(key))
+            return self.applied(key)
+
+        return applied
+
     def applied(self, key: str) -> Antichain:
         steps = self._steps.get(key)
         if steps is not None:

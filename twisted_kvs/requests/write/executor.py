@@ -22,7 +22,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.excerpts import write_excerpts
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
-from twisted_kvs.commands.workload import LongStep
+from twisted_kvs.commands.workload import KEY_S, LongStep, Workload
 from twisted_kvs.core.causality import (
     EMPTY,
     VersionVector,
@@ -425,6 +425,11 @@ class WriteExecutor:
         request = accepted.request
         batch = self._begin(request)
         store_view = self._store_view(request, batch)
+        if len(request.writes) > WRITES_MAX:
+            # Else a long transaction would run in part before it is announced.
+            Workload(store_view.may_block).add(KEY_S * len(request.writes))
+            antichains = self._replica_set.replica.antichains
+            store_view.siblings = antichains.reading_ahead(request.keys)
         goes_on = self._runtime.turn.piece()
         accepted.replies, edits = run_steps(request.options.steps, store_view, goes_on)
         accepted.values = [

@@ -39,7 +39,8 @@ def multi(client: RedisClient, args: Args) -> Reply:
 def enqueue(client: RedisClient, call: RedisCall) -> None:
     """Queue a command for EXEC, if the token and the transaction's limits allow."""
     assert client.queue is not None
-    call = replace(call, database=client.queued_database)
+    if call.database != client.queued_database:
+        call = replace(call, database=client.queued_database)
     if len(call.words) <= QUEUED_WORDS_MAX:
         call.allowed(client.token())
     if call.command.run is publish:
@@ -103,13 +104,14 @@ async def execute(client: RedisClient, args: Args) -> Reply:
             return NoArray()
         of_keys = iter(outcome)
         for call in part:
+            reply: Reply = next(of_keys) if call.command.keys else failed
+            if isinstance(reply, int):  # Too short to count against time or size.
+                replies.append(reply)
+                continue
             await client.shared.turn.keep()
-            reply: Reply = failed
-            if call.command.keys is not None:
-                reply = next(of_keys)
-            elif call.command.run is not publish:
+            if not call.command.keys and call.command.run is not publish:
                 reply = await _without_keys(client, call, quota)
-            elif failed is None:
+            elif not call.command.keys and failed is None:
                 # All messages wait for the other nodes together.
                 sent[len(replies)] = ensureDeferred(_without_keys(client, call, quota))
             wire = encode(reply, client.protocol)
