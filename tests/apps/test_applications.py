@@ -60,9 +60,7 @@ class ApplicationTests(CuttableCase):
             servers = [self.start_redis(names[0])]
             programs = [path for path in programs if path.stem not in NEED_NODES]
         else:
-            # A script that clears a cache takes 0.1 s on a quiet machine.  Under the
-            # default limit, the result would depend on the speed of this one.
-            servers = self.start_cuttable(names, KVS_SCRIPT_CPU_S="1")
+            servers = self.start_cuttable(names)
         faults = []
         for number, program in enumerate(programs):
             at = number % len(servers)
