@@ -128,11 +128,12 @@ class NoticeTests(RedisCase):
         self.assertEqual(replies, [[1], [1], [b"old"]])
 
     def test_slow_before_it_is_long(self) -> None:
-        """A script ends although it outlasts a notice before it reaches its keys."""
+        """One notice suffices for a script that takes long to reach its keys."""
         primary = self.cluster.processes[0]
         self.patch(Keyspace, "publish", lambda *_: self.cluster.work(primary, 0.6))
         script = "redis.call('publish', 'slow', 1) " + TOUCH
         self.assertEqual(self.lines[0].ask("EVAL", script, 0, limit_s=5), 1)
+        self.assertAlmostEqual(primary.clock.worked_s, 2 * 0.6 + 1.5, 1)
 
     def test_partition_after_the_notice(self) -> None:
         """Clients go on without a primary that stays silent."""
