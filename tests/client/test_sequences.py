@@ -48,6 +48,14 @@ class ReadTests(SequenceCase):
             self.assertEqual(way.wait(client.get("q")), JOBS)
             client.close()
 
+    def test_a_sparse_list(self) -> None:
+        """A page ends early if its elements are spread over very many rows."""
+        self.kvs.delete("q")
+        for _ in range(10):
+            self.kvs.run(["RPUSH", "q", *["a" * 65, *["b" * 256] * 15] * 100])
+            self.kvs.run(["LREM", "q", -1500, "b" * 256])
+        self.assertEqual(self.kvs.get("q"), ["a" * 65] * 1000)
+
     def test_only_the_length(self) -> None:
         """The feed and kvs why show only the length; an import refuses that line."""
         found = next(iter(self.kvs.watch(""))).keys["q"]

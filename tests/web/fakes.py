@@ -120,8 +120,9 @@ class FakeOperations:
         writes: tuple[Write, ...],
         payload: Payload,
         options: RequestOptions = NO_OPTIONS,
-        waits: bool = False,
         client_left: object = None,
+        *,
+        waits: bool = False,
     ) -> Deferred[Any]:
         self.written, self.options = writes, options
         if operation is Operation.BATCH:

@@ -26,7 +26,7 @@ from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
-from .args import Args, integer
+from .args import VISITS_MAX, Args, Quota, integer
 from .keyspace import Keyspace
 from .lists import span
 from .replies import RedisError, Reply
@@ -105,12 +105,13 @@ def is_sequence(value: bytes | None) -> bool:
     return value is not None and value.startswith(_HEADS)
 
 
-def _limited(elements: Iterable[Element]) -> list[Element]:
+def _limited(elements: Iterable[Element], quota: Quota) -> list[Element]:
     taken, size = [], 0
     for one in islice(elements, ELEMENTS_MAX):
         taken.append(one)
         size += len(one.content)
-        if size >= EXCERPT_BYTES:
+        # After many removals, each short element may need a row of its own.
+        if size >= EXCERPT_BYTES or quota.visits - quota.earlier > VISITS_MAX // 2:
             break
     return taken
 
@@ -118,7 +119,8 @@ def _limited(elements: Iterable[Element]) -> list[Element]:
 def read_first(keyspace: Keyspace, key: str, kind: ValueKind) -> Excerpt:
     """Return the excerpt with which a list or stream begins."""
     sequence = keyspace.sequence(key, kind)
-    return _excerpt(kind, _limited(sequence.walk()), last_id(sequence), len(sequence))
+    shown = _limited(sequence.walk(), keyspace.used)
+    return _excerpt(kind, shown, last_id(sequence), len(sequence))
 
 
 def write_excerpts(
@@ -190,7 +192,7 @@ def elements(keyspace: Keyspace, args: Args) -> Reply:
         except ValueError:
             raise RedisError("ERR invalid cursor") from None
     walk = takewhile(lambda one: one.position <= end, sequence.walk(start))
-    excerpt = _excerpt(kind, _limited(walk), 0, 0)
+    excerpt = _excerpt(kind, _limited(walk, args.quota), 0, 0)
     args.quota.spend(sum(map(len, excerpt.contents)))
     following = next(walk, None)
     cursor = f"{following.position.hex()}-{end.hex()}".encode() if following else b"0"

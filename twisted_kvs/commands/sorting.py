@@ -19,7 +19,7 @@ from .keyspace import Keyspace
 from .lists import LIST, checked
 from .replies import RedisError, Reply
 
-_SORT_VISITS = 3
+_SORT_VISITS = 6
 _LOOKUP_VISITS = 2
 """The cost, in visits of the work quota, of each key that BY or GET reads."""
 

@@ -17,7 +17,7 @@ from twisted_kvs.core.versions import has_any_value
 
 READ_VISITS, WRITE_VISITS, BYTES_PER_VISIT = 30, 140, 80
 """What reading and writing a row cost of a command's work quota."""
-SEALS_MAX = 200
+SEALS_MAX = 100
 """How many emptied rows a command removes itself; the sweeper removes the others."""
 
 Row: TypeAlias = dict[int, tuple[bytes, int, bytes]]

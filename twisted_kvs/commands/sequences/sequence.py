@@ -60,7 +60,7 @@ takes 18 bytes of the key's value, which every change rewrites."""
 _PROBED_MAX = 8
 """Of so many lanes one element is read before a list is counted.  That finds lanes
 whose rows are gone, as when an old disk has brought back a deleted list."""
-_PUSH_VISITS, _CUT_VISITS = 12, 10
+_PUSH_VISITS, _CUT_VISITS = 12, 30
 
 _T = TypeVar("_T")
 

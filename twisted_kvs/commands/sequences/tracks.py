@@ -20,8 +20,8 @@ from twisted_kvs.core.crdt.lanes import Runs, grows_left, row_name, row_numbers
 
 from .row_buffer import Row, RowBuffer
 
-WALK_VISITS = 2
-"""What passing one element costs of a command's work quota."""
+WALK_VISITS, _SEEK_VISITS = 2, 11
+"""What passing one element, and one gap or row, costs of a command's work quota."""
 _LARGE_BYTES_PER_VISIT, _LARGE_VISITS_MAX = 128, 20_000
 """What passing an element with a row of its own costs besides."""
 
@@ -92,7 +92,7 @@ class LaneTrack:
                     raise ElementMissing(self, number)
                 yield Element(entry[0], entry[2], name, number)
             left -= len(numbers)
-            self._rows.charge(WALK_VISITS * len(numbers))
+            self._rows.charge(_SEEK_VISITS + WALK_VISITS * len(numbers))
             if len(shared) == 1:
                 visits = len(row[first][2]) // _LARGE_BYTES_PER_VISIT
                 self._rows.charge(min(visits, _LARGE_VISITS_MAX))
