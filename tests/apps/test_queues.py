@@ -32,12 +32,15 @@ FLOWING = 2
 """So many jobs of each producer are under way during a fault."""
 REDELIVERY_S = 3.0
 """The primary has undone an unconfirmed pop by then."""
+COUNTING = "channels", "laravel", "rq", "sidekiq"
+"""The libraries that send commands which must not run twice."""
 
 
 class QueueCase(CuttableCase):
     """Three nodes with producers and workers, none of which may exit."""
 
     skip = None if CHOSEN else "needs other software; KVS_QUEUE_TESTS turns it on"
+    command = CUTTABLE
 
     def begin(self, sites: str = "", **settings: str) -> list[NodeProcess]:
         """
@@ -47,7 +50,7 @@ class QueueCase(CuttableCase):
         """
         self.clients: list[QueueClient] = []
         names = free_names(3)
-        ports = self.prepare_nodes(names, command=CUTTABLE, **settings)
+        ports = self.prepare_nodes(names, command=self.command, **settings)
         self.ports = dict(zip(self.nodes, ports, strict=True))
         for node, own in zip(self.nodes, sites, strict=False):
             far = [name for name, site in zip(names, sites, strict=True) if site != own]
@@ -245,6 +248,26 @@ class FaultTests(QueueCase):
         """RQ runs the job again if it has a retry left."""
         client = self.lose_increment("retried")
         self.assertEqual(self.repeated(), client.queued[:1])
+
+
+class UnknownTests(QueueCase):
+    """The worst failover: all commands get UNKNOWN that a new primary cannot repeat."""
+
+    command = ("-m", "tests.apps.unsure_node")
+
+    def test_workers_go_on(self) -> None:
+        """No worker exits, and each job runs."""
+        switch = self.directory / "unsure"
+        self.connect(self.begin(UNSURE_WHILE=str(switch))[0], without("arq"))
+        switch.touch()
+        for client in self.clients:
+            client.put("plain")
+            client.put("scheduled", 1)
+        hit = [one for one in self.clients if one.library in COUNTING]
+        self.wait_for(lambda: [c.name for c in hit if "UNKNOWN" not in c.printed()])
+        switch.unlink()
+        self.run_jobs("next", [0])
+        self.assertEqual([c for c in self.clients if "UNKNOWN" in c.printed()], hit)
 
 
 class SiteTests(QueueCase):
