@@ -29,6 +29,7 @@ from . import (
     growth,
     idle,
     large_values,
+    latency,
     list_limits,
     listing,
     loading,
@@ -51,6 +52,7 @@ from .wire import BrokenAnswer
 
 # Each module has ``measure``, a ``Plan`` whose defaults are a full run, and ``QUICK``.
 MEASUREMENTS = {
+    "latency": latency,
     "throughput": throughput,
     "writes": writes,
     "growth": growth,

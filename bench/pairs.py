@@ -77,6 +77,19 @@ class Pairs:
             samples=self._samples(ratios),
         )
 
+    def latency(self, name: str, what: str, *, at_most: float | None = None) -> Row:
+        """Return a row with the ratio of the median response times."""
+        ratios = self._ratios("p50_ms")
+        return row(
+            name,
+            f"median time of {what}",
+            median(ratios),
+            unit=f" x {self.than}",
+            at_most=at_most,
+            besides=self._besides(ratios, f"CPU {median(self._ratios('cpu_us')):.2f}"),
+            samples=self._samples(ratios),
+        )
+
     def _ratios(self, field: str) -> list[float]:
         pairs = zip(self.measured, self.reference, strict=True)
         return [getattr(one, field) / getattr(other, field) for one, other in pairs]
