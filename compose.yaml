@@ -24,7 +24,7 @@ x-node: &node
   build:
     context: .
     args:
-      BASE: ${BASE:-python:3.13-slim}
+      BASE: ${BASE:-python:3.14-slim}
   restart: unless-stopped
   # They end within 5 s.
   stop_grace_period: 10s
