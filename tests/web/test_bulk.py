@@ -19,9 +19,10 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.web import loads
+from twisted_kvs.web import load_window, loads
 from twisted_kvs.web.bulk_lines import LINE_BYTES_MAX, LineSplitter, parse_line
-from twisted_kvs.web.loads import BATCH_WAIT_S, LONG_BYTES, RETRY_S
+from twisted_kvs.web.load_window import PAUSE_S
+from twisted_kvs.web.loads import LONG_BYTES, RETRY_S
 from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.site import Site
 
@@ -127,6 +128,14 @@ class LoadTests(BulkCase):
         self.cluster.advance(5)
         self.assertIsNone(self.value("short"))
 
+    def test_sorted_windows(self) -> None:
+        """Sorting keeps the order within a key, and all lines before a bad one."""
+        self.patch(load_window, "WINDOW_SHARE", 1)
+        lines = [put(f"k{n * 37 % 900}", n) for n in range(2700)]
+        self.assert_ended(self.load(*lines, b"{", put("k0")), 2701, 2700)
+        for n in range(1800, 2700, 50):
+            self.assertEqual(self.value(f"k{n * 37 % 900}"), n)
+
     def test_a_key_in_several_lines(self) -> None:
         """The last line of a key wins, also if the load needs several batches."""
         lines = [put(f"k{n % 7}", n) for n in range(50)]
@@ -151,12 +160,12 @@ class LoadTests(BulkCase):
         self.connection.send(b"POST", PATH, content_type=TYPE, content_length="1000")
         for n in range(3):
             self.connection.go_on(text(put("a", n)))
-            self.cluster.advance(BATCH_WAIT_S + 0.2)
+            self.cluster.advance(PAUSE_S + 0.2)
             self.assertEqual(self.value("a"), n)
         for n in range(20):
             # These pauses are shorter than the wait for more lines.
             self.connection.go_on(text(put("b", n)))
-            self.cluster.advance(BATCH_WAIT_S / 2)
+            self.cluster.advance(PAUSE_S / 2)
         self.assertGreater(self.value("b"), 10)
 
     def test_only_new_keys(self) -> None:

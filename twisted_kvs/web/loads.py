@@ -2,11 +2,12 @@
 A bulk load: any number of writes in one request, as fast as the node stores them.
 
 The lines become ordinary batches, so proxies, replication and access tokens work as for
-all other writes.  Up to ``IN_FLIGHT`` batches are written at the same time.
+all other writes.  Up to ``IN_FLIGHT`` batches are written at the same time.  A long
+load sorts its lines in windows: see ``load_window.py``.
 
 Invariants: if a load ends with an error, every line before ``at`` is stored.  Nothing
-from a bad line on is stored; if the node was the problem, lines of the other batches in
-flight may be.  Writes of one key are made in the order of their lines.  Of all loads,
+from a bad line on is stored; if the node was the problem, later lines of its windows
+may be.  Writes of one key are made in the order of their lines.  Of all loads,
 only one at a time has a line of more than ``LONG_BYTES``.  The lines of a long list
 follow each other in one load, and the first replaces the key: no load doubles a list.
 """
@@ -17,7 +18,6 @@ import secrets
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, gatherResults
@@ -28,7 +28,6 @@ from twisted.logger import Logger
 
 from twisted_kvs.commands.excerpts import Excerpt, is_sequence
 from twisted_kvs.core.auth.access_tokens import AccessToken
-from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import (
     BadRequest,
@@ -41,7 +40,6 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
     WRITES_MAX,
-    Hidden,
     RequestOptions,
     Selection,
     Write,
@@ -50,16 +48,12 @@ from twisted_kvs.core.settings import Settings
 
 from .answers import error_answer
 from .api import Answer
-from .batches import count_items
 from .bodies import Loaded, to_json
 from .bulk_lines import LINE_BYTES_MAX, LineSplitter, check_line_nesting, parse_line
 from .load_target import LoadTarget
+from .load_window import LoadBatch, LoadedSequence, LoadLine, LoadWindow
 from .port.incoming import IncomingBody
 
-BATCH_BYTES = 2**20
-"""A batch ends at this size; a larger value has one of its own."""
-BATCH_WAIT_S = 0.05
-"""How long a batch waits for more lines; those of a feed may come in an hour."""
 LONG_BYTES = 4 * 2**20
 """Only one bulk load at a time may hold a longer line, which bounds memory."""
 IN_FLIGHT = 2
@@ -74,42 +68,6 @@ _AGAIN = frozenset({503, 504})
 the batch by its id."""
 
 _log = Logger()
-
-
-@dataclass(slots=True)
-class _Sequence:
-    """A list or stream that further lines of the load may continue."""
-
-    key: str
-    length: int = 0
-    is_written: bool = False
-    """Whether its first line is stored; with ``only_new`` it may be skipped."""
-
-
-class _Batch:
-    """Consecutive lines of a bulk load that are written together."""
-
-    def __init__(self, first: int) -> None:
-        self.first = first
-        """The line number at which the batch begins."""
-        self.writes: dict[str, Write] = {}
-        self.hidden: dict[str, tuple[Hidden, ...]] = {}
-        self.sequences: dict[str, _Sequence] = {}
-        self.appended: set[str] = set()
-        """The lists and streams whose first lines were in earlier batches."""
-        self.versions = self.size = self.items = 0
-        self.until = 0.0
-        """The time until which the batch waits for more lines."""
-        self.written: Deferred[list[None]] | None = None
-
-    def takes(self, write: Write, *, versions: int, size: int, items: int) -> bool:
-        """Return whether one more line fits."""
-        return (
-            self.versions + versions <= WRITES_MAX
-            and self.size + size <= BATCH_BYTES
-            and self.items + items <= ITEMS_MAX
-            and write.key not in self.writes
-        )
 
 
 class Load:
@@ -144,10 +102,10 @@ class Load:
         self._name = secrets.token_hex(8)
         self._batches = 0
         self._number = self._written = self._skipped = 0
-        self._batch = _Batch(1)
-        self._sequence: _Sequence | None = None
+        self._window = LoadWindow(0)
+        self._sequence: LoadedSequence | None = None
         """What the last line about a key has written, if a list or stream."""
-        self._in_flight: deque[_Batch] = deque()
+        self._in_flight: deque[tuple[LoadBatch, Deferred[list[None]]]] = deque()
         self._failed: KVSError | None = None
         """The error of the earliest failed batch; it names that batch's first line."""
         self._own: set[tuple[int, int]] = set()
@@ -166,7 +124,7 @@ class Load:
             _log.failure("internal error at line {number}", number=self._number + 1)
             error = _at(self._number + 1, InternalError("see this node's log"))
         with suppress(KVSError):
-            await self._write_batch()
+            await self._write_window()
         await self._end_long_line()
         error = self._failed or error
         token = self._target.token()
@@ -197,21 +155,19 @@ class Load:
         splitter, usual = LineSplitter(), self._settings.small_body_bytes_max
         bytes_max = max(usual, LINE_BYTES_MAX)
         while True:
-            limit_s = None
-            if self._batch.writes:
-                limit_s = max(0.0, self._batch.until - self._clock.seconds())
+            limit_s = self._window.wait_s(self._clock.seconds())
             try:
                 data = await self._body.next(limit_s=limit_s)
             except KVSError as error:
                 begun = [self._sequence.key] if self._sequence else []
                 raise _at(self._number + 1, error, begun) from None
             if data == b"":
-                await self._write_batch()
+                await self._write_window()
                 continue
             for line in splitter.end() if data is None else splitter.feed(data):
                 await self._take(line, bytes_max)
                 if self._has_long_line:
-                    await self._write_batch()
+                    await self._write_window()
                     await self._end_long_line()
             if data is None:
                 return
@@ -259,22 +215,11 @@ class Load:
         write, hidden = parsed
         if 0 < write.expires <= self._wall_us():
             write = Write(write.key)
-        versions, size, items = 1 + len(hidden), len(line), count_items(write.value)
-        fits = self._batch.takes(write, versions=versions, size=size, items=items)
-        if not fits and self._batch.writes:
-            await self._write_batch()
-        if not self._batch.writes:
-            self._batch.first = number
-            self._batch.until = self._clock.seconds() + BATCH_WAIT_S
-        self._batch.writes[write.key] = write
-        if hidden:
-            self._batch.hidden[write.key] = hidden
-        if self._sequence and write.value:
-            self._batch.sequences[write.key] = self._sequence
-            self._batch.appended |= {write.key} if appends else set()
-        self._batch.versions += versions
-        self._batch.size += size
-        self._batch.items += items
+        if not self._window.takes(write.key, len(line)):
+            await self._write_window()
+        sequence = self._sequence if write.value else None
+        taken = LoadLine(number, len(line), write, hidden, sequence, appends)
+        self._window.add(taken, self._clock.seconds())
         self._number = number
 
     def _follow(self, write: Write) -> bool:
@@ -284,7 +229,7 @@ class Load:
             return False
         excerpt = Excerpt.of(write.value)
         if begun is None or not excerpt.before:
-            begun = _Sequence(write.key)
+            begun = LoadedSequence(write.key)
         if (begun.key, begun.length) != (write.key, excerpt.before):
             raise BadRequest(
                 f"offset is {excerpt.before}, but the line before does not end there; "
@@ -296,38 +241,42 @@ class Load:
 
     # Batches.
 
-    async def _write_batch(self) -> None:
+    async def _write_window(self) -> None:
         """
-        Start writing the current batch once fewer than ``IN_FLIGHT`` are running.
+        Start writing the lines that were read, ``IN_FLIGHT`` batches at a time.
 
         :raises KVSError: if an earlier batch has failed.
         """
-        batch, self._batch = self._batch, _Batch(self._number + 1)
-        await self._wait(IN_FLIGHT - 1)
-        if any(not batch.writes.keys().isdisjoint(b.writes) for b in self._in_flight):
-            await self._wait(0)
-        if self._failed is not None:
-            raise self._failed
-        if batch.writes:
+        window, self._window = self._window, LoadWindow(self._number)
+        for batch in window.batches():
+            await self._wait(IN_FLIGHT - 1)
+            keys = batch.writes.keys()
+            if any(not keys.isdisjoint(b.writes) for b, _ in self._in_flight):
+                await self._wait(0)
+            if self._failed is not None:
+                break
             pieces = self._target.divide(tuple(batch.writes.values()))
             writing = [ensureDeferred(self._write(batch, some)) for some in pieces]
-            batch.written = gatherResults(writing, consumeErrors=True)
-            self._in_flight.append(batch)
+            self._in_flight.append((batch, gatherResults(writing, consumeErrors=True)))
+            if len(window) > WRITES_MAX:
+                # A store in memory commits at once, and would leave others no turn.
+                await deferLater(self._clock, 0)
+        if self._failed is not None:
+            raise self._failed
 
     async def _wait(self, in_flight: int) -> None:
         while len(self._in_flight) > in_flight:
-            written = self._in_flight.popleft().written
-            assert written is not None
+            _, written = self._in_flight.popleft()
             await written
 
-    async def _write(self, batch: _Batch, writes: tuple[Write, ...]) -> None:
+    async def _write(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
         try:
             await self._try(batch, writes)
         except KVSError as error:
             if self._failed is None or batch.first < (self._failed.at or 0):
                 self._failed = _at(batch.first, error, batch.appended)
 
-    async def _try(self, batch: _Batch, writes: tuple[Write, ...]) -> None:
+    async def _try(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
         """Make writes of a batch; try again while the node is overloaded."""
         until, wait_s = self._clock.seconds() + RETRY_S, RETRY_FIRST_S
         chosen: tuple[Write, ...] | None = None
@@ -359,7 +308,7 @@ class Load:
             wait_s = min(2 * wait_s, RETRY_WAIT_MAX_S)
 
     async def _change(
-        self, writes: tuple[Write, ...], batch: _Batch, name: str
+        self, writes: tuple[Write, ...], batch: LoadBatch, name: str
     ) -> None:
         hidden = {w.key: batch.hidden[w.key] for w in writes if w.key in batch.hidden}
         done = await self._target.change(writes, hidden, name)
@@ -372,7 +321,7 @@ class Load:
         self._skipped += len(writes) - done.versions
 
     async def _choose(
-        self, batch: _Batch, writes: tuple[Write, ...]
+        self, batch: LoadBatch, writes: tuple[Write, ...]
     ) -> tuple[Write, ...]:
         """
         With ``only_new``, leave out the keys that have a value of another writer.
