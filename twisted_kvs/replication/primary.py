@@ -36,6 +36,8 @@ class PrimaryOrder:
         self._place = 0
         self._resigned = self._may_return = False
         self._has_taken_over = self._is_primary = False
+        self._was_first = True
+        """The last result of ``is_first``; no takeover begins without that call."""
         self.term = 0
         """A counter that grows whenever this node is found not to be first in the
         failover order; a takeover that began under an earlier value is void."""
@@ -100,10 +102,10 @@ class PrimaryOrder:
         Return whether this node is first in the failover order; if not, it steps down
         as the primary.
         """
-        if self.queue()[:1] == [self._members.me]:
-            return True
-        self._step_down()
-        return False
+        self._was_first = self.queue()[:1] == [self._members.me]
+        if not self._was_first:
+            self._step_down()
+        return self._was_first
 
     @property
     def is_primary(self) -> bool:
@@ -113,7 +115,7 @@ class PrimaryOrder:
 
         Every Redis command asks, so a yes is cached until ``reconsider``.
         """
-        if not self._is_primary:
+        if self._was_first and not self._is_primary:
             self._is_primary = self.is_first() and self._has_taken_over
         return self._is_primary
 

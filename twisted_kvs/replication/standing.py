@@ -369,6 +369,11 @@ class OwnStanding:
         self.wanted.put(ExchangeWanted(sorted(peers), ended))
         return ended
 
+    @property
+    def searches(self) -> bool:
+        """Whether this node is searching for a serving (caught-up) replica."""
+        return self._search_waiters is not None
+
     def search_ended(self) -> Deferred[None]:
         """
         Wait until this node's search for a serving (caught-up) replica is over.

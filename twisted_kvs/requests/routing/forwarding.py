@@ -102,7 +102,8 @@ class Forwarder:
         :raises NotServing: if it has not joined its cluster yet.
         """
         self._members.check_member()
-        await self._standing.search_ended()
+        if self._standing.searches:
+            await self._standing.search_ended()
 
     def others(self, *, writing: bool, stays: bool = False) -> list[Name]:
         """

@@ -333,7 +333,7 @@ class Connection(Protocol):
         self._say(refusal(request, error), request)
 
     def _say(self, answer: Answer, request: HttpRequest) -> None:
-        """Queue an answer for the end of this reactor turn, then read on or close."""
+        """Send an answer in this reactor turn, then read on or close."""
         site, of_peer = self.site, request.envelope is not None
         state = site.state
         body = b"" if request.method == b"HEAD" else answer.body
@@ -346,12 +346,17 @@ class Connection(Protocol):
             and (of_peer or not state.draining)
             and self not in state.connection_limit.surplus
         )
+        head = head_of(answer, lines=site.lines(request), keeps=keeps)
+        if of_peer:
+            # A peer has one request on a connection, and a client waits behind it.
+            self.outbox.put(head, body)
+            self._send()
+        else:
+            self._put(head, body, counted=len(body))
         self._count(request, answer.status)
         if answer.status in CAUSES and request.route is not None:
             kind, reason = request.route.kind, error_text(answer)
             state.refused_writes.note(kind, answer.status, reason, client=self.asker())
-        head = head_of(answer, lines=site.lines(request), keeps=keeps)
-        self._put(head, body, counted=0 if of_peer else len(body))
         if keeps and self.stage is _IDLE:
             # Other connections have been idle for longer now.
             state.connection_limit.idles(self, True)
