@@ -26,6 +26,7 @@ from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_evictions import EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_preloads import PRELOADS
+from tests.simulation.broken_pushes import PACING
 from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_rules import RULES
@@ -45,6 +46,7 @@ MUTATIONS = (
     *SITES,
     *SITE_LINKS,
     *PRELOADS,
+    *PACING,
     *QUEUES,
     *EVICTIONS,
 )

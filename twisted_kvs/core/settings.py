@@ -98,6 +98,8 @@ class Settings:
     put_wait_s: float = 0.1
     """How long a PUT waits for writes that its causal payload names, to tell 201
     (created) from 200 (replaced)."""
+    write_copies: int = 2
+    """2: the answer to a write waits for one other replica; 1: it does not."""
     push_ack_s: float = 0.05
     """How long the answer to a write waits for one other replica to acknowledge it."""
     ask_tried_s: float = 0.15
@@ -156,6 +158,8 @@ class Settings:
     delta_session_idle_s: float = 10.0
     """The sender drops a multi-part delta if the next part is not requested within this
     time."""
+    push_interval_s: float = 0.015
+    """The time between two pushes to a replica for which no client waits."""
     push_batch_versions_max: int = 500
     push_batch_bytes_max: int = 1 * MIB
     push_queue_versions_max: int = 5000
@@ -245,6 +249,7 @@ class Settings:
                 )
         relations = {
             "value_bytes_max must be at most 16 MiB": self.value_bytes_max <= 16 * MIB,
+            "write_copies must be 1 or 2": self.write_copies <= 2,
             "gossip_jitter must be below 1": self.gossip_jitter < 1,
             "answer_reserve_s must be below request_s": (
                 self.answer_reserve_s < self.request_s

@@ -4,10 +4,14 @@ Eager push: sends fresh writes to the other replicas at once, in batches (R8).
 One batch is under way per peer; writes that are made meanwhile go into the next one, so
 that under load many share one request.  A push is never repeated or relayed: if it is
 lost, a pull repairs the gap.  Only durable writes are pushed.
+
+Pushes that no client waits for are *paced*: they leave ``push_interval_s`` apart, so
+that the writes of a single client share messages and commits, too.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from dataclasses import dataclass, field
 
@@ -39,6 +43,11 @@ class _Queue:
     size_bytes: int = 0
     flying: bool = False
     """Whether a push to the peer is under way."""
+    urgent: bool = False
+    """Whether the waiting versions leave without a pause between pushes."""
+    sent_at: float = -math.inf
+    pause: IDelayedCall | None = None
+    """The timer of the next paced push."""
 
 
 @dataclass(slots=True, eq=False)
@@ -81,6 +90,12 @@ class Pushes:
         self._expiring: IDelayedCall | None = None
         """One timeout for all writes that wait for an acknowledgement.  A timer for
         each would wake the process even after it was cancelled."""
+        self.forwarders: list[Name] = []
+        """The sender of each forwarded write in progress; it waits for the push."""
+        self._fastest: Name | None = None
+        """The replica that was first to acknowledge the last write."""
+        self._last: Dot | None = None
+        self._paces = True
 
     def push(self, versions: tuple[Version, ...]) -> None:
         """Send fresh, durable writes of this node to every other replica."""
@@ -89,9 +104,9 @@ class Pushes:
         settings = self._runtime.settings
         sized = [(version, _size(version)) for version in versions]
         size_bytes = sum([size for _, size in sized])
-        for peer in self._members.replicas():
-            if peer == self._members.me:
-                continue
+        peers = [name for name in self._members.replicas() if name != self._members.me]
+        awaited, self._last = self._awaited(peers), versions[-1].dot
+        for peer in peers:
             queue = self._queues.get(peer)
             if queue is None:
                 queue = self._queues[peer] = _Queue()
@@ -103,7 +118,38 @@ class Pushes:
             ):
                 _drop(queue)
             else:
+                queue.urgent |= peer in awaited or _fills_push(queue, settings)
                 self._kick(peer, queue)
+
+    def _awaited(self, peers: list[Name]) -> list[Name]:
+        """Choose the replicas that get new writes at once, because clients wait."""
+        if not self._paces:
+            return peers
+        if self._runtime.settings.write_copies == 1:
+            return []
+        awaited = [peer for peer in peers if peer in self.forwarders]
+        if any(map(self._may_confirm, awaited)):
+            return awaited
+        if self._fastest in peers and self._may_confirm(self._fastest):
+            return [*awaited, self._fastest]
+        return peers
+
+    def _may_confirm(self, peer: Name) -> bool:
+        """Whether a write waits for a peer's acknowledgement: it is near, and works."""
+        return not (self._members.skipped(peer) or self._members.sites.is_distant(peer))
+
+    def flush(self) -> None:
+        """Send the writes that wait for a paced push now."""
+        for peer, queue in list(self._queues.items()):
+            queue.urgent = bool(queue.versions)
+            self._kick(peer, queue)
+
+    async def finish(self) -> None:
+        """Before a stop: end pacing, and wait briefly for copies of the last writes."""
+        self._paces = False
+        self.flush()
+        if self._last and self._runtime.settings.write_copies == 1:
+            await self.acknowledged(self._last)
 
     def acknowledged(self, dot: Dot) -> Deferred[bool]:
         """
@@ -116,8 +162,7 @@ class Pushes:
         outstanding = {
             peer
             for peer, queue in self._queues.items()
-            if queue.flying and not self._members.skipped(peer)
-            if not self._members.sites.is_distant(peer)
+            if (queue.flying or queue.versions) and self._may_confirm(peer)
         }
         if not outstanding:
             return succeed(False)
@@ -148,6 +193,9 @@ class Pushes:
         if self._expiring is not None:
             self._expiring.cancel()
             self._expiring = None
+        self._paces = False
+        for queue in self._queues.values():
+            _end_pause(queue)
 
     def _fire(self, waiter: _Waiter, given: bool) -> None:
         if not waiter.fired.called:
@@ -156,8 +204,25 @@ class Pushes:
     def _kick(self, peer: Name, queue: _Queue) -> None:
         if queue.flying or not queue.versions:
             return
+        if pause_s := self._pause_s(queue):
+            if queue.pause is None:
+                clock = self._runtime.clock
+                queue.pause = clock.callLater(pause_s, self._resume, peer, queue)
+            return
+        _end_pause(queue)
         queue.flying = True
         ensureDeferred(self._send(peer, queue)).addErrback(self._crashed, peer, queue)
+
+    def _pause_s(self, queue: _Queue) -> float:
+        """Return how long the next push to a peer waits for more writes."""
+        if queue.urgent or not self._paces:
+            return 0.0
+        due_at = queue.sent_at + self._runtime.settings.push_interval_s
+        return max(due_at - self._runtime.now(), 0.0)
+
+    def _resume(self, peer: Name, queue: _Queue) -> None:
+        queue.pause, queue.sent_at = None, -math.inf
+        self._kick(peer, queue)
 
     def _crashed(self, failure: Failure, peer: Name, queue: _Queue) -> None:
         self._log.failure(
@@ -170,9 +235,10 @@ class Pushes:
 
     async def _send(self, peer: Name, queue: _Queue) -> None:
         replica_set, settings = self._replica_set, self._runtime.settings
-        while queue.versions:
+        while queue.versions and not self._pause_s(queue):
             queued_bytes = queue.size_bytes
             batch = _next_batch(queue, settings)
+            queue.urgent, queue.sent_at = bool(queue.versions), self._runtime.now()
             if is_large := queued_bytes - queue.size_bytes > LARGE_BYTES:
                 # Else the messages for all peers would be encoded in one turn.
                 await self._runtime.turn.keep()
@@ -205,21 +271,26 @@ class Pushes:
                 self._log.debug("{peer} refused a push", peer=peer)
                 break
             self._messenger.learn_vv(peer, join(replica_set.of(peer).vv, answer.vv))
-            self._confirm(answer.vv)
+            self._confirm(peer, answer.vv)
         else:
             queue.flying = False
+            self._kick(peer, queue)
             return
         queue.flying = False
         self._failed(peer, queue)
 
-    def _confirm(self, vv: VersionVector) -> None:
+    def _confirm(self, peer: Name, vv: VersionVector) -> None:
         for actor, counter in vv.items():
             for waiter in list(self._waiters.get(actor, ())):
                 if waiter.dot[1] <= counter:
+                    self._fastest = peer
                     self._fire(waiter, True)
 
     def _failed(self, peer: Name, queue: _Queue) -> None:
         _drop(queue)
+        if peer == self._fastest:
+            self._fastest = None
+            self.flush()
         for waiting in self._waiters.values():
             for waiter in list(waiting):
                 waiter.outstanding.discard(peer)
@@ -247,6 +318,19 @@ def _next_batch(queue: _Queue, settings: Settings) -> list[Version]:
             whole, whole_bytes = count + 1, size
     queue.size_bytes -= whole_bytes
     return [queue.versions.popleft()[0] for _ in range(whole)]
+
+
+def _fills_push(queue: _Queue, settings: Settings) -> bool:
+    return (
+        len(queue.versions) >= settings.push_batch_versions_max
+        or queue.size_bytes >= settings.push_batch_bytes_max
+    )
+
+
+def _end_pause(queue: _Queue) -> None:
+    if queue.pause is not None:
+        queue.pause.cancel()
+        queue.pause = None
 
 
 def _drop(queue: _Queue) -> None:

@@ -27,6 +27,7 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.pushes import Pushes
 from twisted_kvs.replication.standing import OwnStanding
 
 from .reads import ReadRequests
@@ -47,6 +48,7 @@ class ForwardedRequests:
     _: KW_ONLY
     standing: OwnStanding
     primary_order: PrimaryOrder
+    pushes: Pushes
     router: Router
     reads: ReadRequests
     writes: WriteRequests
@@ -142,7 +144,11 @@ class ForwardedRequests:
                     request = request.with_options(tried=())
             if request.operation.reads:
                 return await self.reads.read(request)
-            return await self.writes.execute(request)
+            self.pushes.forwarders.append(sender)
+            try:
+                return await self.writes.execute(request)
+            finally:
+                self.pushes.forwarders.remove(sender)
         except ValueDamaged:
             # Omit the error's text, which may name a key: both nodes log refusals.
             return Refused(ValueDamaged.status, f"{self.members.me} {DAMAGED_VALUE}")
@@ -154,8 +160,9 @@ class ForwardedRequests:
         Return why another replica should answer a forwarded request; None if this one
         does.
         """
-        # The sender knows no serving replica, so wait until this node may be one.
-        await self.standing.search_ended()
+        if self.standing.searches:
+            # The sender knows no serving replica, so wait until this node may be one.
+            await self.standing.search_ended()
         me = self.members.me
         if self.members.removed:
             return Refused(Removed.status, f"{me} was removed from the view")

@@ -17,6 +17,7 @@ from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.probes import Probes
+from twisted_kvs.replication.pushes import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 LOOK_S, LOOK_MAX_S = 0.002, 0.05
@@ -36,13 +37,14 @@ class Peers:
         protocol: CommonProtocol,
         messenger: Messenger,
         probes: Probes,
+        pushes: Pushes,
         exchanges: Exchanges,
     ) -> None:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
         self._protocol, self._exchanges = protocol, exchanges
         self.announce = messenger.announce
         """Tell peers where this node takes Redis clients."""
-        self._probes = probes
+        self._probes, self._pushes = probes, pushes
 
     async def probe(self, peer: Name, limit_s: float) -> bool:
         """Return whether a peer answers a probe in time; False at once if too far."""
@@ -91,6 +93,7 @@ class Peers:
             have = max(len(replicas) - len(behind) - 1, 0)
             if have >= wanted or now() >= until or client_left():
                 return have
+            self._pushes.flush()
             # Replicas confirm writes only to the node that has made them.
             for name in behind if vector != own else ():
                 if name != me and name not in self._exchanges.under_way:

@@ -125,6 +125,7 @@ SETTINGS = {
     "small limits": SMALL,
     "spread": SPREAD,
     "local": LOCAL,
+    "one copy": replace(BRISK, write_copies=1),
     "brisk": BRISK,
     "brisk and local": replace(BRISK, redis_local=True),
 }

@@ -103,7 +103,8 @@ class Router:
             try_s += forwarder.sites.delay_s(replicas[0])
             limit_s = min(try_s, forwarder.left(request))
         result = await forwarder.ask(replicas[0], request, limit_s)
-        if route.ordered or route.stage is Stage.PRIMARY:
+        waits = isinstance(result, Changed) and self.runtime.settings.write_copies > 1
+        if waits and (route.ordered or route.stage is Stage.PRIMARY):
             await self._receive(request, result)
         return result
 
@@ -120,8 +121,7 @@ class Router:
             is_local = members.sites.is_local
             vector = {a: n for a, n in vector.items() if is_local(actor_name(a))}
         while (
-            isinstance(result, Changed)
-            and members.is_replica  # A demoted one gets no push.
+            members.is_replica  # A demoted one gets no push.
             and replica.lacks(request.key, vector)
             and runtime.now() < until
         ):

@@ -72,7 +72,7 @@ class PendingAcks:
         Wait until the writes of a batch are durable and another replica has them.
 
         If no other replica confirms them within ``push_ack_s``, the wait ends all the
-        same.
+        same.  With ``KVS_WRITE_COPIES=1`` it ends when they are durable.
 
         :param last: the last write of the batch.
         :param waits: whether the clients wait for a slow disk, as Redis clients do.
@@ -128,7 +128,7 @@ class PendingAcks:
         if not writes:
             return
         durable_at = clock.seconds()
-        if not self.members.alone:
+        if self.runtime.settings.write_copies > 1 and not self.members.alone:
             await self.pushes.acknowledged(writes[-1].last.version.dot)
         self.replica_set.committer.answered(after_s=clock.seconds() - durable_at)
         # A replica that has the last write of an actor has the others, too.
@@ -157,6 +157,7 @@ class PendingAcks:
             # One copy exists, though a node that only forwarded it may not know that
             # yet.
             return self.replica_set.copies(dot)
+        self.pushes.flush()
         wanted = min(wanted, self.members.replicas_wanted)
         until = request.deadline - runtime.settings.answer_reserve_s
         while (

@@ -494,7 +494,7 @@ class Monitor:
         others = self.sites.near(actor_name(dot[0]), members.replicas())
         waited = self.cluster.clock.seconds() - asking.since
         may_drop = settings.push_queue_versions_max < PUSHES
-        if not others or may_drop:
+        if not others or may_drop or settings.write_copies == 1:
             return
         excuse = self.timeline.find(NO_COPY, since=asking.sent - SETTLED_S)
         if not self.verdicts.judges("durability: second copy", excuse):
