@@ -105,7 +105,7 @@ class Pushes:
         sized = [(version, _size(version)) for version in versions]
         size_bytes = sum([size for _, size in sized])
         peers = [name for name in self._members.replicas() if name != self._members.me]
-        awaited, self._last = self._awaited(peers), versions[-1].dot
+        awaited, self._last = self._awaited(peers, versions), versions[-1].dot
         for peer in peers:
             queue = self._queues.get(peer)
             if queue is None:
@@ -121,12 +121,15 @@ class Pushes:
                 queue.urgent |= peer in awaited or _fills_push(queue, settings)
                 self._kick(peer, queue)
 
-    def _awaited(self, peers: list[Name]) -> list[Name]:
+    def _awaited(self, peers: list[Name], versions: tuple[Version, ...]) -> list[Name]:
         """Choose the replicas that get new writes at once, because clients wait."""
         if not self._paces:
             return peers
         if self._runtime.settings.write_copies == 1:
             return []
+        if any(one.digest for one in self._replica_set.replica.executed.of(versions)):
+            # The client may repeat its ``Idempotency-Key`` at any replica (R22).
+            return peers
         awaited = [peer for peer in peers if peer in self.forwarders]
         if any(map(self._may_confirm, awaited)):
             return awaited
