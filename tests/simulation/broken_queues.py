@@ -56,6 +56,12 @@ QUEUES = (
         test="tests.core.crdt.test_lanes.LaneTests.test_pushes_to_a_forgotten_lane",
     ),
     Mutation(
+        "R42",
+        "the writer horizon hides the pushes of a stale node",
+        (("if one.history.horizon and not are_kin:", "if False:"),),
+        test="tests.core.crdt.test_lanes.LaneTests.test_pushes_of_a_lone_node",
+    ),
+    Mutation(
         "R43",
         "a receipt survives a confirmation that has overtaken it",
         (("if derived and all(key.startswith(", "if False and all(key.startswith("),),

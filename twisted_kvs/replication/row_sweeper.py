@@ -17,6 +17,7 @@ from twisted.internet.task import deferLater
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, leq
 from twisted_kvs.core.crdt.contents import kind_of
+from twisted_kvs.core.crdt.join import spare_stale_pushes
 from twisted_kvs.core.crdt.lanes import (
     join_lanes,
     overlaps,
@@ -177,4 +178,5 @@ class RowSweeper:
             states = [State.of(value) for value in values if merges(value)]
         except ValueDamaged:
             return None
+        spare_stale_pushes(states)
         return None if DAMAGED in values else states

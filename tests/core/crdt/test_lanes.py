@@ -24,7 +24,7 @@ from twisted_kvs.core.crdt.lanes import (
     pack_lane,
     without,
 )
-from twisted_kvs.core.crdt.positions import at_distance, between, outermost
+from twisted_kvs.core.crdt.positions import INLINE, at_distance, between, outermost
 from twisted_kvs.core.crdt.state import History, State
 
 WRITERS = [bytes([n]) * 8 for n in (1, 3, 5)]
@@ -118,6 +118,21 @@ class LaneTests(SynchronousTestCase):
             stale.show(name, pack_lane(lane := Lane(edge, [100, stop])), LANE_MARK)
             state = joined(Copy(state), Copy(stale)).state
             self.assertEqual(lanes_of(state.items), {name: lane} if stamp > 500 else {})
+
+    def test_pushes_of_a_lone_node(self) -> None:
+        """They survive although they are older than the horizon of the other list."""
+        states = []
+        for writer, name, horizon in zip(WRITERS, LANES, (500, 400, 0), strict=True):
+            seen = {} if horizon else {writer: 100}
+            state = State(ValueKind.LIST, {}, {}, History(seen=seen, horizon=horizon))
+            state.history.lanes = {} if horizon else {name: 101}
+            edge = at_distance(100, tag := make_tag(100, writer), left=False)
+            state.show(INLINE + edge, b"job", tag)
+            state.show(name, pack_lane(Lane(edge, [100, 101])), LANE_MARK)
+            states.append(state)
+        for order in (*permutations(states, 2), *permutations(states)):
+            items = {name: item for one in order for name, item in one.items.items()}
+            self.assertEqual(joined(*map(Copy, order)).state.items, items)
 
 
 class OrderTests(SynchronousTestCase):

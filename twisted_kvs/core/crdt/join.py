@@ -11,13 +11,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache, partial, reduce
-from itertools import filterfalse
+from itertools import filterfalse, permutations
 from typing import NamedTuple
 
-from .cells import FOLDED, TAG_BYTES, Cell, WriterShare, is_process, pack_cell
+from .cells import (
+    FOLDED,
+    STAMP_BYTES,
+    TAG_BYTES,
+    Cell,
+    WriterShare,
+    is_process,
+    pack_cell,
+)
 from .contents import ONLY, ValueKind, kind_of
 from .hyperloglog import is_hyperloglog
-from .lanes import LANE_MARK, join_lanes, lanes_of, pack_lane
+from .lanes import LANE_MARK, join_lanes, lanes_of, pack_lane, writer_of_lane
 from .state import History, Lifetime, State
 
 
@@ -56,12 +64,37 @@ def join_values(siblings: Sequence[Dated]) -> Joined:
             if state.kind.type != kind.type or _has_ended(state, dated)
         ]:
             state.clear(max(ts, 1))
+        if kind.is_sequence:
+            spare_stale_pushes(states)
         horizon = max([state.history.horizon for state in states])
         joined = reduce(partial(_join, kind, horizon), states)
         if joined.items:
             break
     _join_lifetimes(joined, states)
     return Joined(joined, _doubted([state.history for state in states]))
+
+
+def spare_stale_pushes(states: list[State]) -> None:
+    """
+    Prepare the siblings of a list for a merge that loses no push of a stale node (R42).
+
+    Beside a sibling that has missed a garbage collection, a horizon does not prove that
+    an unlisted writer was seen.  So its elements stay, even if they were popped before.
+    """
+    horizon = max([state.history.horizon for state in states], default=0)
+    for one, other in permutations(states, 2):
+        are_kin = _is_kin(one.history, horizon) and _is_kin(other.history, horizon)
+        if one.history.horizon and not are_kin:
+            for writer in sorted(_pushers(other) - _pushers(one)):
+                one.history.seen.setdefault(writer, 0)
+
+
+def _pushers(state: State) -> set[bytes]:
+    """Return the writers of the elements of a list or stream; none for other types."""
+    items = state.items if state.kind.is_sequence else {}
+    lanes = lanes_of(items)
+    entries = [e for name in items.keys() - lanes for e in state.cell(name).entries]
+    return {*map(writer_of_lane, lanes), *[e[STAMP_BYTES:TAG_BYTES] for e in entries]}
 
 
 def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
