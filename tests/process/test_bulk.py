@@ -65,7 +65,7 @@ class BulkTests(ProcessCase):
         self.assertEqual(self.count(), LINES)
 
         too_long = b'{"key":"long","value":"%b"}' % (
-            b"x" * Settings().small_body_bytes_max
+            b"x" * (Settings().value_bytes_max + 1)
         )
         for bad, status in ((b'{"key":"k0', 400), (too_long, 413)):
             with self.subTest(status=status):
