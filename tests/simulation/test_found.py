@@ -253,6 +253,11 @@ class FoundTests(SynchronousTestCase):
         """A replica need not catch up with a node that was never added (R15)."""
         run(draw(807003623, tuple(FAULTS)))
 
+    def test_removal_undone_by_a_full_disk(self) -> None:
+        """A read may wait at a replica that lacks writes after its removal (R15)."""
+        plan = draw(904003581, tuple(FAULTS))
+        run(replace(plan, history=plan.history[:17], faults=(), brief=True))
+
     def test_removal_is_confirmed_before_the_last_writes_arrive(self) -> None:
         """Deleted increments do not return with a removed node's late change (R34)."""
         plan = draw(803000122, tuple(FAULTS))

@@ -357,6 +357,8 @@ class Timeline:
             process: self._replica_since.get(process, now)
             for process in running
             if process not in self._stopping
+            # Its removal may be known only to itself, and be undone by a full disk.
+            and not (process.name in self._removed and process.node.members.removed)
             and (process in self._replica_since or process.node.standing.serves)
             and all(process.name in first for first in firsts)
         }
