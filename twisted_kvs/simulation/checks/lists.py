@@ -25,7 +25,7 @@ from twisted_kvs.simulation.excuses.promises import (
     SILENT_S,
 )
 from twisted_kvs.simulation.excuses.stored_jobs import StoredJobs
-from twisted_kvs.simulation.model.jobs import MOVED, Act, QueueCall
+from twisted_kvs.simulation.model.jobs import MOVED, SCORED, Act, QueueCall
 from twisted_kvs.simulation.violation import Violation
 
 QUEUED_S, QUEUED_TRIPS = 0.1, 3
@@ -128,7 +128,13 @@ class ListChecks:
             if push.answered and push.sent > cleared.get(push.key, 0):
                 excuse = Cause.LOST_DISK if number in self._stored.lost else None
                 told = f"element {number} is lost", push
+                excuse = excuse or self._ignored(push)
                 self._demand("none lost", number in self._pops, excuse, *told)
+
+    def _ignored(self, push: QueueCall) -> Cause | None:
+        """Return why a sorted set, unlike a list, may ignore an addition (R34)."""
+        alone = self._faults.find([Cause.NOT_ADDED], push.sent, push.ended, push.node)
+        return Cause.RAN_ALONE if alone and push.key == SCORED else None
 
     def _check_once(self) -> None:
         """Check that no element was handed out twice, or after a refused push."""
