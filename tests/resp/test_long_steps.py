@@ -132,7 +132,9 @@ class NoticeTests(RedisCase):
         primary = self.cluster.processes[0]
         self.patch(Keyspace, "publish", lambda *_: self.cluster.work(primary, 0.6))
         script = "redis.call('publish', 'slow', 1) " + TOUCH
-        self.assertEqual(self.lines[0].ask("EVAL", script, 0, limit_s=5), 1)
+        self.lines[0].send("EVAL", script, 0)
+        self.cluster.advance(5)
+        self.assertEqual(self.lines[0].received(), [1])
         self.assertAlmostEqual(primary.clock.worked_s, 2 * 0.6 + 1.5, 1)
 
     def test_partition_after_the_notice(self) -> None:
