@@ -258,6 +258,10 @@ class FoundTests(SynchronousTestCase):
         plan = draw(904003581, tuple(FAULTS))
         run(replace(plan, history=plan.history[:17], faults=(), brief=True))
 
+    def test_command_is_forwarded_late(self) -> None:
+        """A SET keeps its second although two primaries wait for missing writes."""
+        run(draw(904005420, tuple(FAULTS)))
+
     def test_removal_is_confirmed_before_the_last_writes_arrive(self) -> None:
         """Deleted increments do not return with a removed node's late change (R34)."""
         plan = draw(803000122, tuple(FAULTS))

@@ -111,6 +111,8 @@ class ForwardedRequests:
         if waits and not request.once:
             # A Redis client waits for a busy node, but not long for missing writes.
             fetch_s = settings.write_try_s[0] + 2 * self.members.longest_delay_s()
+            if options.fetch_s is not None:
+                fetch_s = min(fetch_s, options.fetch_s + settings.answer_reserve_s)
             request = replace(request, deadline=now + fetch_s)
         if waits:
             request = request.with_time_for_size(settings)

@@ -347,6 +347,9 @@ class RequestOptions(
     """For retried Redis commands: how long ago a replica got them and did not answer;
     None on the first try.  A retry runs only commands that cannot count twice (R33).
     From protocol version 6 on."""
+    fetch_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
+    """For a forwarded Redis command that has used most of its second: how long the
+    replica may still wait for missing writes.  From protocol version 6 on."""
     site: SiteName = ""
     """The site whose primary runs the request; empty: the primary of the cluster (R39).
     From protocol version 6 on."""

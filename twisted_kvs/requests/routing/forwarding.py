@@ -38,6 +38,7 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.results import Changed, Replied, Result
+from twisted_kvs.core.protocol import REPEATS_PROTOCOL
 from twisted_kvs.core.replica.executed import forwarding_id
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -285,6 +286,11 @@ class Forwarder:
             return await self.try_one(name, request, limit_s)
         if not request.once:
             silence_s = min(silence_s, max(self.left(request), silence_s / 2))
+            # Only a busy node makes a request overdue, which must not make it stale.
+            left_s = request.deadline - self.runtime.now()
+            is_late = 0 <= left_s < settings.write_try_s[0] - settings.answer_reserve_s
+            if is_late and self.version >= REPEATS_PROTOCOL:
+                request = request.with_options(fetch_s=left_s)
         limit_s = request.limit - self.runtime.now()
         trying = ensureDeferred(self.try_one(name, request, limit_s))
         try:
