@@ -262,6 +262,11 @@ class FoundTests(SynchronousTestCase):
         """A SET keeps its second although two primaries wait for missing writes."""
         run(draw(904005420, tuple(FAULTS)))
 
+    def test_successor_of_a_partitioned_replica(self) -> None:
+        """A new replica needs no write that one of the old replicas lacked (R15)."""
+        plan = draw(904007158, tuple(FAULTS))
+        run(replace(plan, history=plan.history[:11], faults=(), brief=True))
+
     def test_removal_is_confirmed_before_the_last_writes_arrive(self) -> None:
         """Deleted increments do not return with a removed node's late change (R34)."""
         plan = draw(803000122, tuple(FAULTS))

@@ -287,7 +287,11 @@ class Scenarios:
         # Slow links, so that the data may come after everything else that a successor
         # waits for.
         self.injector.delay(SLOW_MS)
-        had = functools.reduce(meet, (nodes[n].replica.durable.vv for n in replicas))
+        # A replica that restarted in a partition may be the source of the successors.
+        others = [one for name, one in nodes.items() if name not in (*replicas, *heirs)]
+        sources = [n for n in others if not all(map(n.members.heard_lately, replicas))]
+        sources += [nodes[name] for name in replicas]
+        had = functools.reduce(meet, (one.replica.durable.vv for one in sources))
         for name in replicas:
             self.injector.view(self.names.index(heirs[0]), self.names.index(name))
             self._watch_heirs(heirs, had, seconds=READ_MS / 1000)
