@@ -158,24 +158,6 @@ class PartitionTests(CappedCase):
         self.assertEqual(self.ask("GET", "key"), b"third")
 
 
-class SlowClockTests(CappedCase):
-    """Node 1 is an hour behind, and node 2 is down, so that no value is stable."""
-
-    def test_value_without_ttl(self) -> None:
-        """A value that the policy protects wins against the eviction of the old one."""
-        self.start_capped("volatile-lru", 3)
-        self.cluster.kill(self.names[2])
-        self.cluster.set_skew(self.names[1], -3600 * 10**6)
-        self.ask("SET", "key", "first", "EX", 1000)
-        self.cut_off(1)
-        self.connect(1).ask("SET", "key", "second")
-        self.fill("k", 105, "EX", 1000)
-        self.assertIsNone(self.ask("GET", "key"))
-        self.cluster.network.heal()
-        self.cluster.advance(5)
-        self.assertEqual(self.ask("GET", "key"), b"second")
-
-
 class LastResortTests(CappedCase):
     """Space is bounded also where compaction cannot go on."""
 

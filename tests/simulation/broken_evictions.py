@@ -62,12 +62,6 @@ EVICTIONS = (
         "PartitionTests.test_no_older_value_for_a_moment",
     ),
     _broken(
-        "a slow clock lets an eviction remove a value without a TTL",
-        "max(now, least)",
-        "now",
-        "SlowClockTests.test_value_without_ttl",
-    ),
-    _broken(
         "LRU counts only the reads of its own node",
         "reads=sent.times",
         "reads={}",

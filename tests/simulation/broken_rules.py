@@ -67,7 +67,7 @@ RULES = (
         "timestamps never decrease",
         (
             (
-                "ts = min(max(now, least), COUNTER_MAX)",
+                "ts = min(max(wall_us, 0), COUNTER_MAX)",
                 "old = [v for w in writes for v in self.antichains.applied(w[0])]\n"
                 "        ts = max([wall_us, *(v.ts + 1 for v in old)])",
             ),

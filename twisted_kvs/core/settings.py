@@ -281,9 +281,9 @@ class Settings:
         return self.data_bytes_max is not None and self.eviction_policy != NO_EVICTION
 
     @property
-    def active_policy(self) -> str:
-        """The eviction policy in effect: ``NO_EVICTION`` if there is no cap."""
-        return self.eviction_policy if self.evicts else NO_EVICTION
+    def tracks_reads(self) -> bool:
+        """Whether the node evicts the least recently used keys."""
+        return self.evicts and self.eviction_policy.endswith("lru")
 
     @property
     def body_bytes_max(self) -> int:

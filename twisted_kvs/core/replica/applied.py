@@ -26,7 +26,6 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.gc.retired_actors import NOTHING, Retired
 from twisted_kvs.core.messages.peer import Bypass
-from twisted_kvs.core.settings import NO_EVICTION
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import WireVector
 
@@ -59,7 +58,7 @@ class AppliedState:
         stored: ReplicaState,
         rng: random.Random,
         graves_min: int,
-        eviction_policy: str = NO_EVICTION,
+        tracks_reads: bool = False,
     ) -> None:
         """
         Load the durable state, and draw a new incarnation (writer identity, R1).
@@ -68,11 +67,10 @@ class AppliedState:
         :param rng: draws the incarnation, and the number of the first stage.
         :param graves_min: how many compacted deletes the change feed can always
             remember (R26).
-        :param eviction_policy: the policy by which the node evicts keys (R45).
+        :param tracks_reads: whether to remember when keys were read, for LRU (R45).
         """
         self.name = name
-        self.recent_reads = RecentReads() if eviction_policy.endswith("lru") else None
-        self._evicts_volatile = eviction_policy.startswith("volatile")
+        self.recent_reads = RecentReads() if tracks_reads else None
         self._reader = reader
         self.antichains = PendingSiblings(reader)
         self.writers = Writers(name, rng)

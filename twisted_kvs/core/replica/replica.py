@@ -200,9 +200,7 @@ class Replica(AppliedState):
             here (R33).
         """
         self._lamport = max(self._lamport, payload.lamport) + 1
-        now = min(max(wall_us, 0), COUNTER_MAX)
-        least = self._above_evictions(writes) if self._evicts_volatile else 0
-        ts = min(max(now, least), COUNTER_MAX)
+        ts = min(max(wall_us, 0), COUNTER_MAX)
         past = join(self.replaced(write[0] for write in writes), payload.vector)
         derived = bool(renewed or edited)
         if derived and all(key.startswith(RECEIPTS) for key, *_ in writes):
@@ -225,7 +223,7 @@ class Replica(AppliedState):
             if (
                 merges(value) or (siblings and has_crdt(siblings))
             ) and key not in edited:
-                write = key, *self.editor.replacing(siblings, value, expires, now)
+                write = key, *self.editor.replacing(siblings, value, expires, ts)
             stamp = renewed.get(key, ts) if renewed else ts
             version = writer.mint(write, ts=stamp, past=past)
             if keeps_siblings and not all(covers(past, old.dot) for old in siblings):
@@ -239,20 +237,6 @@ class Replica(AppliedState):
             )
         self._advance(writer, knew)
         return minted
-
-    def _above_evictions(self, writes: Sequence[tuple[str, bytes | None, int]]) -> int:
-        """
-        Return the least timestamp with which new values without a TTL win against
-        concurrent evictions of the values that they replace (R45).
-        """
-        stamps = [
-            old.ts + 1
-            for key, value, expires in writes
-            if value is not None and not expires
-            for old in self.antichains.applied(key)
-            if old.expires or old.value is None
-        ]
-        return max(stamps, default=0)
 
     def put_dated(
         self, writes: Sequence[tuple[tuple[str, bytes | None, int], int]]
