@@ -66,27 +66,26 @@ class Pairs:
 
     def cpu(self, name: str, what: str, *, at_most: float | None = None) -> Row:
         """Return a row with the ratio of the servers' CPU times for a request."""
-        ratios = self._ratios("cpu_us")
-        return row(
-            name,
-            f"CPU of {what}",
-            median(ratios),
-            unit=f" x {self.than}",
-            at_most=at_most,
-            besides=self._besides(ratios, f"rate {median(self._ratios('per_s')):.2f}"),
-            samples=self._samples(ratios),
-        )
+        rate = f"rate {median(self._ratios('per_s')):.2f}"
+        return self._cost(name, f"CPU of {what}", "cpu_us", rate, at_most=at_most)
 
     def latency(self, name: str, what: str, *, at_most: float | None = None) -> Row:
         """Return a row with the ratio of the median response times."""
-        ratios = self._ratios("p50_ms")
+        cpu = f"CPU {median(self._ratios('cpu_us')):.2f}"
+        what = f"median time of {what}"
+        return self._cost(name, what, "p50_ms", cpu, at_most=at_most)
+
+    def _cost(
+        self, name: str, what: str, field: str, other: str, *, at_most: float | None
+    ) -> Row:
+        ratios = self._ratios(field)
         return row(
             name,
-            f"median time of {what}",
+            what,
             median(ratios),
             unit=f" x {self.than}",
             at_most=at_most,
-            besides=self._besides(ratios, f"CPU {median(self._ratios('cpu_us')):.2f}"),
+            besides=self._besides(ratios, other),
             samples=self._samples(ratios),
         )
 

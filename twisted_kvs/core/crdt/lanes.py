@@ -110,8 +110,8 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
         spared = [
             [*(lanes[name].runs if name in lanes else ()), one.history.unseen(name)]
             for lanes, one in zip(owned, states, strict=True)
-            # A process may push after a sibling has forgotten its lane (R34).  That
-            # sibling cannot tell the new numbers from those that it has removed.
+            # Skip a sibling that garbage-collected the lane before the last push: it
+            # would treat the new elements as removed (R34).
             if name in one.history.lanes or one.history.has_seen(last_push)
         ]
         runs = without(_common(spared), max([one[-1] for one in spared]), ENDLESS)
