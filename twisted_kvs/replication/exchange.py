@@ -29,6 +29,7 @@ from twisted_kvs.core.errors import (
     PeerError,
     PeerTimedOut,
     PeerUnreachable,
+    ValueDamaged,
 )
 from twisted_kvs.core.gc.retired_actors import Retired
 from twisted_kvs.core.messages.peer import (
@@ -302,7 +303,11 @@ class Exchanges:
         """
         if not header.holds_all or self._awaits_push(header, vectors):
             return None, False
-        delta = self._make(peer, vectors.vv, one_part=True)
+        try:
+            delta = self._make(peer, vectors.vv, one_part=True)
+        except ValueDamaged as error:
+            self.warn(peer, error)
+            return None, False
         return delta, delta is None
 
     def _awaits_push(self, header: Header, vectors: Vectors) -> bool:
