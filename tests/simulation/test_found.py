@@ -275,3 +275,15 @@ class FoundTests(SynchronousTestCase):
     def test_forwarded_write_at_a_stopped_node(self) -> None:
         """A write that outlasts the stop of its replica logs no internal error."""
         run(draw_groups(805001297, tuple(FAULTS), merging=False))
+
+    def test_demotion_undone_by_a_full_disk(self) -> None:
+        """No replica catches up with a node that has just been a proxy (R15)."""
+        run(draw_merging(904013635, tuple(FAULTS)))
+
+    def test_overtaken_hello(self) -> None:
+        """An old ``Hello`` does not end the catch-up of a restarted replica (R15)."""
+        run(draw_merging(904010986, tuple(FAULTS)))
+
+    def test_restart_while_a_stand_in_is_the_primary(self) -> None:
+        """A restarted node finds a primary that stands in for a dead replica (R23)."""
+        run(draw(904012131, tuple(FAULTS)))

@@ -357,13 +357,15 @@ class Exchanges:
         mine = self.messenger.header()
         # Before any answer, the Hello may be older than this process and its disk, so
         # it cannot show that this node has caught up with a serving replica.  The Hello
-        # of a distant peer may well be older than this node's promotion.
+        # of a distant peer may well be older than this node's promotion.  One that
+        # lacks writes which the peer has reported was overtaken by that report.
+        vv = self.replica_set.replica.durable.vv
         is_doubtful = request.header.standing is Standing.SERVING and (
             self.members.peer(peer).answered_at == -math.inf
             or (self.members.sites.is_distant(peer) and self.standing.catches_up)
+            or (self.standing.catches_up and not leq(self.replica_set.of(peer).vv, vv))
         )
         if request.header.digest == mine.digest and not is_doubtful:
-            vv = self.replica_set.replica.durable.vv
             self._equal(peer, mine, request.header, vv, self.members.reported_view)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:

@@ -11,6 +11,8 @@ Each site has a queue of its own, with the same places, and so a primary (R39).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name
 
@@ -79,11 +81,22 @@ class PrimaryOrder:
         members = self._members
         places = {
             name: self.place if name == members.me else self._replica_set.of(name).place
-            for name in members.replicas()
+            for name in self._candidates()
             if not members.peer(name).unreachable
         }
         # Equal places keep the order of the view.
         return sorted(filter(places.get, places), key=places.__getitem__)
+
+    def _candidates(self) -> Sequence[Name]:
+        """
+        List the replicas, or all live members while a replica is only presumed alive:
+        if it is dead, the member that stands in for it may be the primary.
+        """
+        members = self._members
+        replicas, order = members.replicas(), members.view.order
+        if len(replicas) < len(order) and members.liveness.presumes_any(replicas):
+            return [name for name in order if name in members.alive()]
+        return replicas
 
     def unreachable(self) -> tuple[Name, ...]:
         """

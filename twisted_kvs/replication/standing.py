@@ -179,7 +179,10 @@ class OwnStanding:
         members, replica = self._members, self._replica_set.replica
         self._log_alive(members.alive())
         is_replica = members.is_replica and not members.removed
-        if is_replica and (not replica.holds_all or self.was_replica is False):
+        if not is_replica:
+            # Pushes no longer come here, so no peer may catch up with this node.
+            self.level = Standing.LAGGING
+        elif not replica.holds_all or self.was_replica is False:
             # A demoted node may still have its data, but lacks what was written since.
             replica.set_holds_all(True)
             self._replica_set.committer.kick()
@@ -291,11 +294,7 @@ class OwnStanding:
             return
         self._replica_set.forget_strangers()
         late = self._members.is_replica and not self.serves
-        if self._members.removed or (change.moved and not self._members.is_replica):
-            # Stop serving at once, or a starting peer could take this node's data for
-            # the newest.  A peer may hear first that a removed node was added again.
-            self.level = Standing.LAGGING
-        elif late and change.moved:
+        if late and change.moved and not self._members.removed:
             self._replica_set.replica.membership.set_after_move(True)
         self._replica_set.committer.kick()
         if change.joined or (late and (change.removed or change.moved)):
@@ -330,7 +329,7 @@ class OwnStanding:
             return False
         vv = self._must_cover.get(peer)
         has_all = vv is not None and leq(vv, self._replica_set.replica.durable.vv)
-        # A former replica says that it serves until its next round.
+        # A former replica says that it serves until it hears of the move.
         return not (has_all and peer in self._members.replicas())
 
     def lag(self) -> None:
@@ -456,7 +455,6 @@ class OwnStanding:
         if not replica.holds_all:
             self._may_drop = self._was_long_covered()
             return True
-        self.level = Standing.LAGGING
         own_only = all(actor_name(a) == members.me for a in replica.applied.vv)
         if not self._served_since_promotion and own_only:
             replica.set_holds_all(False)

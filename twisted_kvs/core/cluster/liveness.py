@@ -153,6 +153,14 @@ class Liveness:
             self._alive_until = soonest + self._dead_after_s - _ROUNDING_S
         return self._alive
 
+    def presumes_any(self, names: Collection[Name]) -> bool:
+        """Whether one of these members has given no sign of life since ``watch``."""
+        for name in names:
+            evidence = self._watched.get(name)
+            if evidence and evidence.direct < evidence.presumed > evidence.relayed:
+                return True
+        return False
+
     def suspects(self, now: float) -> list[Name]:
         return [x for x, e in self._watched.items() if not self._lives(e, now)]
 
