@@ -135,7 +135,7 @@ class KubernetesCase(SynchronousTestCase):
         try:
             yield
             self.wait_for_pods()
-            self._check_load()
+            self.check_load()
             written = self._written()
             for number in range(nodes):
                 self._check_node(number, nodes, written)
@@ -150,7 +150,8 @@ class KubernetesCase(SynchronousTestCase):
         lines = self.kubectl("logs", "load").splitlines()
         return {line.split()[1] for line in lines if line.startswith("wrote ")}
 
-    def _check_load(self) -> None:
+    def check_load(self) -> None:
+        """Check that all clients go on, and that none of their requests has failed."""
         before = self._written()
 
         def all_go_on() -> bool:
