@@ -115,7 +115,7 @@ def paste(
             stdin=subprocess.DEVNULL,
             stdout=out,
             stderr=err,
-            start_new_session=True,
+            process_group=0,  # On Linux a new session would lose the CPU priority.
         )
         with suppress(subprocess.TimeoutExpired):
             shell.wait(PASTE_S)

@@ -90,7 +90,7 @@ class ApplicationTests(CuttableCase):
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             errors="replace",
-            start_new_session=True,
+            process_group=0,  # On Linux a new session would lose the CPU priority.
         ) as process:
             assert process.stdin is not None and process.stdout is not None
 
