@@ -49,6 +49,17 @@ class JoinTests(JoinCase):
         self.assertEqual((node.members.k, node.members.view.numbers[NEW]), (2, 3))
         self.assertEqual(self.client().get(NEW, "k0"), "v")
 
+    def test_a_new_proxy_does_not_copy_the_data(self) -> None:
+        """That would keep a replica busy, and the proxy would discard it all."""
+        self.start(2, k=2, delta_part_versions_max=1)
+        for number in range(60):
+            self.client().put(self.names[0], f"k{number}", "v")
+        node = self.join(NEW, self.names[0], wait_s=0)
+        self.cluster.disks[NEW].delay_s = 0.05, 0.05
+        self.cluster.advance(8)
+        self.assert_joined(NEW)
+        self.assertLess(node.receiver.received, 20)
+
     def test_a_single_node_will_do(self) -> None:
         """A node without a view founds a cluster, and its data is replicated."""
         self.start(2)

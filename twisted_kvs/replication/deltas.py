@@ -396,7 +396,8 @@ class DeltaReceiver:
                 fetched = await self._ask_for(peer, asked)
             await stored
             self.received = stage.versions
-            if fetched is None:
+            # A node that has become a proxy meanwhile would discard all parts.
+            if fetched is None or not replica_set.replica.holds_all:
                 return True
             if isinstance(fetched, Refused) and fetched.status == EXPIRED:
                 return False
