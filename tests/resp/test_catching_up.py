@@ -102,6 +102,23 @@ class CatchingUpTests(RedisCase):
         line = self.connect(3)
         self.assertEqual(line.ask("GET", "text", limit_s=3), b"old")
 
+    def test_proxy_stalls(self) -> None:
+        """A proxy does not take its own stall for the death of the replicas."""
+        self.begin(4, k=3)
+        process = self.cluster.process(self.node(3))
+        assert process is not None
+        line = self.connect(3)
+        self.assertEqual(line.ask("GET", "text"), b"old")
+        # The command is being retried when the stall begins.
+        self.simulation.injector.partition(1 << 3)
+        line.send("GET", "text")
+        self.cluster.advance(1)
+        self.cluster.pause(process)
+        self.cluster.advance(4)
+        self.simulation.injector.heal()
+        self.cluster.resume(process)
+        self.assertEqual(line.answer(), b"old")
+
     def test_no_node_with_the_data_is_reached(self) -> None:
         """The node answers from its own store once it believes the others dead."""
         for k in (1, 2, 3):

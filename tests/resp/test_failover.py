@@ -115,6 +115,20 @@ class HandoverTests(FailoverCase):
         [primary] = self.primaries()
         self.assertNotEqual(primary, self.first)
 
+    def test_a_write_that_has_waited_at_a_busy_primary(self) -> None:
+        """That time does not shorten its wait for the next primary."""
+        turn, line = self.node(self.first).runtime.turn, self.lines[self.first]
+        line.send("DEL", "k")
+        turn.hold()
+        self.cluster.advance(1)
+        self.cluster.pause(self.process(3))  # The takeover needs its consent.
+        self.stop(self.first, drains=True)
+        turn.release()
+        self.cluster.advance(0.3)
+        self.assertEqual((self.primaries(), line.received()), ([], []))
+        self.cluster.resume(self.process(3))
+        self.assertEqual(line.answer(), 0)
+
     def test_all_replicas_drain(self) -> None:
         """If all are told to stop at once, one of them is the primary meanwhile."""
         self.count_during(

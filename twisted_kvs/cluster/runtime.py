@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from twisted.internet.interfaces import IReactorTime
 
+from twisted_kvs.clock import Stalls
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
@@ -72,14 +73,17 @@ class Runtime:
     """Returns monotonic seconds."""
     turn: TurnBudget = field(init=False)
     """The time budget for clients' commands in each turn of the reactor."""
+    stalls: Stalls = field(init=False)
 
     def __post_init__(self) -> None:
         """
         Bind ``now`` directly to the clock's method, because every request calls it, and
-        create the turn budget.
+        create the turn budget and the detector of stalls.
         """
         object.__setattr__(self, "now", self.clock.seconds)
         object.__setattr__(self, "turn", TurnBudget(self.clock))
+        stalls = Stalls(self.now, self.settings.gossip_interval_s)
+        object.__setattr__(self, "stalls", stalls)
 
     def moment(self, ago_s: float = 0.0) -> Moment:
         """Return the present moment, or an earlier one."""

@@ -187,6 +187,11 @@ class NotPrimary(NotServing):
 
     code = "not_primary"
 
+    def __init__(self, message: str, queued_s: float = 0.0) -> None:
+        """:param queued_s: how long the write had waited because this node was busy."""
+        super().__init__(message)
+        self.queued_s = queued_s
+
 
 class StorageFull(Unanswered):
     """

@@ -9,6 +9,7 @@ a command until a replica with the data runs it, or this node reaches none any m
 
 from __future__ import annotations
 
+from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.replication.standing import OwnStanding
@@ -27,7 +28,9 @@ class Postponed(NotServing):
     """
 
 
-def check_caught_up(standing: OwnStanding, request: KeyRequest) -> None:
+def check_caught_up(
+    runtime: Runtime, standing: OwnStanding, request: KeyRequest
+) -> None:
     """
     Check that a request may run on this node's store, which may not have caught up.
 
@@ -36,10 +39,16 @@ def check_caught_up(standing: OwnStanding, request: KeyRequest) -> None:
     """
     if (
         (request.waits or request.asker_left is not None)
-        and standing.reaches_missing_data
+        and not standing.serves
+        and (standing.reaches_missing_data or _has_just_stalled(runtime))
         and _shows_store(request)
     ):
         raise Postponed("this node has not caught up with the others; try again")
+
+
+def _has_just_stalled(runtime: Runtime) -> bool:
+    """Whether peers may seem dead only because this node has not read its sockets."""
+    return runtime.now() - runtime.stalls.last() < runtime.settings.probe_s
 
 
 def _shows_store(request: KeyRequest) -> bool:

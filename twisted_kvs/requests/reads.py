@@ -281,7 +281,7 @@ class ReadRequests:
         Answer a read at this node, after pulling from other members if the client has
         bounded the staleness.
         """
-        check_caught_up(self._standing, request)
+        check_caught_up(self._runtime, self._standing, request)
         request, since = await self._staleness_bound.prepare(request)
         found = await self._read_here(request)
         # If another replica has answered, it has set the staleness already.
@@ -312,6 +312,8 @@ class ReadRequests:
         if request.operation is Operation.GET:
             return self.show(key, payload, request.options)
         await self._lookups.wait_for_turn(request)
+        # Again: during the waits, this node may have reached a replica with the data.
+        check_caught_up(self._runtime, self._standing, request)
         while request.operation is Operation.QUERY:
             try:
                 return self._flagged(self._lookups.query(request))

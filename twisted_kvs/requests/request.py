@@ -125,6 +125,14 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
             self, deadline=deadline, waits_until=until, is_large=True
         )
 
+    def after_busy_primary(self, waited_s: float) -> KeyRequest:
+        """
+        Return a Redis request with a later deadline: its time at a busy primary does
+        not count as a wait for a failover (R30).  Other requests keep their deadline.
+        """
+        deadline = min(self.deadline + waited_s, self.limit)
+        return msgspec.structs.replace(self, deadline=deadline)
+
     def with_options(self, **options: object) -> KeyRequest:
         """Return a copy of the request with these options changed."""
         changed = msgspec.structs.replace(self.options, **options)

@@ -414,6 +414,8 @@ class RoutingPolicy:
         ):
             # Nothing of the write is stored, so another replica can take it.
             route.ends_at += now - route.tried_at
+            if isinstance(error, NotPrimary):
+                route.request = request.after_busy_primary(error.queued_s)
             return 0.0
         raise request.worded(error) from None
 

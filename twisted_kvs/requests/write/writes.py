@@ -145,7 +145,8 @@ class WriteRequests:
             and not self._executor.lacks(request)
             and not (request.needs_primary and self._must_ask(request))
         ):
-            return self.coalescer.execute(request).addErrback(self._reroute, request)
+            executing = self.coalescer.execute(request)
+            return executing.addErrback(self._reroute, request, now)
         return self._in_flight.run(self._answer_once(request))
 
     async def _write_lists(self, request: KeyRequest) -> Result:
@@ -177,7 +178,9 @@ class WriteRequests:
         order = self._primary_order.of(request.options.site)
         return not order.is_primary or self._executor.names_unknown(request)
 
-    def _reroute(self, failure: Failure, request: KeyRequest) -> Deferred[Result]:
+    def _reroute(
+        self, failure: Failure, request: KeyRequest, began: float
+    ) -> Deferred[Result]:
         """
         Route a write anew that failed here because the disk is full or behind, or
         because this node is no longer the primary.
@@ -185,6 +188,8 @@ class WriteRequests:
         may_wait = request.waits and self._runtime.now() < request.starts_by
         if not (may_wait and failure.type is Overloaded):
             failure.trap(StorageFull, NotPrimary)
+        if failure.check(NotPrimary):
+            request = request.after_busy_primary(self._runtime.now() - began)
         return self._in_flight.run(self._answer_once(request))
 
     async def _answer_once(self, request: KeyRequest) -> Result:
@@ -215,7 +220,7 @@ class WriteRequests:
         causal payload names.
         """
         if self._executor.find(request) is None:
-            check_caught_up(self._standing, request)
+            check_caught_up(self._runtime, self._standing, request)
             if request.is_large:
                 return await self._execute_large(request)
             request, _ = await self._staleness_bound.prepare(request)
@@ -230,9 +235,12 @@ class WriteRequests:
                 )
         executing = self.coalescer.execute(request)
         # The request has waited before, or its sender does not wait as long.
-        left_s = max(request.limit - self._runtime.now(), 0)
-        limit_s = left_s + self._runtime.settings.push_ack_s
-        return await executing.addTimeout(limit_s, self._runtime.clock, too_slow)
+        began = self._runtime.now()
+        limit_s = max(request.limit - began, 0) + self._runtime.settings.push_ack_s
+        try:
+            return await executing.addTimeout(limit_s, self._runtime.clock, too_slow)
+        except NotPrimary as error:
+            raise NotPrimary(str(error), self._runtime.now() - began) from None
 
     async def _execute_large(self, request: KeyRequest) -> Result:
         """Preload the large values of a request, and then execute it."""
