@@ -200,3 +200,16 @@ class OrderTests(SitesCase):
             self.assertIsNone(self.connect(at).ask("GET", "other", limit_s=LOCAL_S))
             self.assertEqual(self.lines[at].answer(), 1)
             self.assertEqual(self.lines[at].ask("GET", "k"), b"%d" % at)
+
+    def test_a_session_moves_to_a_slow_disk(self) -> None:
+        """Its writes have not arrived while only another site has them."""
+        self.spread("ab", 80, k=2)
+        process = self.cluster.process(self.node(1))
+        assert process is not None
+        process.disk.delay_s = 3.0, 3.0
+        self.lines[0].ask("SET", "k", "v")
+        token = self.lines[0].ask("KVS.SESSION")
+        assert isinstance(token, bytes)
+        self.assertEqual(self.lines[1].ask("KVS.SESSION", token), 0)
+        self.cluster.advance(6)
+        self.assertEqual(self.lines[1].ask("KVS.SESSION", token), 1)

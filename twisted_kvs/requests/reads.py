@@ -357,6 +357,9 @@ class ReadRequests:
         This node may be unable to get them itself: its disk is full, or a bad
         connection loses large messages.
         """
+        is_barrier = request.operation is Operation.QUERY and not request.options.steps
+        if is_barrier and not self._replica_set.committer.full:
+            return None  # A barrier asks whether this very node has the writes (R39).
         targets = [
             name
             for name in self._forwarder.targets()
