@@ -5,11 +5,19 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.test_runner import ask
+from twisted_kvs.core.causality import Name
+from twisted_kvs.simulation.checks.lists import ListChecks
+from twisted_kvs.simulation.excuses.events import Cause, Timeline, Verdicts
+from twisted_kvs.simulation.excuses.fault_log import FaultLog
+from twisted_kvs.simulation.excuses.stored_jobs import StoredJobs
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import SETTINGS
+from twisted_kvs.simulation.model.jobs import QUEUE, Act, QueueCall
 from twisted_kvs.simulation.queue_simulation import QueueSimulation
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order, run_seeds
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.sites import Sites
 
 
@@ -45,6 +53,46 @@ class QueueHistoryTests(SynchronousTestCase):
         work += ("advance", 1200), ("slow", 1, 900), ("advance", 700)
         work += ("work_queue", 646), ("advance", 750)
         QueueSimulation(settings, seed=seed, k=2, sites=sites).run(work)
+
+
+class DuplicateTests(SynchronousTestCase):
+    """Node a pops an element after one second, and node b pops it again."""
+
+    def is_excused(self, cause: Cause, node: str, *, cut_at: int) -> bool:
+        """Judge a run in which a fault lasts for 20 s, and a link breaks briefly."""
+        cluster, a, b = SimulatedCluster(1), Name("a"), Name("b")
+        timeline, stored = Timeline(cluster), StoredJobs(cluster)
+        faults, stored.primaries[1] = FaultLog(timeline), [a, b]
+        for tenth in range(1, 300):
+            cluster.clock.advance(0.1)
+            if tenth <= 200:
+                timeline.note(cause, Name(node))
+            if tenth == 10 * cut_at:
+                timeline.note(Cause.CUT)
+            faults.look()
+        calls = [
+            QueueCall(act, QUEUE, [[b""]], node=at, ended=end, answered=True, jobs=[1])
+            for act, at, end in ((Act.PUSH, a, 0), (Act.POP, a, 1), (Act.POP, b, 29))
+        ]
+        try:
+            ListChecks(
+                calls, Verdicts(), faults=faults, stored=stored, round_trip_s=0
+            ).check()
+        except Violation:
+            return False
+        return True
+
+    def test_a_later_cut(self) -> None:
+        """It is an excuse only while a node concerned could not have the pop."""
+        for cause, node, expected in (
+            (Cause.SLOW_DISK, "b", [1, 8]),
+            (Cause.FULL_DISK, "a", [1, 8, 20]),
+            (Cause.DOWN, "b", [1, 20]),
+            (Cause.DOWN, "a", [1]),
+            *[(one, "c", [1]) for one in (Cause.PAUSE, Cause.FULL_DISK, Cause.DOWN)],
+        ):
+            cuts = [s for s in (1, 8, 20, 22) if self.is_excused(cause, node, cut_at=s)]
+            self.assertEqual(cuts, expected, (cause, node))
 
 
 class AllowedOutcomeTests(SynchronousTestCase):

@@ -10,10 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import combinations, pairwise
 
+from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.excuses.events import Cause, Verdicts
-from twisted_kvs.simulation.excuses.fault_log import FaultLog
+from twisted_kvs.simulation.excuses.fault_log import PERIOD_S, FaultLog
 from twisted_kvs.simulation.excuses.promises import (
     CONFIRMED_S,
+    CONVERGE_S,
     DELAYS,
     HANDOVER,
     NO_ANSWER,
@@ -35,9 +37,9 @@ SERVED_S, SERVED_TRIPS = 0.3, 5
 _REPEATS = (*NO_ANSWER, *POPPED_TWICE, Cause.DUPLICATE)
 _UNDOES = (*NO_TURN, *DELAYS, *HANDOVER, *_REPEATS)
 _REFUSES = (*POPPED_TWICE, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
-_UNCONFIRMED = (*DELAYS, Cause.FULL_DISK)
-_UNREPLICATED = (*_UNCONFIRMED, Cause.DOWN, Cause.REMOVED)
-"""While one of these lasts, a node may lack a pop or its confirmation."""
+_ABSENT = Cause.DOWN, Cause.REMOVED
+_TAKES_COPIES = Cause.DEATH, Cause.LOST_DISK, Cause.OLD_DISK
+"""The faults that may leave no running node with a pop that an absent node lacks."""
 _OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
 
 
@@ -154,19 +156,46 @@ class ListChecks:
         yield Cause.OLD_DISK if number in self._stored.copied else None
         if self._stored.pushed[number] > 1:
             yield self._repeated(self._pushes[number])
+        primaries = self._stored.primaries.get(number, [])
+        nodes = {*primaries, *[pop.node for pop in pops[:1]]}
         for pop in pops[:1]:
-            yield self._split_at(pop.ended)
-            until = self._faults.after(_UNCONFIRMED, pop.ended, self._confirmed_s)
+            yield from self._splits(pop.ended, nodes, primaries[1:])
+            until = self._stored_by(pop.ended, nodes)
             yield find((Cause.KILL,), pop.ended, until, pop.node)
         # Both sides of a partition may undo a pop that no client has got.
         for at in self._stored.put_back.get(number, ()):
             if not pops or at < pops[0].ended:
-                yield self._split_at(at)
+                yield from self._splits(at, nodes, primaries[1:])
 
-    def _split_at(self, at: float) -> Cause | None:
-        """Return the fault by which a primary may lack the writes of a moment."""
-        until = self._faults.after(_UNREPLICATED, at, self._confirmed_s)
-        return self._faults.find(POPPED_TWICE, at - SETTLED_S, until)
+    def _splits(
+        self, at: float, nodes: set[Name | None], later: list[Name]
+    ) -> Iterator[Cause | None]:
+        """
+        Yield the faults by which a later primary may lack the writes of a moment.
+
+        :param nodes: the client's node, and all that have popped or put back the job.
+        :param later: those that have done so after the first pop.  If one of them was
+            absent, it gets the writes when it returns, so a fault counts then, too.
+        """
+        faults = self._faults
+        yield faults.find(POPPED_TWICE, at - SETTLED_S, self._stored_by(at, nodes))
+        for node in later:
+            since, until = at, self._stored_by(at, nodes)
+            while (back := faults.end_of(_ABSENT, since, until, node)) > since:
+                yield faults.find(_TAKES_COPIES, since, back)
+                since, until = back + PERIOD_S, self._stored_by(back, nodes)
+                yield faults.find(POPPED_TWICE, back - SETTLED_S, until)
+
+    def _stored_by(self, at: float, nodes: set[Name | None]) -> float:
+        """
+        Return when some running nodes must have a pop and its confirmation.
+
+        Their delays count up to the time for convergence, a full disk while it lasts.
+        """
+        faults = self._faults
+        until = min(faults.after(DELAYS, at, self._confirmed_s, nodes), at + CONVERGE_S)
+        freed = max(faults.end_of([Cause.FULL_DISK], at, until, n) for n in nodes)
+        return self._stored_by(freed + PERIOD_S, nodes) if freed > at else until
 
     def _check_put_back(self) -> None:
         """Check that a pop is undone, and so out of order, only if it had no reply."""

@@ -46,11 +46,32 @@ class FaultLog:
                     return cause
         return None
 
-    def after(self, causes: Container[Cause], start: float, seconds: float) -> float:
-        """Return when ``seconds`` without ``causes`` have first passed since a time."""
+    def after(
+        self,
+        causes: Container[Cause],
+        start: float,
+        seconds: float,
+        nodes: Container[Name | None] | None = None,
+    ) -> float:
+        """
+        Return when ``seconds`` without ``causes`` have first passed since a time.
+
+        :param nodes: count only causes that have affected one of these; None: any node.
+        """
         for at in range(bisect_left(self._ends, start), len(self._ends)):
             if at and self._ends[at - 1] >= start + seconds:
                 break
-            if any(cause in causes for cause, _ in self._causes[at]):
+            names = [name for cause, name in self._causes[at] if cause in causes]
+            if any(nodes is None or name is None or name in nodes for name in names):
                 start = self._ends[at]
         return start + seconds
+
+    def end_of(
+        self, causes: Container[Cause], start: float, end: float, node: Name | None
+    ) -> float:
+        """Return when the last cause ended that a node had between two times, or 0."""
+        ends = self._ends
+        for at in reversed(ends[bisect_left(ends, start) : bisect_left(ends, end) + 1]):
+            if self.find(causes, at, at, node):
+                return self.after(causes, at, PERIOD_S, [node]) - PERIOD_S
+        return 0.0

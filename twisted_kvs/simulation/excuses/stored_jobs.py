@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Mapping
 
 from twisted_kvs.commands.table import RESTORE
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.rows import RECEIPTS
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.requests.write.batch import OpenBatch
 from twisted_kvs.simulation.model.jobs import jobs_in
@@ -27,6 +29,8 @@ class StoredJobs:
         """How often the push of each element was executed."""
         self.put_back: dict[int, list[float]] = {}
         """When a pop of each element was undone (R43)."""
+        self.primaries: dict[int, list[Name]] = {}
+        """The node that has run each pop of an element, or undone it, in order."""
 
     def look(self) -> None:
         """Notice the disks that have come or gone; call this after every step."""
@@ -41,7 +45,9 @@ class StoredJobs:
     def minted(
         self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
     ) -> None:
-        """Note what a batch pushes and puts back; ``before`` has its old versions."""
+        """Note what a batch pushes, pops and puts back; ``before``: old versions."""
+        moved = jobs_in([value for key, value, _ in batch.values if key[0] == RECEIPTS])
+        moved = [*{*moved, *jobs_in([one.replies for one in batch.accepted])}]
         steps = [s for one in batch.accepted for s in one.request.options.steps]
         for name, words, _ in [command for one in steps for command in one.commands]:
             if name in (b"lpush", b"rpush", b"zadd"):
@@ -51,6 +57,9 @@ class StoredJobs:
                 for number in jobs_in(receipt):
                     times = self.put_back.setdefault(number, [])
                     times.append(self._cluster.clock.seconds())
+                    moved.append(number)
+        for number in moved:
+            self.primaries.setdefault(number, []).append(process.name)
 
 
 def _jobs_on(disks: set[SimulatedDisk]) -> set[int]:
