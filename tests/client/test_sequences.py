@@ -69,6 +69,21 @@ class ReadTests(SequenceCase):
             backup.load(self.kvs, [json.dumps(fields).encode()])
 
 
+class PopTests(SequenceCase):
+    """The network loses the answer to a pop."""
+
+    def test_a_retry(self) -> None:
+        """All three clients get that element from the next node."""
+        for number, kind in enumerate((InMemory, AsyncInMemory, TwistedInMemory)):
+            way = kind(self.world)
+            client = way.connect(self.world.names[:2])
+            way.wait(client.run(["LLEN", "q"]))
+            for name in self.world.names:
+                self.world.lose_answers(name)
+            self.assertEqual(way.wait(client.run(["LPOP", "q"])), [JOBS[number]])
+            client.close()
+
+
 class BackupTests(SequenceCase):
     """A backup has whole lists and streams."""
 

@@ -74,6 +74,20 @@ class KeyTests(MachinesCase):
         self.network.flush()
         return {entry.key for entry in self.successResultOf(looking)[0].entries}
 
+    def test_relayed_pops(self) -> None:
+        """An element returns only if its client has left before the answer."""
+        machine, key = self.machine(2), key_in(1, 2)
+        pop = "POST", "/v1/commands", {"commands": [["LPOP", key]]}
+        machine.ask(*pop[:2], {"commands": [["RPUSH", key, "a", "b", "c"]]})
+        self.assertEqual(machine.ask(*pop).fields["results"], ["a"])
+        with self.network.frozen():
+            machine.send(*pop).transport.abortConnection()
+            self.network.flush()
+        self.network.advance(0.1)
+        self.assertEqual(machine.get(key).fields["value"], ["c"])
+        self.network.advance(3)
+        self.assertEqual(machine.get(key).fields["value"], ["b", "c"])
+
     def test_several_slots(self) -> None:
         """Keys that are written together need one tag, even within one group."""
         machine = self.machine(2)

@@ -69,6 +69,32 @@ class PopTests(RedisServersCase):
         self.wait_for_length("closed", 1)
         self.assertEqual(self.ask("EXISTS", "ended", "reset"), 0)
 
+    def test_http(self) -> None:
+        """An element returns unless its whole answer has left, however late."""
+        host, port = self.nodes[0].name.split(":")
+        lines = {}
+        for key, size in ("closed", 1), ("read", 1), ("cut", 2**22), ("slow", 2**22):
+            self.ask("RPUSH", key, b"~" * size)
+            lines[key] = line = self.enterContext(socket.socket())
+            line.settimeout(REPLY_S)
+            line.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 50_000)
+            line.connect((host, int(port)))
+            body = b'{"commands": [["LPOP", "%b"]]}' % key.encode()
+            head = b"POST /v1/commands HTTP/1.0\r\nContent-Type: application/json\r\n"
+            head += b"Content-Length: %d\r\n\r\n" % len(body)
+            line.sendall(head + body, socket.MSG_MORE)
+            if key != "closed":
+                self.assertIn(b" 200 ", line.recv(20))
+            if key != "slow":
+                line.close()
+        time.sleep(UNDONE_S)
+        with lines["slow"].makefile("rb") as answer:
+            self.assertEqual(answer.read().count(b"~"), 2**22)
+        time.sleep(UNDONE_S)
+        self.wait_for_length("closed", 1)
+        self.wait_for_length("cut", 1)
+        self.assertEqual(self.ask("EXISTS", "read", "slow"), 0)
+
     def test_a_stop_cuts_off_replies(self) -> None:
         """A slow client keeps what it has got, and all other elements return."""
         jobs = [b"%5000d" % n for n in range(100)]

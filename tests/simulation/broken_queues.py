@@ -86,6 +86,12 @@ QUEUES = (
         "self.is_lost or self.has_left()",
         "self.has_left()",
     ),
+    Mutation(
+        "R43",
+        "a pop is undone while a retry may still fetch its element",
+        (("receipt.repeatable and now - since < REPEATED_S", "False"),),
+        test="tests.web.test_sequences.LostAnswerTests.test_an_idempotency_key",
+    ),
     _broken(
         "R43",
         "a node stops without confirming its last pops",

@@ -95,7 +95,7 @@ class CommandTests(test_kinds.KindCase):
                 EMPTY_PAYLOAD,
                 RequestOptions(id="once"),
             )
-            result = self.cluster.wait(ensureDeferred(running))
+            result, _ = self.cluster.wait(ensureDeferred(running))
             assert isinstance(result, Changed), result
             found.append(result.repeated)
         self.assertEqual(found, [False, True])

@@ -6,13 +6,14 @@ import json
 from urllib.parse import quote
 
 from tests.resp.test_lists import internal_keys, jobs
+from tests.web.fakes import RawClient, match_of
 from tests.web.test_backups import JSON, PROXY, REPLICA, line
 from tests.web.test_kinds import KindCase
 from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.core.rows import RECEIPTS, ROWS
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.requests.queues.confirmations import Confirmations
-from twisted_kvs.requests.queues.redelivery import Redelivery
+from twisted_kvs.requests.queues.redelivery import REPEATED_S, Redelivery
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.web.names import cursor_of
@@ -125,6 +126,50 @@ class LongListTests(KindCase):
             self.assertEqual([one["key"] for one in page["keys"]], ["q"])
         for command in ("KVS.CONFIRM", "KVS.RESTORE"):
             self.assert_refused(self.ask(command, receipt), "unknown command")
+
+
+class LostAnswerTests(KindCase):
+    """A pop whose client leaves before the answer loses nothing."""
+
+    POP = b'{"commands": [["LPOP", "q"]]}'
+
+    def pop_and_leave(self, at: int, **headers: str) -> None:
+        """Send a pop, and close the connection at once."""
+        clock = self.cluster.clock
+        client = RawClient(match_of(self.node(at), clock=clock), clock)
+        client.send(b"POST", b"/v1/commands", self.POP, content_type=JSON, **headers)
+        client.hang_up()
+        self.cluster.advance(0.1)
+
+    def pop(self, at: int, key: str) -> bytes:
+        """Return the element that a pop with an Idempotency-Key gets."""
+        headers = {"content_type": JSON, "idempotency_key": key}
+        ran = self.http(at, "POST", "/v1/commands", self.POP, **headers)
+        return str(ran.json["results"][0]).encode()
+
+    def test_the_element_returns(self) -> None:
+        """That takes a few seconds, at a replica and at a proxy."""
+        ask = self.connect().ask
+        ask("RPUSH", "q", "a", "b")
+        for at in (REPLICA, PROXY):
+            self.pop_and_leave(at)
+            self.assertEqual(ask("LLEN", "q"), 1)
+            self.cluster.advance(3)
+            self.assertEqual(ask("LRANGE", "q", 0, -1), [b"a", b"b"])
+
+    def test_an_idempotency_key(self) -> None:
+        """Only a retry gets the element; it returns when the key is forgotten."""
+        ask, pushed = self.connect().ask, jobs("j", 3, 1000)
+        ask("RPUSH", "q", *pushed)
+        self.pop_and_leave(PROXY, idempotency_key="retried")
+        self.pop_and_leave(PROXY, idempotency_key="left")
+        self.cluster.advance(REPEATED_S - 10)
+        self.assertEqual(ask("LLEN", "q"), 1)
+        self.assertEqual([self.pop(at, "retried") for at in range(4)], pushed[:1] * 4)
+        self.cluster.advance(13)
+        self.assertEqual(ask("LRANGE", "q", 0, -1), pushed[1:])
+        self.assertEqual(self.pop(PROXY, "left"), pushed[1])
+        self.assertEqual(ask("LLEN", "q"), 1)
 
 
 class UpdateTests(KindCase):

@@ -237,6 +237,8 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         """
         Run commands of Redis, all or nothing, and return their results.
 
+        If all commands are pops of lists, a call without an answer is retried.
+
         :param commands: each a list such as ``["ZRANK", "scores", "ann"]``.
         :raises BadRequest: if one fails; ``at`` is its number, from 0.
         """

@@ -23,6 +23,9 @@ Word: TypeAlias = str | bytes | int | float
 Words: TypeAlias = Sequence[Word]
 """A command of Redis with its arguments."""
 
+_POPS = {"LPOP", "RPOP", "LMPOP", "BLPOP", "BRPOP", "BLMPOP"}
+"""These commands are safe to retry: the elements of an unanswered try return."""
+
 
 def run(
     session: Session, commands: Sequence[Words], acks: int | None
@@ -40,12 +43,13 @@ def run(
     sent = [[_word(word) for word in command] for command in commands]
     headers: tuple[str, ...] = ()
     if acks is not None:
-        # The id is for gateways that repeat requests.
+        # The id is for retries of pops, and for gateways that repeat requests.
         copies = whole_number("acks", acks)
         headers = (f"Idempotency-Key: {os.urandom(12).hex()}", f"KVS-Acks: {copies:d}")
     key = commands[0][1] if len(commands[0]) > 1 else ""
     in_db = {} if session.db is None else {"db": session.db}
     is_name = isinstance(key, Text if in_db else str)
+    only_pops = all(words and str(words[0]).upper() in _POPS for words in sent)
     call = Call(
         "POST",
         "/v1/commands",
@@ -54,7 +58,7 @@ def run(
         prefix=cast(Text, key) if is_name else "",
         key=key if isinstance(key, Text) else "",
         reads=acks is None,
-        once=acks is not None,
+        once=acks is not None and not only_pops,
     )
     results = (yield from session.request(call)).fields["results"]
     if results is None:

@@ -384,6 +384,7 @@ class Keyspace:
         assert editor is not None
         receipt.expires = self._drafts[key].state.history.lifetime.expires
         receipt.origin = self.wait.ticket.node if self.wait else origin
+        receipt.repeatable = self._store_view.repeatable and not self.wait
         add_receipt(self.receipts, receipt_key(key, editor.new_tag()), receipt)
 
     # One kind of value; these methods raise WRONGTYPE if the key has another.

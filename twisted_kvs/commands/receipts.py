@@ -32,6 +32,8 @@ class Receipt(msgspec.Struct, array_like=True, gc=False):
     """When the key was to expire, for the case that the pop has emptied it."""
     origin: str = ""
     """The node to which the client is connected."""
+    repeatable: bool = False
+    """Whether a retry with the client's ``Idempotency-Key`` may fetch the elements."""
 
     @property
     def kind(self) -> ValueKind:

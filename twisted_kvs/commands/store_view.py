@@ -119,6 +119,8 @@ class StoreView:
     """Set when a command has left out elements whose rows have not arrived (R42)."""
     origin: str = ""
     """The node to which the clients are connected; it confirms their pops (R43)."""
+    repeatable: bool = False
+    """Whether the request has a client's ``Idempotency-Key``."""
     room: WaitingRoom | None = None
     """The blocked commands; None unless this node is the cluster's primary (R44)."""
     refusal: CapReached | None = None

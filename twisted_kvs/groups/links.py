@@ -230,6 +230,8 @@ class Links:
     def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
         self.slot_range = slot_range
         self._served: _Served = {}
+        self.tickets = count(slot_range.number, slot_range.groups)
+        """Yields numbers that no other process of the machine uses."""
         self.by_group = {
             group: Link(clock, group, self._served)
             for group in range(slot_range.groups)

@@ -22,7 +22,7 @@ from .links import Links
 from .lists import AllGroups, serve_lists
 from .machine_api import machine_operations
 from .parts import GroupParts
-from .relay import LONG_HTTP, relay, serve_relayed
+from .relay import relay_commands, serve_relayed
 from .router import GroupRouter
 
 GROUPS_HEADER = "KVS-Groups"
@@ -50,7 +50,7 @@ class LinkedGroups(NamedTuple):
         owner = slot_range.owner(min(slots, default=slot_range.slots[0]))
         if owner == slot_range.number:
             return None
-        return relay(self.links, owner, request, LONG_HTTP)
+        return relay_commands(self.links, owner, request)
 
     def all_keys(
         self, tokens: Sequence[str], client_left: Callable[[], bool] = bool

@@ -11,8 +11,9 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
-from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.errors import KVSError, Unanswered
 from twisted_kvs.core.settings import LARGE_BYTES, Settings
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.answering import refusal, respond
@@ -31,12 +32,30 @@ class Relayed(NamedTuple):
     headers: Mapping[bytes, bytes]
     body: bytes
 
+    @classmethod
+    def of(cls, request: HttpRequest) -> Relayed:
+        """Return the parts of a request that another process needs."""
+        return cls(
+            request.method, request.path, request.query, request.headers, request.body
+        )
+
+    def request(self) -> HttpRequest:
+        """Return the request for the routes of this process."""
+        method, path, query, headers, body = self
+        return HttpRequest(method, path, query, headers, len(body), body)
+
 
 HTTP: Procedure[Relayed, Answer] = Procedure("http", Relayed, Answer)
 LONG_HTTP: Procedure[Relayed, Answer] = Procedure(
     "long http", Relayed, Answer, limit_s=CALL_S + Settings().long_read_s
 )
-"""The HTTP relay with a longer time limit, for commands and for large values."""
+"""The HTTP relay with a longer time limit, for large values."""
+COMMANDS: Procedure[tuple[int, Relayed], tuple[Answer, bool]] = Procedure(
+    "commands", tuple[int, Relayed], tuple[Answer, bool], limit_s=LONG_HTTP.limit_s
+)
+"""The HTTP relay for commands, with a ticket; also returns whether they have popped."""
+SENT: Procedure[tuple[int, bool], None] = Procedure("sent", tuple[int, bool], None)
+"""Says whether the answer for a ticket has left the machine (R43)."""
 
 
 def relay(
@@ -49,26 +68,44 @@ def relay(
     Relay an HTTP request to a group; fail with a ``KVSError`` if it cannot answer.
     """
     is_large = len(request.body) > LARGE_BYTES
-    relayed = Relayed(
-        request.method, request.path, request.query, request.headers, request.body
-    )
-    return links.call(group, LONG_HTTP if is_large else procedure, relayed)
+    return links.call(group, LONG_HTTP if is_large else procedure, Relayed.of(request))
+
+
+def relay_commands(links: Links, group: int, request: HttpRequest) -> Deferred[Answer]:
+    """Relay a request that may pop, and tell the group whether its answer has left."""
+    ticket = next(links.tickets)
+
+    def tell(sent: bool) -> None:
+        links.notify(group, SENT, (ticket, sent))
+
+    def answered(result: tuple[Answer, bool]) -> Answer:
+        answer, has_popped = result
+        if has_popped:
+            request.when_sent(tell)
+        return answer
+
+    def failed(failure: Failure) -> Failure:
+        if failure.check(Unanswered):
+            tell(False)
+        return failure
+
+    calling = links.call(group, COMMANDS, (ticket, Relayed.of(request)))
+    return calling.addCallbacks(answered, failed)
 
 
 def serve_relayed(links: Links, site: Connections) -> None:
     """Answer the HTTP requests that other groups relay, with this group's routes."""
     state = site.state
+    unsent: dict[int, HttpRequest] = {}
 
-    def answer(relayed: Relayed) -> Answer | Deferred[Answer]:
-        method, path, query, headers, body = relayed
-        request = HttpRequest(method, path, query, headers, len(body), body)
+    def answer(request: HttpRequest) -> Answer | Deferred[Answer]:
         request.route = route = site.match(request)
         try:
             if site.client_gate is not None:
                 site.client_gate.check(request)
             if route.right is not Right.NONE:
                 state.turn.check()
-                state.clients.check(len(body))
+                state.clients.check(len(request.body))
                 request.budget = state.clients
         except KVSError as error:
             return refusal(request, error)
@@ -83,5 +120,22 @@ def serve_relayed(links: Links, site: Connections) -> None:
         assert isinstance(reply, Answer), "streams are not passed on"
         return reply
 
-    links.serve(HTTP, answer)
-    links.serve(LONG_HTTP, answer)
+    async def run(asked: tuple[int, Relayed]) -> tuple[Answer, bool]:
+        ticket, relayed = asked
+        unsent[ticket] = request = relayed.request()
+        reply = answer(request)
+        result = await reply if isinstance(reply, Deferred) else reply
+        if ticket not in unsent:
+            request.settle(False)  # The other process has stopped waiting.
+        elif request.on_sent is None:
+            del unsent[ticket]
+        return result, ticket in unsent
+
+    def settle(ticket: int, sent: bool) -> None:
+        if request := unsent.pop(ticket, None):
+            request.settle(sent)
+
+    for procedure in HTTP, LONG_HTTP:
+        links.serve(procedure, lambda relayed: answer(relayed.request()))
+    links.serve(COMMANDS, run)
+    links.serve(SENT, lambda told: settle(*told))

@@ -224,13 +224,15 @@ class StepRequests:
         conditions: tuple[Write, ...],
         payload: Payload,
         options: RequestOptions,
-    ) -> Result:
+    ) -> tuple[Result, Callable[[bool], None] | None]:
         """
         Run one step (Redis command or transaction) for an HTTP client, which has its
         own causal payload and maybe an idempotency key.
 
         :param conditions: checks that write nothing; ``at`` of a rejection names one of
             them.
+        :returns: the result; if it has pops, also a function to call with whether the
+            answer has left (R43).
         """
         until = self._runtime.now() + self._runtime.settings.request_s
         await self._forwarder.ready()
@@ -257,8 +259,9 @@ class StepRequests:
         if routing.needs is Needs.DECISION and isinstance(result, Changed):
             for outcome in map(unpack_reply, result.replies):
                 if isinstance(outcome, Popped):
-                    self.confirmations.confirm(outcome.receipts, result.payload)
-        return result
+                    settle = self.confirmations.hold(outcome.receipts, result.payload)
+                    return result, settle
+        return result, None
 
     def _send(
         self,

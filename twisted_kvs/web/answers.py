@@ -197,11 +197,23 @@ class Answers:
         return changing.addCallback(self.write, operation, writes, options)
 
     async def run(
-        self, planned: Planned, payload: Payload, options: RequestOptions
+        self,
+        planned: Planned,
+        payload: Payload,
+        options: RequestOptions,
+        when_sent: Callable[[Callable[[bool], None]], None],
     ) -> Answer:
-        """Run commands: 200; 412 if a condition fails, 400 if a command does."""
+        """
+        Run commands: 200; 412 if a condition fails, 400 if a command does.
+
+        :param when_sent: takes a function that must learn whether the answer has left.
+        """
         step, conditions = planned
-        result = await self._node.steps.run_one(step, conditions, payload, options)
+        result, settle = await self._node.steps.run_one(
+            step, conditions, payload, options
+        )
+        if settle is not None:
+            when_sent(settle)
         if isinstance(result, Rejected):
             if result.code == ConditionFailed.code:
                 key = conditions[result.at or 0].key

@@ -76,7 +76,12 @@ def answers(kind: Kind, right: Right, **more: Any) -> Callable[[Any], Any]:
             # Klein cancels this Deferred if the client disconnects.  The operation must
             # finish anyway; a cancelled Deferred ignores its result.
             shielded: Deferred[Response] = Deferred()
-            reply.addCallback(_for_klein).addCallback(shielded.callback)
+
+            def deliver(response: Response) -> None:
+                received.settle(not shielded.called)
+                shielded.callback(response)
+
+            reply.addCallback(_for_klein).addCallback(deliver)
             return shielded
 
         vars(answer)["bind"] = bind

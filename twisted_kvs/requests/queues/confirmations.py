@@ -9,6 +9,7 @@ from itertools import count, islice
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import join
@@ -42,7 +43,7 @@ class Confirmations:
         self._open: dict[int, float] = {}
         """When each request began that may pop, and has not been answered."""
         self._numbers = count()
-        self._sending: set[str] = set()
+        self._sending: dict[int, list[str]] = {}
         self._answered: dict[str, None] = {}
         self._past = EMPTY_PAYLOAD
         self._timer: IDelayedCall | None = None
@@ -59,13 +60,20 @@ class Confirmations:
         """Let the primary undo the pops since ``begin`` that were not confirmed."""
         del self._open[number]
 
-    def hold(self, receipts: Iterable[str]) -> None:
-        """Keep the primary from undoing pops whose replies are being sent."""
-        self._sending.update(receipts)
+    def hold(self, receipts: list[str], past: Payload) -> Callable[[bool], None]:
+        """
+        Keep the primary from undoing pops while their reply is being sent.
 
-    def release(self, receipts: Iterable[str]) -> None:
-        """End ``hold``; the primary undoes the pops that were not confirmed."""
-        self._sending.difference_update(receipts)
+        :returns: a function to call once, with whether the reply has left.
+        """
+        self._sending[number := next(self._numbers)] = receipts
+
+        def settle(sent: bool) -> None:
+            del self._sending[number]
+            if sent:
+                self.confirm(receipts, past)
+
+        return settle
 
     def confirm(self, receipts: Iterable[str], past: Payload) -> None:
         """Record that a client gets popped elements; ``past`` covers the pop."""
@@ -101,11 +109,14 @@ class Confirmations:
         now = self._runtime.now()
         open_s = now - min(self._open.values(), default=now) + _IN_TRANSIT_S
         ages = asked.ages_s.items()
-        known = self._sending.union(self._answered)
+        known = set(self._answered).union(*self._sending.values())
         return HeldReceipts([k for k, age in ages if k in known or age < open_s])
 
     async def finish(self) -> None:
         """Confirm the last pops before an orderly stop, or they would be undone."""
+        if self._sending:
+            # The process of another group is sending an answer for this one.
+            await deferLater(self._runtime.clock, CONFIRM_S)
         self.stop()
         if self._answered:
             flushed: Deferred[None] = Deferred(lambda _: None)

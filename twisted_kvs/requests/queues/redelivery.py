@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
-from itertools import islice
+from itertools import islice, takewhile
 
 from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
@@ -17,6 +17,7 @@ from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
+from twisted_kvs.core.replica.executed import CLIENTS_S
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import RECEIPTS
@@ -32,6 +33,8 @@ ASK_AFTER_S = 1.0
 """The primary asks the client's node about a receipt of this age."""
 UNREACHED_S = 10.0
 """At this age a receipt is undone if the client's node is alive but does not answer."""
+REPEATED_S = CLIENTS_S + 5.0
+"""At this age of a receipt, all nodes have forgotten its pop's ``Idempotency-Key``."""
 _SCANNED_MAX, _ASKED_MAX = 1000, 500
 """How many receipts one round reads from the store, and asks about."""
 
@@ -55,6 +58,8 @@ class Redelivery:
     restored: int = 0
     """How many elements this node has put back."""
     _seen_at: dict[str, float] = field(default_factory=dict)
+    _reserved: dict[str, float] = field(default_factory=dict)
+    """When the receipts were first seen whose elements wait for a client's retry."""
     _unscanned: str | None = RECEIPTS
     """From this key on the store may have receipts that no commit has announced."""
     _asking: set[Name] = field(default_factory=set)
@@ -69,9 +74,14 @@ class Redelivery:
                     self._seen_at.setdefault(version.key, self.runtime.now())
                 else:
                     self._seen_at.pop(version.key, None)
+                    self._reserved.pop(version.key, None)
 
     def beat(self) -> None:
         """At the primary, ask about old receipts; call this in every gossip round."""
+        if reserved := self._reserved:
+            due = self.runtime.now() - REPEATED_S
+            for key in list(takewhile(lambda key: reserved[key] < due, reserved)):
+                self._seen_at[key] = reserved.pop(key)
         if not (self._seen_at or self._unscanned) or not self.primary_order.is_primary:
             return
         self._scan()
@@ -82,11 +92,14 @@ class Redelivery:
             if now - since < ASK_AFTER_S or not has_time():
                 break
             values = [one.value for one in self.replica.antichains.durable(key)]
-            if value := next((v for v in values if v and v != DAMAGED), None):
-                origin = Name(unpack_receipt(value[1:]).origin)
-                by_origin.setdefault(origin, {})[key] = now - since
-            else:
+            value = next((v for v in values if v and v != DAMAGED), None)
+            receipt = unpack_receipt(value[1:]) if value else None
+            if receipt is None:
                 del self._seen_at[key]
+            elif receipt.repeatable and now - since < REPEATED_S:
+                reserved.setdefault(key, self._seen_at.pop(key))
+            else:
+                by_origin.setdefault(Name(receipt.origin), {})[key] = now - since
         for origin, ages_s in by_origin.items():
             if origin not in self._asking:
                 self._asking.add(origin)

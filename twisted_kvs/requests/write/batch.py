@@ -239,7 +239,7 @@ def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Execut
     name, dot = request.options.id, (first.actor, first.counter)
     if accepted.replies is not None:
         # The reply of a script or a pop may be the only copy of a job.
-        may_be_job = request.waits and request.conditional
+        may_be_job = request.conditional
         kept = shortened(accepted.replies, LONG_BYTES_MAX if may_be_job else 0)
         statuses = [DONE] * len(written)
         return Executed(name, accepted.digest, dot, wall_us, statuses, kept)

@@ -399,6 +399,7 @@ class WriteExecutor:
     def _store_view(self, request: KeyRequest, batch: OpenBatch) -> StoreView:
         replica, rng = self._replica_set.replica, self._runtime.rng
         siblings, editor = replica.antichains.applied, replica.editor
+        name = request.options.id
         return StoreView(
             siblings,
             batch.wall_us,
@@ -415,6 +416,7 @@ class WriteExecutor:
             has_lists=self._dispatcher.has_lists,
             is_stable=replica.is_stable,
             origin=request.options.origin or self._members.me,
+            repeatable=bool(name) and not is_forwarding_id(name),
             room=self._dispatcher.room if self._primary_order.is_primary else None,
             refusal=self._evictor.refusal(),
             reads=replica.recent_reads,

@@ -61,6 +61,7 @@ def respond(request: HttpRequest) -> Reply | Deferred[Reply]:
 
 
 def _failed(failure: Failure, request: HttpRequest) -> Answer:
+    request.settle(False)
     error = failure.value
     if not isinstance(error, KVSError):
         _log.failure(

@@ -32,6 +32,7 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
 from twisted_kvs.limits.connection_limit import Activity
+from twisted_kvs.limits.deliveries import Deliveries
 from twisted_kvs.limits.outbox import BYTES_PER_S_MIN, CLOSE_S, Outbox
 from twisted_kvs.limits.refused_writes import CAUSES
 from twisted_kvs.metrics import Kind
@@ -116,6 +117,7 @@ class Connection(Protocol):
         """Start the time limits."""
         unread, now = self.site.state.answers, self.site.reactor.seconds
         self.outbox = Outbox(self.transport, unread, now=now)
+        self._deliveries = Deliveries(self.outbox, self.site.reactor)
         self.transport.registerProducer(self, True)
         self._enter(_IDLE)
         self.site.made(self)
@@ -127,6 +129,7 @@ class Connection(Protocol):
         self._enter(_CLOSING)
         self._ended, self._input = True, b""
         self.outbox.forget()
+        self._deliveries.abandon()
         incoming = self.incoming
         self._leave_request()
         if incoming is not None:
@@ -315,8 +318,11 @@ class Connection(Protocol):
             self._start_stream(answer, request)
 
     def _answered(self, answer: Reply, request: HttpRequest) -> None:
-        if self.request is not request:
-            # The client has disconnected.
+        is_gone = self.request is not request
+        if request.on_sent is not None and (is_gone or self.asker_left()):
+            request.settle(False)
+            self.abort()
+        elif is_gone:
             if isinstance(answer, Stream):
                 answer.pieces.close()
         elif isinstance(answer, Stream):
@@ -351,6 +357,9 @@ class Connection(Protocol):
             # A peer has one request on a connection, and a client waits behind it.
             self.outbox.put(head, body)
             self._send()
+        elif request.on_sent is not None:
+            self._deliveries.add(answer, request.on_sent)
+            self._deliveries.send(head + body)
         else:
             self._put(head, body, counted=len(body))
         self._count(request, answer.status)
@@ -416,7 +425,8 @@ class Connection(Protocol):
         self.end_turn()
 
     def stopProducing(self) -> None:
-        """Do nothing; Twisted calls ``connectionLost`` next."""
+        """Confirm the last pops; Twisted closes the socket next."""
+        self._deliveries.confirm_sent()
 
     # Streams.
 
@@ -517,18 +527,21 @@ class Connection(Protocol):
         self._ended = True
         if closes:
             self._enter(_CLOSING)
-            self.transport.unregisterProducer()
-            self.transport.loseConnection()
+            self._deliveries.when_settled(self._lose)
             return
         self._enter(_LINGERING)
         self.transport.resumeProducing()
         if ITCPTransport.providedBy(self.transport):
             self.transport.loseWriteConnection()
 
+    def _lose(self) -> None:
+        self.transport.unregisterProducer()
+        self.transport.loseConnection()
+
     def check(self, now: float) -> None:
         """Close the connection if it exceeds a time limit; called every ``SWEEP_S``."""
         age = now - self._since
-        if self.outbox.is_overdue():
+        if self.outbox.is_overdue() or self._deliveries.is_overdue(now):
             self.transport.abortConnection()
         elif self in self.site.state.connection_limit.surplus and age >= SURPLUS_S:
             self.turn_away()

@@ -128,6 +128,9 @@ class HttpRequest(Struct, eq=False):
     counted: int | None = None
     """Bytes of the body charged to ``budget``; None while the request is not
     counted."""
+    on_sent: Callable[[bool], None] | None = None
+    """Set if the answer has popped elements.  The port calls it once, with whether the
+    answer has left this machine (R43)."""
 
     @classmethod
     def of(
@@ -149,6 +152,16 @@ class HttpRequest(Struct, eq=False):
     @property
     def uri(self) -> bytes:
         return b"%b?%b" % (self.path, self.query) if self.query else self.path
+
+    def when_sent(self, settle: Callable[[bool], None]) -> None:
+        """Have the port tell ``settle`` whether the answer has left this machine."""
+        self.on_sent = settle
+
+    def settle(self, sent: bool) -> None:
+        """Confirm the pops in the answer, if it has any, or let them be undone."""
+        on_sent, self.on_sent = self.on_sent, None
+        if on_sent is not None:
+            on_sent(sent)
 
     def enter(self) -> None:
         if self.budget is not None and self.counted is None:

@@ -1,5 +1,5 @@
 """
-Confirms the pops of a Redis connection when their replies have left this machine (R43).
+Confirms the pops of a connection when their replies have left this machine (R43).
 
 A pop is undone if the connection ends while its reply is still in a send buffer, or if
 the client had closed the connection before the reply.
@@ -13,10 +13,7 @@ from collections.abc import Callable, Sequence
 from msgspec import Struct
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from twisted_kvs.commands.replies import Popped, Reply
-from twisted_kvs.core.payload import Payload
-from twisted_kvs.limits.outbox import Outbox, reading_limit_s
-from twisted_kvs.requests.queues.confirmations import Confirmations
+from .outbox import Outbox, reading_limit_s
 
 POLL_S = 0.05
 """How often the send buffers are checked while they hold the reply to a pop."""
@@ -28,8 +25,8 @@ it from a client that has only ended its input, and still reads."""
 class _Delivery(Struct):
     """The unconfirmed pops of one reply."""
 
-    outcome: Popped
-    past: Payload
+    outcome: object
+    settle: Callable[[bool], None]
     end: int = 0
     """The offset after the reply in the socket's output.  Until the reply is written,
     it counts back from the end of the replies that are written with it."""
@@ -39,23 +36,20 @@ class _Delivery(Struct):
 
 
 class Deliveries:
-    """The pops of one Redis connection whose replies have not left this machine."""
+    """The pops of one connection whose replies have not left this machine."""
 
-    def __init__(
-        self, outbox: Outbox, confirmations: Confirmations, clock: IReactorTime
-    ) -> None:
-        self._outbox, self._confirmations, self._clock = outbox, confirmations, clock
+    def __init__(self, outbox: Outbox, clock: IReactorTime) -> None:
+        self._outbox, self._clock = outbox, clock
         self.unwritten: list[_Delivery] = []
         self._written: deque[_Delivery] = deque()
         self._timer: IDelayedCall | None = None
         self._then: Callable[[], None] | None = None
 
-    def add(self, outcome: Popped, past: Payload) -> None:
-        """Keep the primary from undoing pops; ``past`` covers their writes."""
-        self._confirmations.hold(outcome.receipts)
-        self.unwritten.append(_Delivery(outcome, past))
+    def add(self, outcome: object, settle: Callable[[bool], None]) -> None:
+        """Track a reply with pops; ``settle`` is told once whether it has left."""
+        self.unwritten.append(_Delivery(outcome, settle))
 
-    def place(self, outcomes: Sequence[Reply], sizes: Sequence[int]) -> None:
+    def place(self, outcomes: Sequence[object], sizes: Sequence[int]) -> None:
         """Note the size of each reply of a pipeline, which may be cut off anywhere."""
         ends, end = {}, -sum(sizes)
         for outcome, size in zip(outcomes, sizes, strict=True):
@@ -92,8 +86,7 @@ class Deliveries:
                     return
                 if one.end > sent or now < one.not_before:
                     return
-            self._confirmations.confirm(one.outcome.receipts, one.past)
-            self._confirmations.release(self._written.popleft().outcome.receipts)
+            self._written.popleft().settle(True)
 
     def _poll(self) -> None:
         self._timer = None
@@ -117,7 +110,7 @@ class Deliveries:
     def abandon(self) -> None:
         """Let the primary undo the unconfirmed pops, because the connection is gone."""
         for one in (*self._written, *self.unwritten):
-            self._confirmations.release(one.outcome.receipts)
+            one.settle(False)
         self._written, self.unwritten = deque(), []
         if self._timer is not None:
             self._timer.cancel()
