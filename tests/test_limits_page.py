@@ -26,7 +26,7 @@ from twisted_kvs.limits import admission, outbox
 from twisted_kvs.lua import process, worker
 from twisted_kvs.requests import pubsub
 from twisted_kvs.requests.queues import blocked
-from twisted_kvs.resp import channels, input_memory, reader, tracing
+from twisted_kvs.resp import channels, input_memory, large_scripts, reader, tracing
 from twisted_kvs.resp import connection_limits as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions
 from twisted_kvs.web import batches, bulk_lines, client_api, commands, parsing
@@ -97,6 +97,8 @@ LIMITS: dict[str, float] = {
     "source of a script": source.SOURCE_BYTES_MAX,
     "keys that `KEYS` and `SCAN` examine in a script": workload.EXAMINED_MAX,
     "keys that `KEYS` and `SCAN` match in a script": workload.MATCHED_MAX,
+    "keys that a script in parts matches": large_scripts.FOUND_MAX,
+    "pages that a script in parts lists": large_scripts.PAGES_MAX,
     "extra CPU time for the keys of a script": workload.EXTRA_S_MAX,
     "result of a script, or one of its commands": process.MESSAGE_BYTES_MAX,
     "message": DEFAULTS.small_value_bytes_max,

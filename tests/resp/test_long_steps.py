@@ -31,7 +31,7 @@ class SizeTests(OneNodeCase):
             self.assertEqual(self.ask(command, FIND, 0, "wp:*:499"), found)
         self.assert_refused(self.ask("EVAL", FIND, 0, "wp:1:*"), "100 that match")
         self.patch(workload, "EXAMINED_MAX", 5000)
-        self.assert_refused(self.ask("EVAL", FIND, 0, "*:none"), "5000 keys")
+        self.assert_refused(self.ask("EVAL_RO", FIND, 0, "*:none"), "5000 keys")
 
     def test_search_with_any_pattern(self) -> None:
         """A script finds what KEYS finds, also among names that are not text."""

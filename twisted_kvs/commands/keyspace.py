@@ -55,7 +55,7 @@ from .sequences.copies import copy_in, copy_out
 from .sequences.row_buffer import RowBuffer
 from .sequences.sequence import SequenceDraft, SequenceView
 from .store_view import Edit, Held, StoreView
-from .workload import KEY_S, LIST_S, SCRIPTED_LIST_S, VISIT_S, Workload
+from .workload import KEY_S, LIST_S, SCRIPTED_LIST_S, VISIT_S, MustDivide, Workload
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 REPLACED_BYTES_MAX = 8 * 2**20
@@ -73,10 +73,6 @@ _COUNTED_VISITS = 12
 The extra cost, in visits of the work quota, of overwriting a CRDT item that has a
 history of increments or removals.
 """
-
-
-class MustDivide(Exception):
-    """A multi-key command must be split: its values would block the reactor."""
 
 
 class Keyspace:
@@ -102,7 +98,7 @@ class Keyspace:
         :param divisible: whether to raise ``MustDivide`` for large values.
         :param wait: set if a blocking command may wait.
         """
-        self._divisible, self.wait = divisible, wait
+        self.divisible, self.wait = divisible, wait
         self._reads, self.converted = store_view.reads, store_view.converted
         self._store_view, self._earlier, self._token = store_view, earlier, token
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
@@ -530,7 +526,7 @@ class Keyspace:
             for version in siblings:
                 size += len(version.value or b"")
             self.stored_bytes += size
-            if self._divisible:
+            if self.divisible:
                 only_reads = self._store_view.editor is None
                 if self.stored_bytes > (
                     QUOTA_BYTES if only_reads else REPLACED_BYTES_MAX

@@ -18,14 +18,14 @@ from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Step
 
 from .args import VISITS_MAX, Args
 from .command import RedisCall
-from .keyspace import Keyspace, MustDivide
+from .keyspace import Keyspace
 from .receipts import MustLeaveSite, handed_out
 from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
 from .sequences.row_buffer import WRITE_VISITS, LongWalk, pack_internal
 from .store_view import Edit, StoreView
 from .table import KEY_COMMANDS, NODE_COMMANDS, SORTED, UNNAMED
 from .waiting import STILL_WAITING, WaitingRoom, WouldBlock
-from .workload import COMMAND_S, LongStep
+from .workload import COMMAND_S, LongStep, MustDivide
 
 WORK_BYTES_MAX = 4 * 2**20
 """
@@ -38,9 +38,11 @@ The bytes that visiting one field or member counts against ``WORK_BYTES_MAX``.  
 quarter of the visits that one command may make uses that budget up.
 """
 DIVIDE = 0
-"""The outcome that tells the client's node to split a large multi-key command."""
+"""The outcome that tells the client's node to run a large command in parts."""
 LONG_LISTS = frozenset((b"LRANGE", b"LPUSH", b"RPUSH"))
 """The list commands that run in parts if they have too many elements for one step."""
+_UNBOUNDED = LONG_LISTS | {b"EVAL"}
+"""The commands that can be too large for one step although they name few keys."""
 LEAVE_SITE = 1
 """The outcome of a step that would pop, and must run at the cluster's primary (R43)."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
@@ -92,7 +94,7 @@ def plan(
         need = needs.pop()
     else:
         need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
-    divisible = divisible and (len(keys) > 1 or commands[0][0].upper() in LONG_LISTS)
+    divisible = divisible and (len(keys) > 1 or commands[0][0].upper() in _UNBOUNDED)
     step = Step(commands, limit, dict(watched), token, divisible=divisible)
     return StepPlan(step, keys, need, others)
 
@@ -178,7 +180,7 @@ class _Request(Struct):
         except ValueDamaged:
             raise
         except KVSError as error:
-            if step.divisible and isinstance(error, LongWalk):
+            if keyspace.divisible and isinstance(error, LongWalk):
                 raise MustDivide from None
             outcome = error
         packed = pack_reply(outcome)

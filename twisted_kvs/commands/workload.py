@@ -24,6 +24,12 @@ EXTRA_S_MAX = 1.5
 """Limit for the CPU time that scripts get for their keys, beyond the setting."""
 EXAMINED_MAX, MATCHED_MAX = 500_000, 30_000
 """Limits for the keys that KEYS and SCAN examine and match in a script; 1 s each."""
+ATOMIC_MATCHES_MAX = 5_000
+"""A script that finds more keys runs in parts if it can; to delete them takes 0.5 s."""
+
+
+class MustDivide(Exception):
+    """A command or script must run in parts: as one step it would block the reactor."""
 
 
 class LongStep(Exception):
@@ -39,6 +45,8 @@ class Workload(Struct, gc=False):
     examined: int = 0
     matched: int = 0
     granted_s: float = 0.0
+    only_flushes: bool = False
+    """Whether the step is one script that has only listed and deleted keys so far."""
 
     def add(self, seconds: float) -> None:
         """Count work; raise ``LongStep`` if the peers must be told first."""
@@ -50,6 +58,8 @@ class Workload(Struct, gc=False):
         """Count keys of a script's KEYS or SCAN; raise ``TooLarge`` if too many."""
         self.examined += examined
         self.matched += matched
+        if self.only_flushes and self.matched > ATOMIC_MATCHES_MAX:
+            raise MustDivide
         if self.examined > EXAMINED_MAX or self.matched > MATCHED_MAX:
             raise TooLarge(
                 f"the limits for KEYS and SCAN in a script are {EXAMINED_MAX} keys "

@@ -18,7 +18,7 @@ import subprocess
 import sys
 import time
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from msgspec import msgpack
@@ -162,7 +162,7 @@ class LuaProcess:
         """
         Run a Lua script and return its result; ``call`` serves its ``redis.call``.
 
-        ``Lua.run`` in ``commands/keyspace.py`` describes the parameters.
+        ``Lua.run`` in ``commands/store_view.py`` describes the parameters.
         """
         # A full garbage collection of Python can exceed the script's CPU limit.
         collects = gc.isenabled()
@@ -172,6 +172,34 @@ class LuaProcess:
         finally:
             if collects:
                 gc.enable()
+
+    async def run_in_turns(
+        self,
+        script: Sequence[object],
+        call: Callable[[list[bytes], int], Awaitable[object]],
+        pause: Callable[[], Awaitable[None]],
+    ) -> object:
+        """
+        Run a script whose commands may wait.  Use a new instance, and close it after.
+
+        :param pause: waits until the script may block the node again, which it does for
+            the CPU limit of the setting at most.
+        """
+        self._start()
+        message = ["run", *script]
+        while self.spent_s < self._cpu_s:
+            await pause()
+            left_s = self._cpu_s - max(self.spent_s, 0)
+            match self._ask(msgpack.encode(message), left_s):
+                case [b"result", result]:
+                    return result
+                case [b"limit", bytes(why)]:
+                    raise _limit(why.decode())
+                case [b"call", list(words), int(protocol)]:
+                    message = [await call(words, protocol)]
+                case other:
+                    message = [self._serve(other, call)]
+        raise self._too_slow()
 
     def _talk(
         self,

@@ -52,9 +52,7 @@ def _exceeds_message(call: RedisCall) -> bool:
 
 async def run_whole_or_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     """Run a multi-key command atomically, or in parts if its values are too large."""
-    replies = await _run_some(
-        client, [plan([call], {}, client.token(), divisible=True)]
-    )
+    replies = await run_some(client, [plan([call], {}, client.token(), divisible=True)])
     return replies[0] if replies else await run_in_parts(client, call)
 
 
@@ -83,7 +81,7 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
         plans = _plan_steps(client, part, step_keys * width)
         while plans:
             await client.shared.turn.keep()
-            replies = await _run_some(client, plans)
+            replies = await run_some(client, plans)
             del plans[: len(replies)]
             if not replies:
                 [(_, words, _)] = plans[0].step.commands
@@ -103,7 +101,7 @@ async def _push(client: RedisClient, call: RedisCall) -> Reply:
     (key, *elements), args = call.words, call.args()
     checked(args, max(elements, key=len))
     if len(elements) == 1:
-        [length] = await _run_some(client, [plan([call], {}, client.token())])
+        [length] = await run_some(client, [plan([call], {}, client.token())])
         return length
     size = min(len(elements) // 2, WRITES_MAX)
     for at in range(0, len(elements), size):
@@ -121,7 +119,7 @@ async def _read_list(client: RedisClient, call: RedisCall) -> Reply:
         await deferLater(client.shared.node.runtime.clock, 0)
         await client.shared.turn.keep()
         page = client.call(b"KVS.ELEMENTS", [key, b"list", cursor])
-        [reply] = await _run_some(client, [plan([page], {}, client.token())])
+        [reply] = await run_some(client, [plan([page], {}, client.token())])
         cursor, elements = cast("tuple[bytes, list[bytes]]", reply)
         texts.append(b"".join([encode(one, client.protocol) for one in elements]))
         quota.spend(len(texts[-1]))
@@ -139,7 +137,7 @@ def _plan_steps(client: RedisClient, call: RedisCall, words: int) -> list[StepPl
     return [plan([step], {}, token, divisible=True) for step in _divide(call, words)]
 
 
-async def _run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:
+async def run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:
     """
     Run the parts that fit into one request, and return the replies of those that ran;
     none if the first part is too large and must be divided.

@@ -56,12 +56,9 @@ class PipelineBatch:
                 return False
             if shared.router is not None:
                 shared.router.check([call], client.own_address)
-            step = plan(
-                [shared.scripts.resolve(call)],
-                {},
-                client.token(),
-                divisible=name in IN_PARTS,
-            )
+            call = shared.scripts.resolve(call)
+            divisible = name in IN_PARTS or call.command.name == "eval"
+            step = plan([call], {}, client.token(), divisible=divisible)
         except KVSError:
             return False
         if not plans:

@@ -11,23 +11,49 @@ function connected(string $address): Redis
     return $redis;
 }
 
-// In a network of sites, the pattern for a group begins with a star for the site.
-function flush_group(Redis $redis, string $group): int|string
+// Runs a flush with the plugin's read timeout.  On a slow machine the plugin gives up,
+// and never repeats the flush, so the keys must disappear all the same.
+function flushes(string $at, int $timeout, callable $flush, int|bool $reply, int $left): void
 {
-    $script = <<<'LUA'
-        local page, deleted = {0}, 0
-        while page[1] ~= '0' do
-          page = redis.call('SCAN', page[1], 'MATCH', ARGV[1])
-          for at = 1, #page[2] do deleted = deleted + redis.call('DEL', page[2][at]) end
-        end
-        return deleted
-        LUA;
-    $deleted = $redis->eval($script, ["wp:*:$group:*"]);
-    return $deleted === false ? $redis->getLastError() : $deleted;
+    global $other;
+    [$redis, $observer] = [connected($at), connected($other)];
+    $redis->setOption(Redis::OPT_READ_TIMEOUT, $timeout);
+    $began = microtime(true);
+    try {
+        same([$flush($redis), $redis->getLastError()], [$reply, null]);
+    } catch (RedisException $error) {
+        microtime(true) - $began >= $timeout or throw $error;
+        unset($redis, $error);
+        do {
+            sleep(5);
+        } while ($observer->dbSize() > $left && microtime(true) - $began < 200);
+    }
+    same($observer->dbSize(), $left);
 }
 
-[$here, $there] = [connected($address), connected($other)];
-foreach (['posts' => 44_000, 'terms' => 5_500, 'options' => 500] as $group => $count) {
+// As in the plugin, the pattern is in the source, the cursor is a number, SCAN has no
+// COUNT, and each key gets its own DEL.  KEYS may name a group that must stay.
+function script(string $pattern, string ...$kept): callable
+{
+    $source = <<<LUA
+        local cursor, deleted = 0, 0
+        repeat
+          local following, keys = unpack(redis.call('SCAN', cursor, 'MATCH', '$pattern*'))
+          for _, key in pairs(keys) do
+            if not (KEYS[1] and key:find(KEYS[1])) then
+              redis.call('del', key)
+              deleted = deleted + 1
+            end
+          end
+          cursor = tonumber(following)
+        until cursor == 0
+        return deleted
+        LUA;
+    return fn (Redis $redis) => $redis->eval($source, $kept, count($kept));
+}
+
+$here = connected($address);
+foreach (['posts' => 50_000, 'terms' => 6_000, 'options' => 500, 'users' => 100] as $group => $count) {
     foreach (array_chunk(range(1, $count), 500) as $ids) {
         $here->pipeline();
         foreach ($ids as $id) {
@@ -37,11 +63,11 @@ foreach (['posts' => 44_000, 'terms' => 5_500, 'options' => 500] as $group => $c
     }
 }
 
-same(flush_group($here, 'comments'), 0);
-same(flush_group($there, 'options'), 500);
-same(flush_group($here, 'terms'), 5_500);
-same($there->mget(['wp:1:terms:1', 'wp:1:posts:1']), [false, serialize(['id' => 1])]);
-// FLUSHDB takes time for each key, on a busy machine more than the default timeout.
-$here->setOption(Redis::OPT_READ_TIMEOUT, -1);
-same($here->flushDB(), true);
-same($there->dbSize(), 0);
+// wp_cache_flush_group(); in a network of sites, a star stands for the site.
+flushes($address, 5, script('wp:*:comments:*'), 0, left: 56_600);
+flushes($other, 5, script('wp:*:options:*'), 500, left: 56_100);
+flushes($other, 5, script('wp:*:posts:*'), 50_000, left: 6_100);
+// wp_cache_flush(), with WP_REDIS_SELECTIVE_FLUSH and without.
+flushes($address, 5, script('wp:', ':terms:'), 100, left: 6_000);
+same($here->mget(['wp:1:posts:1', 'wp:1:terms:1']), [false, serialize(['id' => 1])]);
+flushes($address, 1, fn (Redis $redis) => $redis->flushDB(), true, left: 0);

@@ -8,14 +8,16 @@ refusal that ends the script, aborts its transaction, and nothing is written.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.command import Command
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
-from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.commands.workload import MustDivide
+from twisted_kvs.core.errors import BadRequest, Overloaded, TooLarge
+from twisted_kvs.core.messages.requests import WRITES_MAX
 
 from .conversions import from_lua, to_lua
 from .extras import EXTRAS
@@ -27,6 +29,8 @@ _NOT_IN_SCRIPTS = frozenset(
     b"PUNSUBSCRIBE BLPOP BRPOP BRPOPLPUSH BLMOVE BZPOPMIN BZPOPMAX".split()
 )
 """The commands that a Lua script may not call, here as in Redis."""
+_FLUSHING = frozenset((b"KEYS", b"SCAN", b"DEL", b"UNLINK"))
+"""The commands of a script that may run in parts; see ``resp/large_scripts.py``."""
 _Commands = Mapping[bytes, Command[Keyspace, Reply]]
 
 
@@ -34,14 +38,15 @@ def evaluate(
     keyspace: Keyspace, args: Args, *, commands: _Commands, may_write: bool
 ) -> Reply:
     """EVAL, EVAL_RO: run a Lua script, which may use keys that it has not declared."""
-    source = args.take()
-    keys, rest = _split(args)
-    script = parse_script(source)
-    may_write = may_write and script.may_write
+    request, script_writes = read_request(args)
+    may_write, workload = may_write and script_writes, keyspace.workload
+    # Large values or lists are no reason to divide a script.
+    workload.only_flushes, keyspace.divisible = keyspace.divisible and may_write, False
     refusals: set[str] = set()
 
     def call(words: list[bytes], protocol: int) -> object:
         reply: Reply
+        workload.only_flushes &= words[0].upper() in _FLUSHING
         try:
             command = _find(commands, words, may_write=may_write)
             inner = args.of(command.name, words[1:])
@@ -55,8 +60,13 @@ def evaluate(
         keyspace.end_command()
         return to_lua(reply, protocol)
 
-    request = script.code, script_hash(source), keys, rest
-    result = from_lua(keyspace.run_script(request, call), args.quota)
+    try:
+        returned = keyspace.run_script(request, call)
+    except (TooLarge, Overloaded):
+        if workload.only_flushes and workload.examined > WRITES_MAX:
+            raise MustDivide from None
+        raise
+    result = from_lua(returned, args.quota)
     if isinstance(result, RedisError) and str(result).startswith(tuple(refusals)):
         # The script was written for Redis, where it would not have stopped halfway.
         raise BadRequest(str(result).removeprefix("ERR "))
@@ -72,6 +82,14 @@ def evaluate_unknown(keyspace: Keyspace, args: Args) -> Reply:
     args.take()
     _split(args)
     raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
+
+
+def read_request(args: Args) -> tuple[Sequence[object], bool]:
+    """Parse EVAL; return the script for ``Lua.run``, and whether it may write."""
+    source = args.take()
+    keys, rest = _split(args)
+    script = parse_script(source)
+    return (script.code, script_hash(source), keys, rest), script.may_write
 
 
 def _split(args: Args) -> tuple[list[bytes], list[bytes]]:

@@ -276,9 +276,8 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     whole: bool = False
     """Whether the first failing command aborts the step, so that nothing is written."""
     divisible: bool = False
-    """Whether the client's node can split this multi-key command into smaller ones, if
-    the values are too large for one turn of the event loop.  Nodes of protocol version
-    5 ignore this."""
+    """Whether the client's node can run this command or script in parts, if it is too
+    large for one turn of the event loop.  Nodes of protocol version 5 ignore this."""
     wait: Wait | None = None
     """Set if the step is one blocking command whose client waits."""
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable
-from functools import partial
 
-from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.args import SYNTAX, Args, Quota, cursor_of, integer
@@ -19,19 +17,15 @@ from twisted_kvs.core.databases import (
     database_and_name,
     is_marked,
 )
-from twisted_kvs.core.errors import Forbidden, Unanswered
+from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.messages.requests import LISTED_MAX, Needs, Selection
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.large_commands import run_in_parts
+from twisted_kvs.resp.flushes import Flush
 from twisted_kvs.resp.wire import encode
 
 LISTED_KEYS_MAX = 1_000_000
 """Limit for KEYS, whose answer is one reply."""
-FLUSH_REPEATS = 3
-"""How often a flush retries the delete of one page of keys.  Without retries one lost
-answer of hundreds would leave the rest of a cache, which libraries do not clear
-again."""
 
 
 def _prefixes(client: RedisClient, database: int, begins: bytes) -> list[str]:
@@ -80,18 +74,25 @@ def _names(entries: list[Entry]) -> list[bytes]:
 
 
 async def _matching(
-    client: RedisClient, names: list[bytes], matches: Matcher
-) -> list[bytes]:
-    found = []
-    for name in names:
-        await client.shared.turn.keep()
-        if matches(name):
-            found.append(name)
+    client: RedisClient, entries: list[Entry], matches: Matcher
+) -> list[Entry]:
+    found, turn = [], client.shared.turn
+    for entry in entries:
+        if not turn.has_time():
+            await turn.next_turn()
+        if matches(database_and_name(entry.key)[1]):
+            found.append(entry)
     return found
 
 
 async def scan(client: RedisClient, args: Args) -> Reply:
     """SCAN: return some keys, and a cursor for the next ones."""
+    cursor, entries = await scan_page(client, args)
+    return [cursor, [*_names(entries)]]
+
+
+async def scan_page(client: RedisClient, args: Args) -> tuple[bytes, list[Entry]]:
+    """Return the next cursor and the matching keys for the arguments of a SCAN."""
     shared, cursor = client.shared, cursor_of(args.take())
     options = args.options({b"MATCH": 1}, {b"COUNT": 1}, {b"TYPE": 1})
     (pattern,) = options.get(b"MATCH", [b"*"])
@@ -120,7 +121,7 @@ async def scan(client: RedisClient, args: Args) -> Reply:
             for entry in entries
             if kind_of(entry.value or b"").type.encode() == wanted.lower()
         ]
-    return [b"%d" % following, [*await _matching(client, _names(entries), matches)]]
+    return b"%d" % following, await _matching(client, entries, matches)
 
 
 def _cursor(after: str) -> int:
@@ -132,16 +133,16 @@ def _cursor(after: str) -> int:
 async def _walk(
     client: RedisClient,
     prefixes: list[str],
-    take: Callable[[list[bytes]], Awaitable[object]],
+    take: Callable[[list[Entry]], Awaitable[object]],
 ) -> int:
-    """Pass the names of all keys to ``take``, page by page; return their number."""
+    """Pass all keys to ``take``, page by page; return their number."""
     after: str | None = ""
     count = 0
     while after is not None:
         await client.shared.turn.keep()
         entries, after = await _page(client, prefixes, after)
         count += len(entries)
-        await take(_names(entries))
+        await take(entries)
     return count
 
 
@@ -150,9 +151,9 @@ async def keys(client: RedisClient, args: Args) -> Reply:
     pattern, found, quota = args.take(), list[bytes](), Quota()
     matches, count = matcher(pattern), 0
 
-    async def take(names: list[bytes]) -> None:
+    async def take(entries: list[Entry]) -> None:
         nonlocal count
-        names = await _matching(client, names, matches)
+        names = _names(await _matching(client, entries, matches))
         quota.spend(sum(map(len, names)))
         found.append(b"".join([encode(name, client.protocol) for name in names]))
         count += len(names)
@@ -172,7 +173,7 @@ async def keys(client: RedisClient, args: Args) -> Reply:
 async def dbsize(client: RedisClient, args: Args) -> Reply:
     """DBSIZE: return the number of keys in the client's database."""
     prefixes = _prefixes(client, args.database, b"")
-    return await _walk(client, prefixes, lambda names: client.shared.turn.keep())
+    return await _walk(client, prefixes, lambda page: client.shared.turn.keep())
 
 
 async def randomkey(client: RedisClient, args: Args) -> Reply:
@@ -199,21 +200,9 @@ async def flush(client: RedisClient, args: Args, *, everywhere: bool = False) ->
     if token is not None:
         token.check_right("write")
         begins = token.prefix.encode()
-    for database in range(DATABASES) if everywhere else [args.database]:
-        prefixes = _prefixes(client, database, begins)
-        await _walk(client, prefixes, partial(_delete, client, database))
+    databases = range(DATABASES) if everywhere else [args.database]
+    # All begin now, while the client still waits.
+    flushes = {database: Flush(client, database) for database in databases}
+    for database, one in flushes.items():
+        await _walk(client, _prefixes(client, database, begins), one.delete_page)
     return OK
-
-
-async def _delete(client: RedisClient, database: int, names: list[bytes]) -> None:
-    call = replace(client.call(b"DEL", names), database=database)
-    runtime = client.shared.node.runtime
-    until = runtime.now() + runtime.settings.redis_wait_s
-    for left in range(FLUSH_REPEATS, -1, -1):
-        try:
-            await run_in_parts(client, call)
-        except Unanswered:
-            if not left or runtime.now() >= until:
-                raise
-        else:
-            return

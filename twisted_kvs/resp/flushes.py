@@ -1,0 +1,111 @@
+"""
+Deletes the keys that FLUSHDB or a script has listed, in parts (R30).
+
+A flush goes on if its client gives up, since libraries do not clear a cache again.
+That client may have written at another node since, so newer values then stay.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import TypeAlias
+
+from msgspec.structs import replace
+from twisted.internet.defer import ensureDeferred, gatherResults
+
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.steps import plan
+from twisted_kvs.core.databases import database_and_name
+from twisted_kvs.core.errors import Unanswered
+from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.messages.requests import WRITES_MAX
+from twisted_kvs.core.messages.results import Entry
+from twisted_kvs.requests.request import ClientLeft
+
+from .client import RedisClient
+from .large_commands import run_some, run_whole_or_in_parts
+
+FLUSH_REPEATS = 3
+"""How often a flush retries the delete of one part.  Without retries one lost answer of
+hundreds would leave the rest of a cache."""
+_PARTS_IN_FLIGHT = 2
+"""The primary runs one part of a flush while the part before is committed."""
+Marks: TypeAlias = dict[bytes, str]
+"""Key names with their WATCH fingerprints; empty for a value newer than the flush."""
+
+
+class Flush:
+    """One client's delete of many keys in one database."""
+
+    def __init__(self, client: RedisClient, database: int) -> None:
+        """Note when the flush begins; raise ``ClientLeft`` if the client is gone."""
+        client.check_waits()
+        self._client, self._database = client, database
+        self._runtime = client.shared.node.runtime
+        self._began_us = self._runtime.wall_us()
+        self._failed = False
+
+    def marks(self, entries: Iterable[Entry]) -> Marks:
+        """Return the names of listed keys, each with the fingerprint of its value."""
+        return {
+            database_and_name(one.key)[1]: one.etag if one.ts <= self._began_us else ""
+            for one in entries
+        }
+
+    async def delete_page(self, entries: list[Entry]) -> None:
+        """Delete all keys of one page of a listing."""
+        await self.delete(self.marks(entries))
+
+    async def delete(self, marks: Marks) -> None:
+        """Delete keys; after an error, the keys that were deleted stay deleted."""
+        left = iter(marks.items())
+        running = [ensureDeferred(self._drain(left)) for _ in range(_PARTS_IN_FLIGHT)]
+        for error in await gatherResults(running):
+            if error is not None:
+                raise error
+
+    async def _drain(self, left: Iterator[tuple[bytes, str]]) -> Exception | None:
+        """Delete part after part; return the error that has ended the flush, if any."""
+        while not self._failed and (part := dict(islice(left, WRITES_MAX))):
+            try:
+                await self._repeat(part)
+            except Exception as error:
+                self._failed = True
+                return error
+        return None
+
+    async def _repeat(self, part: Marks) -> None:
+        until = self._runtime.now() + self._runtime.settings.redis_wait_s
+        for left in range(FLUSH_REPEATS, -1, -1):
+            try:
+                await self._delete_part(part)
+            except Unanswered:
+                if not left or self._runtime.now() >= until:
+                    raise
+            else:
+                return
+
+    async def _delete_part(self, part: Marks) -> None:
+        await self._runtime.turn.keep()
+        try:
+            self._client.check_waits()
+            await run_whole_or_in_parts(self._client, self._call(*part))
+        except ClientLeft:
+            await self._delete_unchanged(part)
+
+    async def _delete_unchanged(self, part: Marks) -> None:
+        client = dataclasses.replace(self._client, has_left=lambda: False)
+        token = client.token()
+        plans = [
+            plan([self._call(name)], {stored_key(self._database, name): mark}, token)
+            for name, mark in part.items()
+            if mark
+        ]
+        while plans:
+            await self._runtime.turn.keep()
+            del plans[: len(await run_some(client, plans))]
+
+    def _call(self, *names: bytes) -> RedisCall:
+        return replace(self._client.call(b"DEL", [*names]), database=self._database)

@@ -1,0 +1,131 @@
+"""
+Runs a script that lists and deletes too many keys for one step, in parts (R30).
+
+The script runs at its client's node, in a Lua process of its own, and other clients
+have their turn between its commands.
+
+Invariant: nothing is deleted until the script has ended.  So a script that exceeds a
+limit writes nothing, and one that calls other commands can still run as one step.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from twisted.internet.task import deferLater
+
+from twisted_kvs.commands.args import Quota
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.replies import RedisError, Reply
+from twisted_kvs.commands.scripts.conversions import from_lua, to_lua
+from twisted_kvs.commands.scripts.evaluation import read_request
+from twisted_kvs.commands.steps import plan
+from twisted_kvs.commands.workload import KEY_S
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.messages.requests import LISTED_MAX
+from twisted_kvs.lua.process import LuaProcess
+
+from .client import RedisClient
+from .commands.listings import scan_page
+from .flushes import Flush, Marks
+from .large_commands import run_some
+
+FOUND_MAX = 500_000
+"""Limit for the keys that a script in parts finds; they take about 100 MB."""
+PAGES_MAX = 5_000
+"""Limit for the pages of keys that a script in parts reads; it ends endless loops."""
+
+
+class _NotDivisible(Exception):
+    """A script does more than list keys and delete them, so it must be atomic."""
+
+
+async def run_script(client: RedisClient, call: RedisCall) -> Reply:
+    """Run EVAL as one step, unless the primary finds that it lists too many keys."""
+    replies = await run_some(client, [plan([call], {}, client.token(), divisible=True)])
+    return replies[0] if replies else await run_large_script(client, call)
+
+
+async def run_large_script(client: RedisClient, call: RedisCall) -> Reply:
+    """Run EVAL in parts if it only lists keys and deletes them; else as one step."""
+    script = _LargeScript(client, call)
+    try:
+        async with client.shared.large_scripts:
+            # Else each script that waits would begin on the stack of the one before.
+            await deferLater(client.shared.node.runtime.clock, 0)
+            return await script.run()
+    except _NotDivisible:
+        [reply] = await client.run_step([call]) or [None]
+        return reply
+
+
+class _LargeScript:
+    """One run of a script in parts, with the keys that it has listed and deleted."""
+
+    def __init__(self, client: RedisClient, call: RedisCall) -> None:
+        self._client, self._args = client, call.args()
+        self._flush = Flush(client, call.database)
+        self._lua = LuaProcess(client.shared.node.settings)
+        self._listed: Marks = {}
+        self._deleted: Marks = {}
+        self._pages, self._cursor = 0, b"0"
+
+    async def run(self) -> Reply:
+        request, _ = read_request(self._args)
+        with closing(self._lua):
+            result = await self._lua.run_in_turns(
+                request, self._call, self._client.shared.turn.keep
+            )
+        self._expect(b"0")
+        reply = from_lua(result, Quota())
+        await self._flush.delete(self._deleted)
+        return reply
+
+    def _expect(self, cursor: bytes) -> None:
+        """Refuse a script that abandons a SCAN: in one step it would get all keys."""
+        if cursor != self._cursor:
+            raise _NotDivisible
+
+    async def _call(self, words: list[bytes], protocol: int) -> object:
+        reply: Reply
+        match words[0].upper(), *words[1:]:
+            case b"SCAN", cursor, *options:
+                found = await self._scan(cursor, *options)
+                reply = [self._cursor, found]
+            case b"KEYS", pattern:
+                reply = await self._scan(b"0", b"MATCH", pattern)
+                while self._cursor != b"0":
+                    reply += await self._scan(self._cursor, b"MATCH", pattern)
+            case b"DEL" | b"UNLINK", _, *_:
+                reply = sum(map(self._delete, words[1:]))
+            case _:
+                raise _NotDivisible
+        return to_lua(reply, protocol)
+
+    async def _scan(self, cursor: bytes, *options: bytes) -> list[Reply]:
+        self._expect(cursor)
+        await self._client.shared.turn.keep()
+        args = self._args.of("scan", [cursor, *options, b"COUNT", b"%d" % LISTED_MAX])
+        try:
+            self._cursor, entries = await scan_page(self._client, args)
+        except RedisError:
+            raise _NotDivisible from None
+        marks = self._flush.marks(entries)
+        new = [name for name in marks if name not in self._listed]
+        args.quota.spend(sum(map(len, new)))
+        self._lua.extend(KEY_S * (1 + len(new)))
+        self._listed |= marks
+        self._pages += 1
+        if len(self._listed) > FOUND_MAX or self._pages > PAGES_MAX:
+            raise TooLarge(
+                f"the limits for a script that runs in parts are {FOUND_MAX} matching "
+                f"keys, and {PAGES_MAX} pages of keys; nothing was written"
+            )
+        return [name for name in marks if name not in self._deleted]
+
+    def _delete(self, name: bytes) -> bool:
+        if name not in self._listed:
+            raise _NotDivisible
+        had = name not in self._deleted
+        self._deleted[name] = self._listed[name]
+        return had
