@@ -21,7 +21,7 @@ def _add(draft: Draft, name: bytes, amount: int, error: str) -> int:
     total = integer(_text(draft, name), error) + amount
     if total not in INTEGERS:
         raise RedisError("ERR increment or decrement would overflow")
-    draft.count(name, total)
+    draft.add(name, amount)
     return total
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
-from .cells import PLAIN, make_tag
+from .cells import PLAIN, Cell, make_tag
 from .contents import ONLY, Content, Items, ValueKind, content_of
 from .numbers import Number, minus, plus
 from .ranking import Ranking
@@ -106,6 +106,11 @@ class Draft:
         base = cell.base(self.state.kind)
         assert base is not None, "only numbers are counted"
         amount = minus(target, plus(base, cell.amount() or 0))
+        self.add(name, amount, cell)
+
+    def add(self, name: bytes, amount: Number, cell: Cell | None = None) -> None:
+        """Increment a numeric or absent item; the caller may have its ``cell``."""
+        cell = cell or self.state.cell(name)
         cell.add(amount, self._change(), self._writer)
         if self.ranking is not None:
             self._rerank({name: cell.shown(self.state.kind)[0]})

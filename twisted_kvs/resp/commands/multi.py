@@ -10,7 +10,8 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.commands.args import Args, Quota, database_of
 from twisted_kvs.commands.command import RedisCall, Runs
-from twisted_kvs.commands.replies import OK, Encoded, NoArray, RedisError, Reply, Status
+from twisted_kvs.commands.replies import OK, Encoded, NoArray, RedisError, Reply
+from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
@@ -21,7 +22,6 @@ from .publish import check_message, publish
 QUEUED_MAX, QUEUED_WORDS_MAX = 10_000, 50_000
 """Limits for the commands between MULTI and EXEC, and for their arguments."""
 WATCHED_MAX = 10_000
-QUEUED = Status("QUEUED")
 BRACKETS = (b"MULTI", b"DISCARD")
 """Commands that are never refused for overload, because the commands after them would
 change their meaning."""
@@ -41,11 +41,13 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
     assert client.queue is not None
     if call.database != client.queued_database:
         call = replace(call, database=client.queued_database)
-    if len(call.words) <= QUEUED_WORDS_MAX:
-        call.allowed(client.token())
+    token, length = client.token(), sum(map(len, call.words))
+    # Without a token, only the length of a key can be wrong.
+    if (token or length > NAME_BYTES_MAX) and len(call.words) <= QUEUED_WORDS_MAX:
+        call.allowed(token)
     if call.command.run is publish:
         check_message(client, call.words)
-    size = client.queued_bytes + sum(map(len, call.words))
+    size = client.queued_bytes + length
     words = client.queued_words + len(call.words)
     limit = client.shared.node.settings.body_bytes_max
     if len(client.queue) >= QUEUED_MAX or words > QUEUED_WORDS_MAX or size > limit:
