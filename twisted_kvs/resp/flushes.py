@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred, gatherResults
 
 from twisted_kvs.commands.command import RedisCall
-from twisted_kvs.commands.steps import plan
+from twisted_kvs.commands.steps import StepPlan, plan
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.keys import stored_key
@@ -93,19 +93,22 @@ class Flush:
             self._client.check_waits()
             await run_whole_or_in_parts(self._client, self._call(*part))
         except ClientLeft:
-            await self._delete_unchanged(part)
+            if older := [(name, mark) for name, mark in part.items() if mark]:
+                await self._delete_unchanged(older)
 
-    async def _delete_unchanged(self, part: Marks) -> None:
+    async def _delete_unchanged(self, marks: list[tuple[bytes, str]]) -> None:
+        """Delete keys under WATCH; one by one if any has changed or is large."""
         client = dataclasses.replace(self._client, has_left=lambda: False)
-        token = client.token()
-        plans = [
-            plan([self._call(name)], {stored_key(self._database, name): mark}, token)
-            for name, mark in part.items()
-            if mark
-        ]
-        while plans:
-            await self._runtime.turn.keep()
-            del plans[: len(await run_some(client, plans))]
+        if not any(await run_some(client, [self._watching(marks)])):
+            plans = [self._watching([one]) for one in marks]
+            while plans:
+                await self._runtime.turn.keep()
+                del plans[: len(await run_some(client, plans))]
+
+    def _watching(self, marks: list[tuple[bytes, str]]) -> StepPlan:
+        watched = {stored_key(self._database, name): mark for name, mark in marks}
+        call, token = self._call(*dict(marks)), self._client.token()
+        return plan([call], watched, token, divisible=len(marks) > 1)
 
     def _call(self, *names: bytes) -> RedisCall:
         return replace(self._client.call(b"DEL", [*names]), database=self._database)

@@ -25,7 +25,7 @@ function flushes(string $at, int $timeout, callable $flush, int|bool $reply, int
         microtime(true) - $began >= $timeout or throw $error;
         unset($redis, $error);
         do {
-            sleep(5);
+            sleep(10); // DBSIZE lists all keys, which slows the flush down.
         } while ($observer->dbSize() > $left && microtime(true) - $began < 200);
     }
     same($observer->dbSize(), $left);
