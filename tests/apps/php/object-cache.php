@@ -12,8 +12,9 @@ function connected(string $address): Redis
 }
 
 // Runs a flush with the plugin's read timeout.  On a slow machine the plugin gives up,
-// and never repeats the flush, so the keys must disappear all the same.
-function flushes(string $at, int $timeout, callable $flush, int|bool $reply, int $left): void
+// and never repeats the flush, so the keys must disappear all the same.  A node deletes
+// them in their order, up to $last.
+function flushes(string $at, int $timeout, callable $flush, int|bool $reply, string $last, int $left): void
 {
     global $other;
     [$redis, $observer] = [connected($at), connected($other)];
@@ -24,11 +25,11 @@ function flushes(string $at, int $timeout, callable $flush, int|bool $reply, int
     } catch (RedisException $error) {
         microtime(true) - $began >= $timeout or throw $error;
         unset($redis, $error);
-        do {
-            sleep(10); // DBSIZE lists all keys, which slows the flush down.
-        } while ($observer->dbSize() > $left && microtime(true) - $began < 200);
+        while ($observer->exists($last)) {
+            sleep(1);
+        }
     }
-    same($observer->dbSize(), $left);
+    same([$observer->exists($last), $observer->dbSize()], [0, $left]);
 }
 
 // As in the plugin, the pattern is in the source, the cursor is a number, SCAN has no
@@ -64,10 +65,10 @@ foreach (['posts' => 50_000, 'terms' => 6_000, 'options' => 500, 'users' => 100]
 }
 
 // wp_cache_flush_group(); in a network of sites, a star stands for the site.
-flushes($address, 5, script('wp:*:comments:*'), 0, left: 56_600);
-flushes($other, 5, script('wp:*:options:*'), 500, left: 56_100);
-flushes($other, 5, script('wp:*:posts:*'), 50_000, left: 6_100);
+flushes($address, 5, script('wp:*:comments:*'), 0, 'none', left: 56_600);
+flushes($other, 5, script('wp:*:options:*'), 500, 'wp:2:options:98', left: 56_100);
+flushes($other, 5, script('wp:*:posts:*'), 50_000, 'wp:2:posts:9998', left: 6_100);
 // wp_cache_flush(), with WP_REDIS_SELECTIVE_FLUSH and without.
-flushes($address, 5, script('wp:', ':terms:'), 100, left: 6_000);
+flushes($address, 5, script('wp:', ':terms:'), 100, 'wp:2:users:98', left: 6_000);
 same($here->mget(['wp:1:posts:1', 'wp:1:terms:1']), [false, serialize(['id' => 1])]);
-flushes($address, 1, fn (Redis $redis) => $redis->flushDB(), true, left: 0);
+flushes($address, 1, fn (Redis $redis) => $redis->flushDB(), true, 'wp:2:terms:998', left: 0);
