@@ -108,8 +108,9 @@ class PolicyTests(CappedCase):
             self.assertEqual(len(self.held("kept") + self.held("more")), 101)
             self.ask("EXPIRE", "kept0000", 1000)
             self.ask("EXPIRE", "kept0001", 1000)
-            self.cluster.advance(2)
             self.assertEqual(self.ask("SET", "new", 1), "OK", policy)
+            self.ask("SET", "large", VALUE * 5)
+            self.assert_refused(self.ask("SET", "new", 2), OOM)
 
     def test_ttl(self) -> None:
         """``volatile-ttl`` evicts what expires first."""

@@ -158,6 +158,64 @@ class PartitionTests(CappedCase):
         self.assertEqual(self.ask("GET", "key"), b"third")
 
 
+class SlowClockTests(CappedCase):
+    """Nodes 0 and 1 have a value that node 2 lacks; node 1 is an hour behind."""
+
+    def setUp(self) -> None:
+        self.start_capped("volatile-lru", 3)
+        self.cluster.set_skew(self.names[1], -3600 * 10**6)
+        self.cut_off(2)
+
+    def evict_apart(self, *evicting: int) -> None:
+        """Write the value, separate all nodes, and let some of them evict it."""
+        self.ask("SET", "key", "first", "EX", 1000)
+        self.cluster.network.partition(*[[name] for name in self.names])
+        self.cluster.advance(5)
+        for at in evicting:
+            self.assertTrue(self.node(at).evictor.evict({"key": math.inf}))
+            self.node(at).committer.kick()
+
+    def assert_ends_with(self, value: bytes | None) -> None:
+        """Check all stores after the partition and after compaction."""
+        self.heal()
+        for disk in self.cluster.disks.values():
+            shown = visible(disk.versions("key"))
+            self.assertEqual(shown and shown.value, value)
+
+    def test_replacing_write_wins(self) -> None:
+        """A write that has replaced the value wins against the value's eviction."""
+        self.evict_apart(0)
+        self.connect(1).ask("SET", "key", "second")
+        self.connect(1).ask("SET", "key", "third")
+        self.assert_ends_with(b'"third"')
+
+    def test_winner_among_writes(self) -> None:
+        """Timestamps decide between two writes, as they would without the eviction."""
+        self.connect(2).ask("SET", "key", "concurrent")
+        self.evict_apart(0)
+        self.connect(1).ask("SET", "key", "second")
+        self.assert_ends_with(b'"concurrent"')
+
+    def test_two_evictions(self) -> None:
+        """A write that the value has beaten stays away if two nodes evict the value."""
+        self.connect(2).ask("SET", "key", "older")
+        self.evict_apart(0, 1)
+        self.assert_ends_with(None)
+
+    def test_past_is_gone_at_one_replica(self) -> None:
+        """Replicas agree although one has compacted without the evicting member."""
+        self.evict_apart(0)
+        self.connect(1).ask("SET", "key", "second")
+        self.cluster.network.heal()
+        self.cut_off(0)
+        replica = self.node(2).replica
+        replica.compact(["key"], replica.durable.vv, seal=False)
+        self.cluster.network.heal()
+        self.cut_off(2)
+        self.assertEqual(self.ask("GET", "key"), b"second")
+        self.assert_ends_with(None)
+
+
 class LastResortTests(CappedCase):
     """Space is bounded also where compaction cannot go on."""
 

@@ -13,7 +13,29 @@ def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
 
 
 EVICTIONS = (
-    _broken("an eviction is dated like a delete", "max(shown.ts - 1, 0)", "wall_us"),
+    _broken(
+        "an eviction is dated like a delete",
+        "below, tuple(sorted(evicted))",
+        "wall_us, ()",
+    ),
+    _broken("an eviction does not name its value", "tuple(sorted(evicted))", "()"),
+    _broken(
+        "compaction forgets the pasts beside an eviction",
+        "awaited or has_eviction(siblings)",
+        "awaited",
+    ),
+    _broken(
+        "two evictions of one value cancel each other",
+        " and gone not in v.evicted",
+        "",
+        "SlowClockTests.test_two_evictions",
+    ),
+    _broken(
+        "only one replica seals an eviction that came after compaction",
+        "compaction.is_in_doubt(before) and self.may_seal",
+        "False",
+        "SlowClockTests.test_past_is_gone_at_one_replica",
+    ),
     _broken(
         "an eviction seals a value that some member lacks",
         " and leq(shown.upto, stable)",
@@ -21,8 +43,8 @@ EVICTIONS = (
     ),
     _broken(
         "an eviction of a stable value depends on clocks",
-        "SEAL_TS if is_final else below",
-        "below",
+        "return (key, None, 0), SEAL_TS, ()",
+        "return (key, None, 0), below, ()",
         "PartitionTests.test_concurrent_write_wins",
     ),
     _broken(

@@ -177,6 +177,22 @@ class DeletesContract(StorageCase):
         self.assertCountEqual(kept, ["k3", "k4", "k5", "k9"])
         self.assertEqual(self.storage.count(), 10)
 
+    def test_eviction(self) -> None:
+        """An eviction keeps what it names, and a range leaves its siblings' pasts."""
+        named = (C, 1, 70), (B, 1, 0)
+        eviction = tombstone(B, 2, "k1", past={B: 1, C: 1})
+        self.put(msgspec.structs.replace(eviction, evicted=named))
+        self.put(*[version(A, n, f"k{n}", past={B: 1, C: 1}) for n in (1, 2)])
+        found = self.storage.pasts({A: 2}, START, versions_max=9)
+        assert found and found[0]
+        self.assertEqual(found[0].count, 1)
+        self.finish(self.commits.of(forget_ranges=[found[0]]))
+        self.restart()
+        self.assertCountEqual(
+            [(one.key, one.past, one.evicted) for one in self.visible()],
+            [("k1", eviction.past, named), ("k1", eviction.past, ()), ("k2", {}, ())],
+        )
+
     def test_pasts_are_forgotten(self) -> None:
         """A version loses its past and nothing else, for good."""
         one = version(A, 1, past={B: 3, C: 1})

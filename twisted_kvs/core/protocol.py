@@ -32,6 +32,9 @@ LARGE_VALUES_PROTOCOL = 6
 """The first protocol version in which a stored value may have ``STORED_BYTES_MAX``,
 large values are preloaded (R8), and a replica may ask a proxy for more time to send one
 (R13)."""
+EVICTED_PROTOCOL = 6
+"""The first protocol version in which an eviction names the versions that it removes
+(R45)."""
 NEED_UPDATE = "need release 0.4.0 on all members; kvs status names the older ones"
 
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]

@@ -50,6 +50,10 @@ _new_hash = hashlib.blake2b(digest_size=8).copy
 """Returns a fresh 64-bit BLAKE2b hash object; copying one is faster than creating
 it."""
 
+Timestamp: TypeAlias = Annotated[int, msgspec.Meta(ge=SEAL_TS, le=COUNTER_MAX)]
+Evicted: TypeAlias = tuple[tuple[Actor, Counter, Timestamp], ...]
+"""The versions that an eviction has removed, each as its dot and timestamp (R45)."""
+
 
 class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     """
@@ -71,7 +75,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     value: Value | None
     """The stored value, in one of the formats of ``values.py``; None for a
     tombstone."""
-    ts: Annotated[int, msgspec.Meta(ge=SEAL_TS, le=COUNTER_MAX)]
+    ts: Timestamp
     """The timestamp for last-writer-wins: the wall clock of the writing node,
     microseconds since the epoch.  ``SEAL_TS`` for a seal (R9).  A write that only
     changes the TTL keeps the timestamp of the version that it replaces (R31)."""
@@ -84,6 +88,9 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     """When the value expires, microseconds since the epoch; 0: never.  A tombstone has
     an expiry only if it replaces writes that its node had not received: it may be kept
     until then (R28)."""
+    evicted: Evicted = ()
+    """For the tombstone of an eviction: the versions in whose place it competes with
+    concurrent writes (R45)."""
 
     @property
     def dot(self) -> Dot:
@@ -166,11 +173,48 @@ def winner(siblings: Antichain) -> Version | None:
 
     Among concurrent TTL changes of one write, the one that expires last wins (R31).  If
     a sibling is a CRDT, the result is the merge of the siblings, which is not stored
-    (R32).
+    (R32).  An eviction competes with its ``effective_ts`` (R45).
     """
     if len(siblings) < 2:
         return siblings[0] if siblings else None
-    return _merged(siblings)[0] if has_crdt(siblings) else _plain_winner(siblings)
+    if has_crdt(siblings):
+        return _merged(siblings)[0]
+    if has_eviction(siblings):
+        last = max([effective_ts(one, siblings) for one in siblings])
+        siblings = tuple(v for v in siblings if effective_ts(v, siblings) == last)
+    return _plain_winner(siblings)
+
+
+def has_eviction(siblings: Antichain) -> bool:
+    """Return whether any sibling of a key names evicted versions (R45)."""
+    return any(version.evicted for version in siblings)
+
+
+def stands_for(version: Version, siblings: Antichain) -> Evicted:
+    """
+    Return the versions that a key would have in place of a sibling without evictions:
+    the sibling itself, or what it has evicted and no other sibling has replaced (R45).
+    """
+    if not version.evicted:
+        return () if version.is_seal else ((*version.dot, version.ts),)
+    # Seals do not count, because replicas drop them at different times.
+    others = [one for one in siblings if not one.is_seal]
+    return tuple(
+        gone
+        for gone in version.evicted
+        if not any(covers(v.past, gone[:2]) and gone not in v.evicted for v in others)
+    )
+
+
+def effective_ts(version: Version, siblings: Antichain) -> int:
+    """
+    Return the timestamp with which a sibling competes.  That of an eviction is 1 µs
+    below the versions that it stands for, or that of a seal if none is left (R45).
+    """
+    if not version.evicted:
+        return version.ts
+    stamps = [max(ts - 1, 0) for *_, ts in stands_for(version, siblings)]
+    return max(stamps, default=SEAL_TS)
 
 
 def has_crdt(siblings: Antichain) -> bool:
@@ -239,7 +283,7 @@ def shown_among(write: Version, siblings: Sequence[Version]) -> Version:
         return write  # A CRDT records what it has seen by itself (R32).
     if write.is_seal:
         return write
-    won = _plain_winner(versions)
+    won = winner(versions) or write
     if won.value == write.value and (won.value is None or won.expires == write.expires):
         return write
     return msgspec.structs.replace(write, ts=min(won.ts + 1, COUNTER_MAX))

@@ -9,7 +9,7 @@ of the other side after a partition, is evicted in the background.
 from __future__ import annotations
 
 import math
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass
 from operator import attrgetter
 
@@ -17,15 +17,17 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Actor, Name, VersionVector, join
 from twisted_kvs.core.crdt.contents import content_of, kind_of
 from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.peer import Bypass, Cap
+from twisted_kvs.core.protocol import EVICTED_PROTOCOL
 from twisted_kvs.core.replica.eviction import evict
 from twisted_kvs.core.settings import MIB
-from twisted_kvs.core.values import merges
+from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.messenger import Messenger
@@ -64,6 +66,7 @@ class Evictor:
     _: KW_ONLY
     compactor: Compactor
     messenger: Messenger
+    protocol: CommonProtocol
 
     def __post_init__(self) -> None:
         self._settings, self._replica = self.runtime.settings, self.replica_set.replica
@@ -109,12 +112,20 @@ class Evictor:
             )
         return None
 
-    def charge(self, size: int) -> None:
+    def charge(
+        self, size: int, writes: Iterable[tuple[str, bytes | None, int]]
+    ) -> None:
         """
         Count bytes that this node is about to write; ``keep_pace`` makes room for them.
 
+        :param writes: the keys, each with its new value and expiry.
         :raises Overloaded: if eviction is too far behind the earlier writes.
         """
+        seeks = self._cap and self._exhausted and self._settings.evicts
+        if seeks and any(expires > EMPTIED for _, _, expires in writes):
+            # A key gets a TTL, so a volatile policy has a candidate again.
+            self._exhausted, self._debt = False, 0
+            self._useful_lap = self._victims.laps
         if self._exhausted or not size:
             return
         allowed = self._cap // OVERSHOOT_SHARE + self._settings.commit_bytes_max
@@ -174,7 +185,8 @@ class Evictor:
             if version.ts <= ts and self._victims.allows(key, version.expires)
         ]
         stable = self.compactor.stable if replica.holds_all else EMPTY
-        made = evict(replica, shown, stable, wall_us=self.runtime.wall_us())
+        now, names = self.runtime.wall_us(), self.protocol.agreed >= EVICTED_PROTOCOL
+        made = evict(replica, shown, stable, wall_us=now, names=names)
         committer.expect([version for version in made if not version.is_seal])
         self.evicted += len(made)
         return made

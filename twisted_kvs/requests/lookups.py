@@ -41,6 +41,7 @@ from twisted_kvs.core.versions import (
     Antichain,
     Version,
     count_siblings,
+    effective_ts,
     has_crdt,
     rank,
     siblings_etag,
@@ -275,7 +276,7 @@ class Lookups:
                 version.dot,
                 None if version.is_over(wall_us) else _intact(version),
                 0 if version.is_over(0) else version.expires,
-                version.ts,
+                max(effective_ts(version, tuple(siblings)), 0),
                 self._number(version.origin),
                 joined=merged is not None and version in counted,
             )

@@ -13,14 +13,16 @@ EVICTIONS: Ops = {
     "evict": (NODE, KEY),
     "evict_crdts": (NODE,),
     "evict_in_partition": (NODE, KEY, YES_NO),
+    "evict_beside_slow_clock": (NODE, KEY),
 }
 
 
 def with_evictions(plan: Plan, allowed: Collection[str]) -> Plan:
     """Return a plan with the evictions that its seed gives."""
     rng, history = Random(f"evictions {plan.seed}"), list(plan.history)
+    cuts = int("partition" in allowed)
     # Brief runs have hardly any plain values.
-    weights = (0, 1, 0) if plan.brief else (6, 1, int("partition" in allowed))
+    weights = (0, 1, 0, 0) if plan.brief else (6, 1, cuts, cuts * ("skew" in allowed))
     for name in rng.choices(list(EVICTIONS), weights, k=rng.randint(2, 6)):
         op = name, *map(rng.choice, EVICTIONS[name])
         history.insert(rng.randint(1, len(history)), op)

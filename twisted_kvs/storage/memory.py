@@ -20,6 +20,7 @@ from sortedcontainers import SortedDict
 from twisted.internet.defer import Deferred, fail, succeed
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
+from twisted_kvs.core.gc.compaction import loses_by_range
 from twisted_kvs.core.gc.usage import Usage, usage_of
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.stage_changes import ValidateStage
@@ -269,7 +270,11 @@ class MemoryStorage(Storage):
     def pasts(
         self, upto: VersionVector, after: Cursor, *, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
-        return self._unsettled.pasts(upto, after, versions_max)
+        return self._unsettled.pasts(upto, after, versions_max, self._loses_by_range)
+
+    def _loses_by_range(self, version: Version) -> bool:
+        rows = self._keys[version.key]
+        return loses_by_range(version) and all(row.version.value for row in rows)
 
     def expiring(
         self, before: Expiry, *, versions_max: int, bytes_max: int = 0
@@ -336,7 +341,7 @@ class MemoryStorage(Storage):
             self._drop_dominated(key)
         self._forget_pasts(commit.forget_pasts)
         for pasts in commit.forget_ranges:
-            self._forget_pasts(self._unsettled.within(pasts))
+            self._forget_pasts(self._unsettled.within(pasts, self._loses_by_range))
         if commit.burials is not None:
             if commit.burials.emptied:
                 self._graves.clear()

@@ -8,7 +8,7 @@ rows is reused or released.
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
@@ -16,7 +16,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
-from twisted_kvs.core.gc.compaction import loses_by_range
 from twisted_kvs.core.replica.state import Pasts, ReplicaState
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Version
@@ -164,7 +163,11 @@ class Rows:
                 yield Cursor(first | counter), row
 
     def pasts(
-        self, upto: VersionVector, after: Cursor, versions_max: int
+        self,
+        upto: VersionVector,
+        after: Cursor,
+        versions_max: int,
+        loses: Callable[[Version], bool],
     ) -> tuple[Pasts | None, Cursor] | None:
         """
         Return the next range of versions whose causal history compaction can drop.
@@ -176,19 +179,17 @@ class Rows:
             rows = (r for _, r in of_actor.between(above, upto[actor]) if not r.stage)
             if examined := [row.version for row in islice(rows, versions_max)]:
                 cursor = Cursor(first | examined[-1].counter)
-                found = list(filter(loses_by_range, examined))
+                found = list(filter(loses, examined))
                 if not found:
                     return None, cursor
                 return Pasts.until(found[-1], above=above, count=len(found)), cursor
         return None
 
-    def within(self, pasts: Pasts) -> list[Dot]:
+    def within(self, pasts: Pasts, loses: Callable[[Version], bool]) -> list[Dot]:
         """Return the dots of the versions whose causal history a range would drop."""
         of_actor = self._actors.get(pasts.actor, ActorRows(0))
         rows = [row for _, row in of_actor.between(pasts.above, pasts.last)]
-        return [
-            r.version.dot for r in rows if loses_by_range(r.version) and not r.stage
-        ]
+        return [r.version.dot for r in rows if loses(r.version) and not r.stage]
 
 
 def without_value(version: Version) -> Version:

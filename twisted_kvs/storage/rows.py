@@ -20,7 +20,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.versions import Version, key_hash, version_hash
+from twisted_kvs.core.versions import Evicted, Version, key_hash, version_hash
 
 from .api import STORED_COUNTER_MAX
 from .pieces import Prefetched, read_pieces, row_label
@@ -162,12 +162,10 @@ class ActorNumbers:
             )
         number = self._numbers.get(version.actor) or self.assign(version.actor)
         past, packed = self._last_past
-        if version.past != past:
-            flat = []
-            for actor, counter in version.past.items():
-                flat.append(self._numbers.get(actor) or self.assign(actor))
-                flat.append(counter)
-            packed = _encode_past(flat) if flat else None
+        if version.evicted:
+            packed = self._pack_past(version)
+        elif version.past != past:
+            packed = self._pack_past(version)
             self._last_past = version.past, packed
         return (
             number << COUNTER_BITS | version.counter,
@@ -181,6 +179,20 @@ class ActorNumbers:
             version.expires,
             key_hash(version.key),
         )
+
+    def _pack_past(self, version: Version) -> bytes | None:
+        """
+        Encode a causal past as pairs of actor and counter.  An eviction appends actor,
+        counter and timestamp of each evicted version, and their negated count.
+        """
+        flat: list[int] = []
+        for actor, counter in version.past.items():
+            flat += self._numbers.get(actor) or self.assign(actor), counter
+        if version.evicted:
+            for actor, counter, ts in version.evicted:
+                flat += self.assign(actor), counter, ts
+            flat.append(-len(version.evicted))
+        return _encode_past(flat) if flat else None
 
     def unpack(
         self, key: str, columns: Columns, snapshot: sqlite3.Connection | None = None
@@ -204,37 +216,48 @@ class ActorNumbers:
             )
             if value == DAMAGED:
                 self._on_damage(self.named(dot))
+        past, evicted = self.unpack_past(packed)
         version = Version(
             self.name(dot >> COUNTER_BITS),
             dot & STORED_COUNTER_MAX,
             key,
             value or None,
             ts,
-            self.unpack_past(packed),
+            past,
             expires,
+            evicted,
         )
         if hash_ is None or version_hash(version) == hash_ & HASH_MASK:
             return version
         self._on_damage(version.dot)
         return msgspec.structs.replace(version, value=DAMAGED)
 
-    def unpack_past(self, packed: bytes | None) -> dict[Actor, int]:
+    def unpack_past(self, packed: bytes | None) -> tuple[dict[Actor, int], Evicted]:
+        """Return the causal past of a row, and the versions that it has evicted."""
         if packed is None:
-            return {}
-        names = self._names
+            return {}, ()
         try:
             flat = _decode_past(packed)
             try:
-                return {names[flat[i]]: flat[i + 1] for i in range(0, len(flat), 2)}
+                return self._named_past(flat)
             except KeyError:
                 self.refresh()
-                return {names[flat[i]]: flat[i + 1] for i in range(0, len(flat), 2)}
+                return self._named_past(flat)
         except (msgspec.MsgspecError, LookupError) as error:
             # A damaged past is fatal, unlike a damaged value: it decides which other
             # versions are overwritten.
             damage = sqlite3.DatabaseError("the past of a version cannot be read")
             damage.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
             raise damage from error
+
+    def _named_past(self, flat: list[int]) -> tuple[dict[Actor, int], Evicted]:
+        names, end = self._names, len(flat)
+        evicted: Evicted = ()
+        if flat[-1] < 0:
+            end += 3 * flat[-1] - 1
+            starts = range(end, len(flat) - 1, 3)
+            evicted = tuple((names[flat[i]], flat[i + 1], flat[i + 2]) for i in starts)
+        return {names[flat[i]]: flat[i + 1] for i in range(0, end, 2)}, evicted
 
     def spans(
         self, wanted: VersionVector, known: VersionVector

@@ -386,7 +386,8 @@ class CommitWriter:
             self.fences[stage] = validate.fence
 
     def _forget_pasts(self, commit: Commit) -> None:
-        smaller = sum(map(self._unsettled.forget_range, commit.forget_ranges))
+        forget, usage = self._unsettled.forget_range, self._tally.usage
+        smaller = sum(forget(one, usage) for one in commit.forget_ranges)
         if rows := self._stored_dots(commit.forget_pasts):
             encoded = msgspec.json.encode(rows)
             if self._tally.valid:
@@ -487,7 +488,7 @@ class CommitWriter:
         # Skip the version itself: its own past may cover its dot (in a batch).
         dot = self._actors.named(row[0])
         return any(
-            other is not row and covers(self._actors.unpack_past(past), dot)
+            other is not row and covers(self._actors.unpack_past(past)[0], dot)
             for other, past in siblings
         )
 

@@ -39,7 +39,7 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import EMPTIED, merges
-from twisted_kvs.core.versions import Antichain, Version, winner
+from twisted_kvs.core.versions import Antichain, Version, has_eviction, winner
 
 RANGE_VALUE_BYTES_MAX = 1024
 """Only rows with a value up to this size lose their causal past in bulk.  That rewrites
@@ -83,6 +83,8 @@ def forget_stable(
     # Not needed if a sibling is a tombstone: compaction finds the key by that, and it
     # may stay for months (R28).
     awaited = awaited and all(v.value is not None or v.is_seal for v in siblings)
+    # Beside an eviction the pasts decide the winner (R45).
+    awaited = awaited or has_eviction(siblings)
     for version in siblings:
         upto = version.upto
         if ((version.past and not awaited) or version.is_seal) and leq(upto, stable):
@@ -94,11 +96,21 @@ def forget_stable(
     return (tuple(left), floor) if floor else (siblings, EMPTY)
 
 
+def is_in_doubt(siblings: Antichain) -> bool:
+    """
+    Return whether replicas may disagree on the winner of a key: an eviction came so
+    late that a sibling had lost its causal past here, but maybe not elsewhere.  Each
+    replica at which the eviction wins then seals the key (R45).
+    """
+    return has_eviction(siblings) and not all(version.past for version in siblings)
+
+
 def loses_by_range(version: Version) -> bool:
     """
     Return whether compaction can drop a version's causal past in bulk, without reading
     its siblings: true for values that are not CRDTs, and are small or so large that
-    they are stored apart from their rows.
+    they are stored apart from their rows.  The store still leaves out the keys that
+    have a tombstone, which may be an eviction (R45).
     """
     value = version.value
     if value is None or RANGE_VALUE_BYTES_MAX < len(value) <= LARGE_BYTES:

@@ -122,6 +122,8 @@ class Codec:
         for version in _versions(message):
             if version.is_seal and version.value is not None:
                 raise BadPeerMessage(f"seal of {version.actor[:80]!r} has a value")
+            if version.evicted and version.value is not None:
+                raise BadPeerMessage(f"eviction of {version.actor[:80]!r} has a value")
         for actor in _actors(message):
             # Reject it here: otherwise a client's request fails later, when a payload
             # with this actor is encoded.
@@ -179,4 +181,6 @@ def _actors(message: object) -> set[str]:
     for version in _versions(message):
         found.add(version.actor)
         found.update(version.past)
+        for actor, _, _ in version.evicted:
+            found.add(actor)
     return found

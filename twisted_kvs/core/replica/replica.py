@@ -50,6 +50,7 @@ from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
+    Evicted,
     Version,
     count_siblings,
     has_crdt,
@@ -239,16 +240,17 @@ class Replica(AppliedState):
         return minted
 
     def put_dated(
-        self, writes: Sequence[tuple[tuple[str, bytes | None, int], int]]
+        self, writes: Sequence[tuple[tuple[str, bytes | None, int], int, Evicted]]
     ) -> list[Version]:
         """
         Write a batch for no client: it replaces only the versions that this node has.
 
-        :param writes: each as for ``put_together``, and with its timestamp.
+        :param writes: each as for ``put_together``, with its timestamp and the
+            versions that it evicts.
         """
-        here = self.replaced(write[0] for write, _ in writes)
+        here = self.replaced(write[0] for write, _, _ in writes)
         writer, after = self.writers.begin(here, self._vv, writes=len(writes))
-        made = [writer.mint(write, ts=ts, past=after) for write, ts in writes]
+        made = [writer.mint(w, ts=ts, past=after, evicted=of) for w, ts, of in writes]
         for one in made:
             self._add(one, self.antichains.applied(one.key))
         self._advance(writer, here)
@@ -474,7 +476,8 @@ class Replica(AppliedState):
                 if len(siblings) < len(before):
                     self._graveyard.bury(compaction.dropped_seals(before, siblings))
                 self._floor = join(self._floor, floor)
-            sealed = seal and compaction.awaits_seal(
+            is_sealer = seal or (compaction.is_in_doubt(before) and self.may_seal)
+            sealed = is_sealer and compaction.awaits_seal(
                 before,
                 stable,
                 passed_us=passed_us,

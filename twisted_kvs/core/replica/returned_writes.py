@@ -12,7 +12,7 @@ import random
 
 from twisted_kvs.core.causality import VersionVector, join, leq
 from twisted_kvs.core.keys import NO_KEY
-from twisted_kvs.core.versions import SEAL_TS, Version
+from twisted_kvs.core.versions import SEAL_TS, Version, effective_ts
 
 from .replica import Replica
 from .writers import Writer, Writers
@@ -70,7 +70,9 @@ class ReturnedWrites:
             writer = self._writers[whole, place]
             write = version.key, version.value, version.expires
             upto = join(past, writer.upto)
-            copies.append(writer.mint(write, ts=version.ts, past=upto))
+            # All copies come after the evicted versions, so none names these (R45).
+            ts = effective_ts(version, siblings)
+            copies.append(writer.mint(write, ts=ts, past=upto))
             replica.add_concurrent(copies[-1])
         return copies
 

@@ -25,7 +25,7 @@ from twisted_kvs.core.causality import (
     leq,
     make_actor,
 )
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Evicted, Version
 
 DELETE_KEPT_US = 90 * 86_400 * 1_000_000
 """How long a tombstone that replaced missing writes is kept, so that it still hides
@@ -53,6 +53,7 @@ class Writer:
         *,
         ts: int,
         past: VersionVector,
+        evicted: Evicted = (),
     ) -> Version:
         """
         Create a version with this actor's next counter as its dot.
@@ -68,7 +69,7 @@ class Writer:
         known = past if isinstance(past, dict) else dict(past)
         self.counter = counter
         self.upto = including(past, (actor, counter))
-        return Version(actor, counter, key, value, ts, known, expires)
+        return Version(actor, counter, key, value, ts, known, expires, evicted)
 
 
 class Writers:

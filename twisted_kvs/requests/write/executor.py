@@ -292,7 +292,7 @@ class WriteExecutor:
             if holds is not None and not holds(key):
                 raise BadRequest(f"{in_words(key)} does not belong to this node")
             size += len(value or b"")
-        self._evictor.charge(size)
+        self._evictor.charge(size, accepted.values)
         self._replica_set.committer.reserve(size, writes=len(accepted.values))
         batch.add(accepted, size)
         self._open = batch

@@ -4,11 +4,13 @@ Checks that an eviction removes the value that its node showed, and nothing else
 * It replaces no write that its node has neither received nor replaced.
 * A key shows what it would without evictions, or nothing if that value was evicted.  So
   no eviction wins against a concurrent write, or brings an older value back.
+* With any clocks, an eviction hides no write that has replaced all that it removed.
 """
 
 from __future__ import annotations
 
 from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.core.versions import Antichain, visible
 from twisted_kvs.simulation.excuses.events import Cause, Event
 from twisted_kvs.simulation.model.oracle import Oracle, Write, after, covered
 from twisted_kvs.simulation.violation import checking
@@ -25,6 +27,24 @@ def check_replaced(oracle: Oracle, eviction: Write, vv: VersionVector) -> None:
             assert covered(write, had) or not after(eviction, write), (
                 f"the eviction {eviction} replaces {write}, which its node lacks"
             )
+
+
+def check_no_loss(oracle: Oracle, siblings: Antichain) -> None:
+    """Check that a replica shows a value that has replaced all its evicted rivals."""
+    live = [oracle.writes[one.dot] for one in siblings if not one.is_seal]
+    evictions = [write for write in live if write.dot in oracle.evictions]
+    others = [write for write in live if write.dot not in oracle.evictions]
+    if len(others) != 1 or (value := others[0]).value is None:
+        return
+    removed = [
+        write
+        for write in oracle.by_key[value.key]
+        if write.ts >= 0 and write.dot not in oracle.evictions
+        if any(after(one, write) for one in evictions)
+    ]
+    if all(after(value, write) for write in removed):
+        with checking("eviction"):
+            assert visible(siblings), f"the evictions {evictions} hide {value}"
 
 
 def check_outcome(monitor: Monitor, key: str, known: VersionVector) -> bool:

@@ -52,6 +52,7 @@ def minted(version: Version) -> Write:
         ts=version.ts,
         past=dict(version.past),
         expires=version.expires,
+        evicted=version.evicted,
     )
 
 
@@ -208,6 +209,7 @@ class Invariants:
     def _as_minted(self, version: Version, floor: VersionVector) -> Write:
         write = self.oracle.writes[version.dot]
         same = (version.value, version.ts) == (write.value, write.ts)
+        same = same and version.evicted == write.evicted
         forgotten = not version.past and leq({**write.past, **dict([write.dot])}, floor)
         assert same and (forgotten or dict(version.past) == dict(write.past)), (
             f"{version} differs from what was minted: {write}"

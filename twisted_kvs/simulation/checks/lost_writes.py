@@ -141,8 +141,8 @@ class LostWriteChecks:
         lost.
         """
         return bool(self._cuts.get(version.dot, True)) and any(
-            (write.value, write.ts, write.expires)
-            == (version.value, version.ts, version.expires)
+            (write.value, write.expires) == (version.value, version.expires)
+            and version.ts in (write.ts, *[ts - 1 for *_, ts in write.evicted])
             and write.dot != version.dot
             and covered(write, version.past)
             for write in self._oracle.by_key.get(version.key, ())

@@ -350,7 +350,8 @@ class ReadChecks:
         clock.
         """
         siblings = tuple(
-            Version(*w.dot, w.key, w.value, w.ts, dict(w.past), w.expires) for w in live
+            Version(*w.dot, w.key, w.value, w.ts, dict(w.past), w.expires, w.evicted)
+            for w in live
         )
         if not fields:
             return visible(siblings, wall_us=self._oracle.latest_us()) is None

@@ -8,7 +8,7 @@ the core is not repeated here.  The tests compare it with an even simpler defini
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.values import merges
@@ -29,6 +29,8 @@ class Write:
     past: VersionVector = field(hash=False)
     expires: int = 0
     """When the value expires, by the wall clock of the node that is asked; 0: never."""
+    evicted: tuple[tuple[Actor, int, int], ...] = ()
+    """For an eviction: actor, counter and timestamp of the writes that it names."""
 
     @property
     def dot(self) -> Dot:
@@ -91,11 +93,22 @@ def shown_of(live: Sequence[Write]) -> Write | None:
     """
     Return the sibling that a read shows by last writer wins; None if it is a tombstone.
     """
-    won = max(live, key=lambda w: w.rank, default=None)
+    won = max(live, key=lambda w: (_ts_among(w, live), w.rank), default=None)
     if won is None or won.value is None:
         return None
     same = [write for write in live if twins(write, won)]
     return max(same, key=_lasting)
+
+
+def _ts_among(write: Write, live: Sequence[Write]) -> int:
+    """Return the timestamp with which a write competes against its siblings (R45)."""
+    stamps = [-1 if write.evicted else write.ts]
+    for named in write.evicted:
+        actor, counter, ts = named
+        others = [w for w in live if w.ts >= 0 and named not in w.evicted]
+        if all(w.past.get(actor, 0) < counter for w in others):
+            stamps.append(max(ts - 1, 0))
+    return max(stamps)
 
 
 def _lasting(write: Write) -> tuple[object, ...]:
@@ -240,6 +253,9 @@ class Oracle:
         if twins(one, other):
             return _lasting(one) > _lasting(other)
         same = [write for write in self.by_key[one.key] if twins(write, one)]
+        if other.evicted:
+            beside = [w for w in self.by_key[one.key] if not after(w, other)]
+            other = replace(other, ts=_ts_among(other, beside))
         return any(write.rank > other.rank for write in (one, *same))
 
     def may_hide(self, write: Write) -> bool:

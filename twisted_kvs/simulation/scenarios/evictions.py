@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import math
 
+from twisted_kvs.core.protocol import EVICTED_PROTOCOL
 from twisted_kvs.simulation.checks.crdts import KEYS
-from twisted_kvs.simulation.checks.evictions import check_outcome, check_replaced
+from twisted_kvs.simulation.checks.evictions import (
+    check_no_loss,
+    check_outcome,
+    check_replaced,
+)
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
@@ -44,6 +49,26 @@ class EvictionScenarios:
         self._injector.heal()
         testbed.cluster.advance(1)
         check_outcome(testbed.monitor, clients.key(key), testbed.known())
+
+    @operation
+    def evict_beside_slow_clock(self, node: int, key: int) -> None:
+        """A node evicts a new value, which a node with a slow clock replaces."""
+        testbed, clients = self._testbed, self._clients
+        nodes = testbed.cluster.nodes
+        if any(one.protocol.agreed < EVICTED_PROTOCOL for one in nodes.values()):
+            return
+        clients.put(0, node, key)
+        self._injector.partition(1 << node % len(testbed.names))
+        self.evict(node, key)
+        self._injector.step_clock_back(node + 1, 60)
+        clients.put(0, node + 1, key)
+        self._injector.heal()
+        # Before and after compaction.
+        for _ in range(6):
+            testbed.cluster.advance(1)
+            for name in nodes:
+                siblings = testbed.cluster.disks[name].versions(clients.key(key))
+                check_no_loss(testbed.monitor.oracle, siblings)
 
     def _evict(self, node: int, key: str) -> None:
         testbed, monitor = self._testbed, self._testbed.monitor

@@ -54,7 +54,10 @@ def still_kept(
                 for v in siblings
             )
             deleted = won is not None and won.is_over(0) and not is_excused(siblings)
-            if (deleted and not stays) or any(v.past for v in siblings):
+            # Beside an eviction the pasts decide the winner (R45).
+            needs_pasts = any(v.evicted for v in siblings)
+            has_history = any(v.past for v in siblings) and not needs_pasts
+            if (deleted and not stays) or has_history:
                 return f"{siblings} at {node.me}"
     return None
 
