@@ -249,7 +249,7 @@ class WireTests(SynchronousTestCase):
         self.assertEqual(msgspec.structs.astuple(got), msgspec.structs.astuple(sent))
         plain = [sent.actor, sent.counter, sent.key, sent.value, sent.ts, sent.past]
         plain.append(sent.expires)
-        self.assertEqual(msgspec.msgpack.decode(packed), [*plain, []])
+        self.assertEqual(msgspec.msgpack.decode(packed), [*plain, [], False])
         # The form of release 0.3.0, which ignores further fields.
         old = msgspec.msgpack.decode(msgspec.msgpack.encode(plain), type=Version)
         self.assertEqual(msgspec.structs.astuple(old), msgspec.structs.astuple(sent))

@@ -69,6 +69,17 @@ class PieceTests(SqliteCase):
         self.assertEqual(self.storage.by_counter(A, 0, 9)[0].length, len(NEW))
         self.assertEqual(list(self.storage.versions_of(["k", "small"])), ["small"])
 
+    def test_both_kinds_of_hash(self) -> None:
+        """A version keeps its kind of hash, so that all replicas have one checksum."""
+        run_sql(self.path, f"PRAGMA user_version = {pieces.PIECES_FORMAT - 1}")
+        whole = version(A, 2, "new", value=NEW)
+        self.put(sampled := replace(whole, sampled=True))
+        self.assertNotEqual(hash_of([sampled]), hash_of([whole]))
+        self.restart()
+        versions = listed(self.storage.snapshot())
+        self.assertEqual([one.key for one in versions if one.sampled], ["new"])
+        self.assertEqual(self.storage.result.live_hash, hash_of(versions))
+
     def test_prefetch(self) -> None:
         """A prefetched value is not read again, and never shown for a newer one."""
         self.successResultOf(self.storage.prefetch("k"))

@@ -30,8 +30,8 @@ LISTS_PROTOCOL = 6
 """The first protocol version with lists, streams and blocking pops (R42 to R44)."""
 LARGE_VALUES_PROTOCOL = 6
 """The first protocol version in which a stored value may have ``STORED_BYTES_MAX``,
-large values are preloaded (R8), and a replica may ask a proxy for more time to send one
-(R13)."""
+large values are preloaded (R8) and hashed by samples (R17), and a replica may ask a
+proxy for more time to send one (R13)."""
 EVICTED_PROTOCOL = 6
 """The first protocol version in which an eviction names the versions that it removes
 (R45)."""

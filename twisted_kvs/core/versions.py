@@ -39,12 +39,17 @@ from .databases import STORED_KEY_MAX
 from .errors import ValueDamaged
 from .names import name_order
 from .rows import ADDED_MAX
+from .settings import LARGE_BYTES
 from .values import DAMAGED, EMPTIED, Value, merges
 from .wire import Counter, WireVector
 
 SEAL_TS = -1
 """Timestamp of a seal, the tombstone that compaction writes over a deleted key.  Lower
 than that of any client's write, so a seal loses against every concurrent one."""
+
+SAMPLE_STEP = 1021
+"""The distance of the sampled bytes of a large value; a prime, so that it does not
+match the size of the value's records."""
 
 _new_hash = hashlib.blake2b(digest_size=8).copy
 """Returns a fresh 64-bit BLAKE2b hash object; copying one is faster than creating
@@ -91,6 +96,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     evicted: Evicted = ()
     """For the tombstone of an eviction: the versions in whose place it competes with
     concurrent writes (R45)."""
+    sampled: bool = False
+    """Whether ``version_hash`` covers only samples of this version's large value."""
 
     @property
     def dot(self) -> Dot:
@@ -367,12 +374,18 @@ def version_hash(version: Version) -> int:
     The XOR of these hashes is the checksum of a replica, which each change updates in
     O(1).  The store keeps the hash of each version, and compares it when it reads the
     value.  A seal counts as 0, because replicas drop seals at different times.
+
+    To hash 16 MiB would delay all writes by 35 ms at each replica.  So of a ``sampled``
+    value only the length and some bytes count; the store has a CRC for each piece.
     """
     if version.is_seal:
         return 0
     digest = _new_hash()
     digest.update(f"{version.actor}:{version.counter}:".encode())
-    digest.update(version.value or b"")
+    value = version.value or b""
+    if version.sampled and len(value) > LARGE_BYTES:
+        value = b"%d:%b" % (len(value), value[::SAMPLE_STEP])
+    digest.update(value)
     if version.expires:
         digest.update(b"%d" % version.expires)
     return int.from_bytes(digest.digest(), "big")

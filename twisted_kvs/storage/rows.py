@@ -207,8 +207,9 @@ class ActorNumbers:
             hash.
         """
         dot, value, ts, packed, expires, hash_ = columns
+        in_pieces = False
         if isinstance(value, int):
-            label, hash_ = row_label(dot, expires, hash_), None
+            label, in_pieces = row_label(dot, expires, hash_), True
             value = (
                 self._prefetched.pop((value, label), None)
                 or read_pieces(snapshot or self._connection, value, label)
@@ -226,9 +227,13 @@ class ActorNumbers:
             past,
             expires,
             evicted,
+            in_pieces,
         )
         if hash_ is None or version_hash(version) == hash_ & HASH_MASK:
             return version
+        if in_pieces:
+            # The pieces were verified, so the row has the hash of the whole value.
+            return msgspec.structs.replace(version, sampled=False)
         self._on_damage(version.dot)
         return msgspec.structs.replace(version, value=DAMAGED)
 

@@ -25,6 +25,7 @@ import msgspec
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import measure, usage_of
+from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, GraveyardChanges, ReplicaState
 from twisted_kvs.core.settings import LARGE_BYTES
@@ -515,7 +516,10 @@ class CommitWriter:
 
     # Rows.
 
-    def _pack(self, versions: Iterable[Version], stage: int) -> list[Row]:
+    def _pack(self, versions: Sequence[Version], stage: int) -> list[Row]:
+        if True in [version.sampled for version in versions]:
+            # Such a value needs pieces, and proves that the cluster has agreed on them.
+            follow_protocol(self._connection, LARGE_VALUES_PROTOCOL)
         packed = [self._actors.pack(version, stage) for version in versions]
         # A version may be there twice; keep one row per dot.
         return list({row[0]: row for row in packed}.values())

@@ -13,6 +13,7 @@ import msgspec
 from tests.process.surviving import check_whole
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.values import from_stored
 from twisted_kvs.core.versions import winner
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.storage.directory import check_directory
@@ -63,6 +64,25 @@ def check_registers(path: Path, name: str, least: Mapping[str, int]) -> str:
     if state is None:
         return "beginning"
     return "folding" if unfolded else "receiving" if staged else ""
+
+
+def read_large(path: Path, name: str) -> dict[str, bytes]:
+    """Return the values of a store; check that they have pieces, and no others stay."""
+    store = SqliteStorage(
+        path, name=Name(name), fingerprints=FINGERPRINTS, thread=CallersThread()
+    )
+    store.open()
+    try:
+        store.rest()
+        found = {key: from_stored(one.value or b"") for key, [one] in store.listed("")}
+    finally:
+        store.close()
+    check_whole(path / "kvs.sqlite")
+    if found:
+        with closing(sqlite3.connect(path / "kvs.sqlite")) as opened:
+            [(count,)] = opened.execute("SELECT count(DISTINCT reference) FROM piece")
+        assert count == len(found), f"{count} values have pieces, not {len(found)}"
+    return found
 
 
 def _staged(database: Path) -> int:

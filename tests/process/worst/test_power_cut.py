@@ -12,19 +12,22 @@ import random
 import shutil
 from collections.abc import Iterator, Mapping
 
-from tests.process.asking import get
+from tests.process.asking import ask, get
 from tests.process.harness import free_names, start_all, wait_until
 from tests.process.surviving import Said, check_store, last_said
 from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.core.values import OCTETS
 
 from .case import WorstCase, end, number_wanted
 from .recorder import Disk, read_events, recorder_variables
 from .registers import Registers, number_of
-from .stores import check_registers, directory_of
+from .stores import check_registers, directory_of, read_large
 
 CUTS = number_wanted("KVS_POWER_CUTS", 250)
 ROUNDS = 3
 NODE_CUTS = CUTS // 2
+LARGE_CUTS = CUTS // 5
 NODE_RESTARTS = 6
 NODE_WRITES = 150
 START_EVENTS = 40
@@ -107,6 +110,53 @@ class StorePowerCutTests(WorstCase):
                 if found == LOST_ENOUGH:
                     break
             self.assertEqual(found, LOST_ENOUGH, f"{deaf_to}: cuts seem to do no harm")
+
+
+class LargeValuePowerCutTests(WorstCase):
+    """Cuts the power of a node that overwrites values which it stores in pieces."""
+
+    def setUp(self) -> None:
+        """Watch a node that is killed and started again after half of the writes."""
+        super().setUp()
+        [self.name] = free_names(1)
+        node = self.node(self.name, K="1", VIEW=self.name)
+        self.root, self.log = self.directory / "kvs-data", self.directory / "log"
+        self.root.mkdir()
+        node.settings |= recorder_variables(self.recorder(), self.root, log=self.log)
+        self.written: dict[str, tuple[str, bytes]] = {}
+        """Key and value by dot, in the order of the writes."""
+        chance, headers = random.Random(1), {"Content-Type": OCTETS}
+        for _ in range(2):
+            start_all([node])
+            for key in "abaab":
+                value = chance.randbytes(LARGE_BYTES + chance.randrange(LARGE_BYTES))
+                answer = ask(
+                    self.name, "PUT", f"/v1/raw/{key}", body=value, headers=headers
+                )
+                self.written[answer.headers["kvs-dot"]] = key, value
+            node.kill()
+
+    def test_large_values_survive_power_cuts(self) -> None:
+        """Each key has its acknowledged value or a later one, whole; no piece leaks."""
+        chance, disk = random.Random(1), Disk(self.root)
+        kinds = [event.kind for event in read_events(self.log)]
+        # Most is at risk just before a sync, and just after an answer.
+        risky = [number - 1 for number, kind in enumerate(kinds) if kind == "S"]
+        moments = set(chance.sample(risky, min(LARGE_CUTS, len(risky))))
+        dots, acknowledged = list(self.written), 0
+        for number, event in enumerate(read_events(self.log)):
+            disk.play(event)
+            if is_answer := event.said.strip() in dots:
+                acknowledged = dots.index(event.said.strip()) + 1
+            if is_answer or number in moments:
+                shutil.rmtree(self.root)
+                disk.cut(self.root, None if is_answer else chance)
+                found = read_large(directory_of(self.directory, self.name), self.name)
+                writes = list(self.written.values())
+                allowed = dict(writes[:acknowledged]), dict(writes[: acknowledged + 1])
+                self.assertTrue(found in allowed, f"after {acknowledged} writes")
+        self.assertEqual(acknowledged, len(dots))
+        print(f"{len(moments) + len(dots)} power cuts with large values: nothing lost")
 
 
 class NodePowerCutTests(WorstCase):

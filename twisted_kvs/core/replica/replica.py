@@ -28,6 +28,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from twisted_kvs.core.causality import (
     COUNTER_MAX,
     EMPTY,
@@ -45,7 +47,9 @@ from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL
 from twisted_kvs.core.rows import RECEIPTS
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import merges
 from twisted_kvs.core.versions import (
     SEAL_TS,
@@ -227,6 +231,9 @@ class Replica(AppliedState):
                 write = key, *self.editor.replacing(siblings, value, expires, ts)
             stamp = renewed.get(key, ts) if renewed else ts
             version = writer.mint(write, ts=stamp, past=past)
+            if value and len(value) > LARGE_BYTES:
+                agreed = self.membership.durable.protocol
+                version = replace(version, sampled=agreed >= LARGE_VALUES_PROTOCOL)
             if keeps_siblings and not all(covers(past, old.dot) for old in siblings):
                 staying = [old for old in siblings if not covers(past, old.dot)]
                 self.add_concurrent(version := shown_among(version, staying))
