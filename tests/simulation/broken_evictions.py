@@ -25,6 +25,11 @@ EVICTIONS = (
         "awaited",
     ),
     _broken(
+        "a lone seal is dropped without raising the floor",
+        "checked, self._floor = upto, join(self._floor, upto)",
+        "checked = upto",
+    ),
+    _broken(
         "two evictions of one value cancel each other",
         " and gone not in v.evicted",
         "",

@@ -239,8 +239,8 @@ RULES = (
         "pasts are forgotten without raising the floor",
         (
             (
-                "self._floor = join(self._floor, floor)\n            sealed",
-                "assert floor\n            sealed",
+                "self._floor = join(self._floor, floor)\n            is_sealer",
+                "assert floor\n            is_sealer",
             ),
         ),
     ),

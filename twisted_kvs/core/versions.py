@@ -21,6 +21,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
+from operator import attrgetter
 from typing import Annotated, TypeAlias
 
 import msgspec
@@ -51,6 +52,7 @@ SAMPLE_STEP = 1021
 """The distance of the sampled bytes of a large value; a prime, so that it does not
 match the size of the value's records."""
 
+_evicted = attrgetter("evicted")
 _new_hash = hashlib.blake2b(digest_size=8).copy
 """Returns a fresh 64-bit BLAKE2b hash object; copying one is faster than creating
 it."""
@@ -192,9 +194,9 @@ def winner(siblings: Antichain) -> Version | None:
     return _plain_winner(siblings)
 
 
-def has_eviction(siblings: Antichain) -> bool:
-    """Return whether any sibling of a key names evicted versions (R45)."""
-    return any(version.evicted for version in siblings)
+def has_eviction(versions: Sequence[Version]) -> bool:
+    """Return whether any version is a tombstone that names evicted ones (R45)."""
+    return any(map(_evicted, versions))
 
 
 def stands_for(version: Version, siblings: Antichain) -> Evicted:

@@ -274,7 +274,7 @@ class MemoryStorage(Storage):
 
     def _loses_by_range(self, version: Version) -> bool:
         rows = self._keys[version.key]
-        return loses_by_range(version) and all(row.version.value for row in rows)
+        return loses_by_range(version) and not any(row.version.evicted for row in rows)
 
     def expiring(
         self, before: Expiry, *, versions_max: int, bytes_max: int = 0

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sqlite3
+from collections.abc import Sequence
+from itertools import chain
 from typing import TypeAlias
 
 from twisted_kvs.core.values import UNREAD
@@ -69,4 +72,19 @@ PRESENT = (
 """The query that finds the stored rows for a list of dots.  Like ``DOTS`` it returns
 one row of JSON, because SQLite releases the GIL for each row."""
 KEYS_OF = "SELECT key FROM version WHERE dot IN (SELECT value FROM json_each(?))"
-BURY = "INSERT OR REPLACE INTO gone VALUES (?, ?)"
+DELETE_DOTS = "DELETE FROM version WHERE dot IN (SELECT value FROM json_each(?))"
+INSERT = "INSERT INTO version VALUES "
+BURY = "INSERT OR REPLACE INTO gone VALUES "
+
+
+def insert_rows(
+    connection: sqlite3.Connection,
+    statement: str,
+    rows: Sequence[tuple[object, ...]],
+    at_once: int,
+) -> None:
+    """Run ``INSERT`` or ``BURY`` for rows, at most ``at_once`` in each statement."""
+    for done in range(0, len(rows), at_once):
+        chunk = rows[done : done + at_once]
+        places = [f"({', '.join('?' * len(chunk[0]))})"] * len(chunk)
+        connection.execute(statement + ", ".join(places), list(chain(*chunk)))

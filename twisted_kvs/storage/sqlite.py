@@ -367,7 +367,7 @@ class SqliteStorage(Storage):
     def pasts(
         self, upto: VersionVector, after: Cursor, *, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
-        return self._unsettled.pasts(upto, after, versions_max, self.usage)
+        return self._unsettled.pasts(upto, after, versions_max)
 
     @reads
     def expiring(

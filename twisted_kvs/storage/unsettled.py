@@ -12,7 +12,6 @@ from collections.abc import Iterator, Sequence
 
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
-from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.replica.state import Pasts
 from twisted_kvs.core.values import CRDT
 
@@ -32,9 +31,12 @@ _LOSES_BY_RANGE = (
 """The SQL condition for rows whose causal history can be dropped without a look at
 their key: short rows that hold no CRDT.  It mirrors ``compaction.loses_by_range``."""
 _TOMBSTONES = select_stored("1", "key = own.key AND length(value) = 0")
-_NO_TOMBSTONE = f"CASE WHEN ?4 THEN NOT EXISTS ({_TOMBSTONES}) ELSE 1 END"
-"""The SQL condition that the key of the row ``own`` has no tombstone, which might be an
-eviction (R45).  Its parameter says whether the store has any tombstones."""
+_NO_EVICTION = (
+    "CASE WHEN EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"  # noqa: S608  # constant
+    f" THEN NOT EXISTS ({_TOMBSTONES}) ELSE 1 END"
+)
+"""The SQL condition that the key of the row ``own`` has no tombstone that might name
+evicted versions (R45).  A store that never had such a tombstone saves the search."""
 
 
 def _select(columns: str, where: str) -> str:
@@ -48,9 +50,9 @@ _END = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST})"  # noqa: S
 _LAST = (
     "SELECT max(dot), key, past, count(*)"  # noqa: S608  # constant
     f" FROM ({_select('dot, key, past', _LOSES_BY_RANGE)}) AS own"
-    f" WHERE {_NO_TOMBSTONE}"
+    f" WHERE {_NO_EVICTION}"
 )
-_FORGET_RANGE = f"UPDATE %s SET past = NULL WHERE {_LOSES_BY_RANGE} AND {_NO_TOMBSTONE}"  # noqa: S608  # constant
+_FORGET_RANGE = f"UPDATE %s SET past = NULL WHERE {_LOSES_BY_RANGE} AND {_NO_EVICTION}"  # noqa: S608  # constant
 _FORGET_DOTS = (
     "UPDATE %s SET past = NULL"
     " WHERE dot IN (SELECT value FROM json_each(?)) AND past IS NOT NULL"
@@ -85,7 +87,7 @@ class UnsettledRows:
             )
 
     def pasts(
-        self, upto: VersionVector, after: Cursor, versions_max: int, usage: Usage
+        self, upto: VersionVector, after: Cursor, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
         """
         Return the next range of versions whose causal history compaction can drop.
@@ -96,8 +98,7 @@ class UnsettledRows:
             (end,) = self._execute(_END, (0, above, last, versions_max)).fetchone()
             if end is None:
                 continue
-            wanted = 0, above, end, usage.tombstones
-            dot, key, past, count = self._execute(_LAST, wanted).fetchone()
+            dot, key, past, count = self._execute(_LAST, (0, above, end)).fetchone()
             if not count:
                 return None, end
             version = self._actors.unpack(key, (dot, b"", 0, past, 0, None))
@@ -105,11 +106,15 @@ class UnsettledRows:
             return Pasts.until(version, above=first, count=count), end
         return None
 
-    def forget_range(self, pasts: Pasts, usage: Usage) -> int:
+    def note_evictions(self) -> None:
+        """Record that the store may have tombstones that name evicted versions."""
+        self._execute("INSERT OR IGNORE INTO meta VALUES ('evictions', x'')")
+
+    def forget_range(self, pasts: Pasts) -> int:
         """Drop the causal history of a range of versions; return how many had one."""
         span = [self._actors.dot((pasts.actor, n)) for n in (pasts.above, pasts.last)]
         return sum(
-            self._execute(_FORGET_RANGE % table, (0, *span, usage.tombstones)).rowcount
+            self._execute(_FORGET_RANGE % table, (0, *span)).rowcount
             for table in ("version AS own INDEXED BY version_unsettled", "fresh AS own")
         )
 

@@ -30,7 +30,7 @@ from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, GraveyardChanges, ReplicaState
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.versions import Version, version_hash
+from twisted_kvs.core.versions import Version, has_eviction, version_hash
 
 from . import queries as sql
 from .api import STORED_COUNTER_MAX
@@ -73,15 +73,12 @@ _FRESH_PAGES = 16
 """For estimating the size of the write-ahead log: a small commit writes a page for each
 of its rows, but about this many at most."""
 _ROW_BYTES = 100
+_HASHED_BYTES = 512
 _KEYS_OF_LEAF = 100
 _ROW_COLUMNS = 9
 ROWS_AT_ONCE = 500
 """Rows per INSERT statement, at most.  Each statement releases the GIL, and while the
 reactor is busy it may take 5 ms to get it back.  So rows share statements."""
-
-_INSERT = "INSERT INTO version VALUES "
-_ONE_ROW = "(?, ?, ?, ?, ?, ?, ?, ?, ?)"
-assert _ONE_ROW.count("?") == _ROW_COLUMNS
 
 
 class CommitWriter:
@@ -320,13 +317,19 @@ class CommitWriter:
         Whether a commit can take the fast path through the write buffer: it is small,
         and no large anti-entropy transfer is being received or cleaned up.
         """
+        return (
+            max(len(commit.insert), len(commit.remove)) <= self._small_rows
+            and sum([len(v.value or b"") for v in commit.insert]) <= SMALL_BYTES
+            and self._is_ordinary(commit)
+        )
+
+    def _is_ordinary(self, commit: Commit) -> bool:
+        """Whether a commit can be counted without a look at the stored rows."""
         tally = self._tally
         return (
             self._state is not None
             and not (tally.valid or tally.filling or self._garbage)
             and not (commit.stage or commit.validate or commit.forget_all)
-            and max(len(commit.insert), len(commit.remove)) <= self._small_rows
-            and sum([len(v.value or b"") for v in commit.insert]) <= SMALL_BYTES
             and sum([len(v.value or b"") for v in commit.removed]) <= LARGE_BYTES
         )
 
@@ -344,6 +347,12 @@ class CommitWriter:
         if self._tally.active_fences:
             assert not any(self._tally.claims(v.dot) for v in commit.insert)
         rows = self._pack(commit.insert, 0)
+        # To hash short values takes less time than to look up their rows.
+        are_short = all(len(v.value or b"") <= _HASHED_BYTES for v in commit.removed)
+        if are_short and self._is_ordinary(commit) and not commit.fold_versions:
+            self._delete_counted(self._count_removed(commit))
+            self._insert(rows, 0)
+            return
         # An inserted version replaces a staged one with the same dot.
         gone = self._delete([row[0] for row in rows] + self._stored_dots(commit.remove))
         self._insert(rows, 0)
@@ -387,8 +396,7 @@ class CommitWriter:
             self.fences[stage] = validate.fence
 
     def _forget_pasts(self, commit: Commit) -> None:
-        forget, usage = self._unsettled.forget_range, self._tally.usage
-        smaller = sum(forget(one, usage) for one in commit.forget_ranges)
+        smaller = sum(map(self._unsettled.forget_range, commit.forget_ranges))
         if rows := self._stored_dots(commit.forget_pasts):
             encoded = msgspec.json.encode(rows)
             if self._tally.valid:
@@ -406,7 +414,7 @@ class CommitWriter:
             gone = self._connection.execute("DELETE FROM gone").rowcount
             self.space.count(1 + gone * _ROW_BYTES // PAGE_BYTES)
         graves = [(self._actors.dot(dot), key) for dot, key in burials.graves]
-        self._connection.executemany(sql.BURY, graves)
+        sql.insert_rows(self._connection, sql.BURY, graves, self._rows_at_once)
         self.space.count(1 + len(graves) * _ROW_BYTES // PAGE_BYTES)
 
     def _covered(self, stage: int, covered: VersionVector) -> list[_Present]:
@@ -520,6 +528,8 @@ class CommitWriter:
         if True in [version.sampled for version in versions]:
             # Such a value needs pieces, and proves that the cluster has agreed on them.
             follow_protocol(self._connection, LARGE_VALUES_PROTOCOL)
+        if has_eviction(versions):
+            self._unsettled.note_evictions()
         packed = [self._actors.pack(version, stage) for version in versions]
         # A version may be there twice; keep one row per dot.
         return list({row[0]: row for row in packed}.values())
@@ -553,27 +563,20 @@ class CommitWriter:
     def _delete(self, dots: list[int]) -> list[_Sized]:
         """Remove the rows of these dots, and return those that were there."""
         rows = self._count_gone(dots)
-        if not rows:
-            return []
-        removed = msgspec.json.encode([row[0] for row in rows])
-        self.space.count(2 * self._scattered(len(rows)), removed=len(rows))
-        self._connection.execute(
-            "DELETE FROM version WHERE dot IN (SELECT value FROM json_each(?))",
-            (removed,),
-        )
+        self._delete_counted([row[0] for row in rows])
         return rows
+
+    def _delete_counted(self, dots: list[int]) -> None:
+        if dots:
+            self.space.count(2 * self._scattered(len(dots)), removed=len(dots))
+            self._connection.execute(sql.DELETE_DOTS, (msgspec.json.encode(dots),))
 
     def _insert(self, rows: list[Row], stage: int) -> None:
         if not rows:
             return
         self._count_added(rows, stage)
         stored = [r if len(r[2]) <= LARGE_BYTES else self._attach(r) for r in rows]
-        for done in range(0, len(rows), self._rows_at_once):
-            chunk = stored[done : done + self._rows_at_once]
-            self._connection.execute(
-                _INSERT + ", ".join([_ONE_ROW] * len(chunk)),
-                [column for row in chunk for column in row],
-            )
+        sql.insert_rows(self._connection, sql.INSERT, stored, self._rows_at_once)
         self.space.count(_pages(rows) + self._scattered(len(rows)))
 
     def _attach(self, row: Row) -> tuple[object, ...]:

@@ -110,7 +110,7 @@ def loses_by_range(version: Version) -> bool:
     Return whether compaction can drop a version's causal past in bulk, without reading
     its siblings: true for values that are not CRDTs, and are small or so large that
     they are stored apart from their rows.  The store still leaves out the keys that
-    have a tombstone, which may be an eviction (R45).
+    may have the tombstone of an eviction (R45).
     """
     value = version.value
     if value is None or RANGE_VALUE_BYTES_MAX < len(value) <= LARGE_BYTES:

@@ -42,6 +42,17 @@ def measure(versions: Iterable[tuple[str, int, int]]) -> Usage:
     return Usage(data, tombstones)
 
 
+def data_bytes(versions: Iterable[Version]) -> int:
+    """Return ``usage_of(versions).data``, in less time."""
+    return sum(
+        [
+            len(v.key.encode()) + len(v.value)
+            for v in versions
+            if v.value and v.expires != EMPTIED
+        ]
+    )
+
+
 def usage_of(versions: Iterable[Version]) -> Usage:
     """Return the size of versions."""
     return measure([(v.key, len(v.value or b""), v.expires) for v in versions])

@@ -32,7 +32,7 @@ from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.gc.fence import Fence
-from twisted_kvs.core.gc.usage import usage_of
+from twisted_kvs.core.gc.usage import data_bytes
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.rows import AFTER_INTERNAL, ROWS, is_internal
 from twisted_kvs.core.versions import Antichain, Version, maximal
@@ -207,9 +207,9 @@ class PendingSiblings:
     def growth_bytes(self) -> int:
         """Return the bytes of keys and values that the commits in flight add."""
         changes = self._steps.values()
-        after = usage_of([version for steps in changes for version in steps[-1][1]])
-        before = usage_of([version for steps in changes for version in steps[0][1]])
-        return after.data - before.data
+        after = data_bytes([version for steps in changes for version in steps[-1][1]])
+        before = data_bytes([version for steps in changes for version in steps[0][1]])
+        return after - before
 
     def lister(
         self, *, values: bool = True, applied: bool = False
@@ -345,6 +345,9 @@ class PendingSiblings:
                     removed += before
                 elif before[0].past and not after[0].past:
                     without_past.append(dot)
+                continue
+            if not after:
+                removed += before
                 continue
             old = {v.dot: v for v in before}
             came = [v for v in after if v.dot not in old]

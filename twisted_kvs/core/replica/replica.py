@@ -473,9 +473,18 @@ class Replica(AppliedState):
         assert self.compactable, "staged versions may need the pasts"
         seal = seal and self.may_seal
         changed = seals = 0
+        checked, dropped = EMPTY, list[Version]()
         self.antichains.prepare(keys)
         for key in keys:
             before = self.antichains.applied(key)
+            if len(before) == 1 and (lone := before[0]).is_seal:
+                # Fast path: a cache has one for each write, and a batch has one past.
+                if (upto := lone.upto) is checked or leq(upto, stable):
+                    if upto is not checked:
+                        checked, self._floor = upto, join(self._floor, upto)
+                    self._change(key, (), before)
+                    dropped.append(lone)
+                continue
             siblings, floor = compaction.forget_stable(before, stable)
             if siblings is not before:
                 self.editor.inspect(before)
@@ -498,6 +507,8 @@ class Replica(AppliedState):
                 self._advance(writer, version.past)
                 seals += 1
             changed += sealed or siblings is not before
+        self._graveyard.bury(dropped)
+        changed += len(dropped)
         return Compacted(commit=self.last_commit, changed=changed, seals=seals)
 
     def seal(self, keys: list[str]) -> None:
