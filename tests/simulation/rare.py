@@ -156,6 +156,8 @@ WRITTEN = {
         "delete_and_compact 0 0; advance 5000; advance 5000; split_all 0 2 0; "
         "advance 700"
     ),
+    "does not name its value": "advance 2000; evict_beside_slow_clock 0 0",
+    "pasts beside an eviction": "advance 2000; evict_beside_slow_clock 0 0",
     "keeps foreign graves": (
         "use_any_group 0 0 0; use_any_group 0 0 1; advance 200; batch 0 0 0; "
         "advance 200; delete_and_compact 0 0; delete_and_compact 0 1; "

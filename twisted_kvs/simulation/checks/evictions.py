@@ -29,8 +29,9 @@ def check_replaced(oracle: Oracle, eviction: Write, vv: VersionVector) -> None:
             )
 
 
-def check_no_loss(oracle: Oracle, siblings: Antichain) -> None:
+def check_no_loss(monitor: Monitor, siblings: Antichain) -> None:
     """Check that a replica shows a value that has replaced all its evicted rivals."""
+    oracle = monitor.oracle
     live = [oracle.writes[one.dot] for one in siblings if not one.is_seal]
     evictions = [write for write in live if write.dot in oracle.evictions]
     others = [write for write in live if write.dot not in oracle.evictions]
@@ -42,7 +43,10 @@ def check_no_loss(oracle: Oracle, siblings: Antichain) -> None:
         if write.ts >= 0 and write.dot not in oracle.evictions
         if any(after(one, write) for one in evictions)
     ]
-    if all(after(value, write) for write in removed):
+    if not (evictions and all(after(value, write) for write in removed)):
+        return
+    excuses = [monitor.late.excuse(one.dot) for one in evictions]
+    if monitor.verdicts.judges("eviction", next(filter(None, excuses), None)):
         with checking("eviction"):
             assert visible(siblings), f"the evictions {evictions} hide {value}"
 

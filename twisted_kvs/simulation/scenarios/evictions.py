@@ -58,17 +58,19 @@ class EvictionScenarios:
         if any(one.protocol.agreed < EVICTED_PROTOCOL for one in nodes.values()):
             return
         clients.put(0, node, key)
+        testbed.cluster.advance(0.1)
         self._injector.partition(1 << node % len(testbed.names))
         self.evict(node, key)
         self._injector.step_clock_back(node + 1, 60)
         clients.put(0, node + 1, key)
+        testbed.cluster.advance(1)
         self._injector.heal()
         # Before and after compaction.
         for _ in range(6):
             testbed.cluster.advance(1)
             for name in nodes:
                 siblings = testbed.cluster.disks[name].versions(clients.key(key))
-                check_no_loss(testbed.monitor.oracle, siblings)
+                check_no_loss(testbed.monitor, siblings)
 
     def _evict(self, node: int, key: str) -> None:
         testbed, monitor = self._testbed, self._testbed.monitor
