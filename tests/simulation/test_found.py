@@ -287,3 +287,7 @@ class FoundTests(SynchronousTestCase):
     def test_restart_while_a_stand_in_is_the_primary(self) -> None:
         """A restarted node finds a primary that stands in for a dead replica (R23)."""
         run(draw(904012131, tuple(FAULTS)))
+
+    def test_return_after_an_unnoticed_removal(self) -> None:
+        """A node that has missed its removal catches up before it renews (R15)."""
+        run(draw(912000399, tuple(FAULTS)))

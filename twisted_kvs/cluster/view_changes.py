@@ -189,6 +189,7 @@ class ViewChanges:
         # A node without a view that adds another one founds a cluster: it has nothing
         # to catch up on.
         added = members.me not in mine.members and (by_peer or bool(mine.entries))
+        added |= by_peer and _missed_removal(mine, view, members.me)
         removed = bool(mine.members - view.members - {members.me})
         stayed = (mine.members & view.members).__contains__
         moved = [*filter(stayed, mine.order)] != [*filter(stayed, view.order)]
@@ -211,6 +212,17 @@ class ViewChanges:
         members.follow_view()
         joined = added and members.me in view.members
         return ViewChange(commit, joined=joined, removed=removed, moved=moved)
+
+
+def _missed_removal(old: View, new: View, name: Name) -> bool:
+    """
+    Whether a member was removed and added again between two of its views.
+
+    That takes two changes.  A move takes one, from a view that all members have.
+    """
+    return name in old.members and all(
+        new.entries[name].n > entry.n + 1 for entry in old.entries.values()
+    )
 
 
 def _list(view: View) -> str:
