@@ -75,6 +75,7 @@ def read_large(path: Path, name: str) -> dict[str, bytes]:
     try:
         store.rest()
         found = {key: from_stored(one.value or b"") for key, [one] in store.listed("")}
+        assert all(one.sampled for _, [one] in store.listed(""))
     finally:
         store.close()
     check_whole(path / "kvs.sqlite")
