@@ -291,3 +291,7 @@ class FoundTests(SynchronousTestCase):
     def test_return_after_an_unnoticed_removal(self) -> None:
         """A node that has missed its removal catches up before it renews (R15)."""
         run(draw(912000399, tuple(FAULTS)))
+
+    def test_abandoned_deltas_of_one_peer(self) -> None:
+        """Deltas that one peer has given up keep no other from pulling (R7)."""
+        run(draw(912001465, tuple(FAULTS)))

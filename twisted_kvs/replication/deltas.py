@@ -168,17 +168,19 @@ class DeltaSender:
         Whether this node may start sending another multi-part delta.
 
         At the limit, a delta is dropped that its receiver has probably given up: the
-        receiver asks for a new one, or has not continued for ``gossip_progress_s``.  Of
-        several such deltas the least recently used one is dropped.
+        receiver has or asks for another one, or has not continued for
+        ``gossip_progress_s``.  Of several such deltas the least recently used one goes.
         """
         settings = self._runtime.settings
         if self.sending < settings.delta_sessions_max:
             return True
         limit = self._runtime.now() - settings.gossip_progress_s
+        sending = {n: one for n, one in self._sessions.items() if not one.ended}
+        receivers = [peer, *(one.peer for one in sending.values())]
         given_up = [
             (session.touched, number)
-            for number, session in self._sessions.items()
-            if not session.ended and (session.peer == peer or session.touched < limit)
+            for number, session in sending.items()
+            if receivers.count(session.peer) > 1 or session.touched < limit
         ]
         if not given_up:
             return False
