@@ -100,13 +100,23 @@ class LargeScriptTests(RedisCase):
 
     def test_client_gives_up(self) -> None:
         """A flush ends without its client, and spares what the client writes next."""
+        self.assert_spares("has_left", lambda: True, ("EVAL", FLUSH, "0"), ("FLUSHDB",))
+
+    def test_short_timeout(self) -> None:
+        """A flush also spares newer values if its client leaves within a second."""
+        self.assert_spares("input_ended", True, ("FLUSHDB",))
+
+    def assert_spares(
+        self, sign: str, value: object, *commands: tuple[str, ...]
+    ) -> None:
+        """Set an attribute of the flushing client, by which it seems to have left."""
         [client] = self.port_of(1).shared.clients.values()
-        for command in ("EVAL", FLUSH, "0"), ("FLUSHDB",):
+        for command in commands:
             self.fill()
             self.line.send(*command)
             while self.other.ask("EXISTS", "wp:0:posts"):
                 pass
-            leaving = self.patch(client, "has_left", lambda: True)
+            leaving = self.patch(client, sign, value)
             self.assertEqual(self.other.ask("GETSET", "wp:9:posts", "new"), b"old")
             self.cluster.advance(3)
             self.assertEqual(self.other.ask("KEYS", "*:posts"), [b"wp:9:posts"])

@@ -32,6 +32,8 @@ FLUSH_REPEATS = 3
 hundreds would leave the rest of a cache."""
 _PARTS_IN_FLIGHT = 2
 """The primary runs one part of a flush while the part before is committed."""
+_TIMEOUT_MIN_S = 0.01
+"""No client has a shorter timeout, so until then a flush spares nothing."""
 Marks: TypeAlias = dict[bytes, str]
 """Key names with their WATCH fingerprints; empty for a value newer than the flush."""
 
@@ -44,7 +46,7 @@ class Flush:
         client.check_waits()
         self._client, self._database = client, database
         self._runtime = client.shared.node.runtime
-        self._began_us = self._runtime.wall_us()
+        self._began, self._began_us = self._runtime.now(), self._runtime.wall_us()
         self._failed = False
 
     def marks(self, entries: Iterable[Entry]) -> Marks:
@@ -90,11 +92,18 @@ class Flush:
     async def _delete_part(self, part: Marks) -> None:
         await self._runtime.turn.keep()
         try:
+            if self._has_closed():
+                raise ClientLeft
             self._client.check_waits()
             await run_whole_or_in_parts(self._client, self._call(*part))
         except ClientLeft:
             if older := [(name, mark) for name, mark in part.items() if mark]:
                 await self._delete_unchanged(older)
+
+    def _has_closed(self) -> bool:
+        """Whether the client's input has ended after a wait, as with a timeout."""
+        waited_s = self._runtime.now() - self._began
+        return self._client.input_ended and waited_s >= _TIMEOUT_MIN_S
 
     async def _delete_unchanged(self, marks: list[tuple[bytes, str]]) -> None:
         """Delete keys under WATCH; one by one if any has changed or is large."""
