@@ -295,3 +295,7 @@ class FoundTests(SynchronousTestCase):
     def test_abandoned_deltas_of_one_peer(self) -> None:
         """Deltas that one peer has given up keep no other from pulling (R7)."""
         run(draw(912001465, tuple(FAULTS)))
+
+    def test_pipeline_waits_for_a_catch_up(self) -> None:
+        """The wait for a reply is judged by the faults during that wait."""
+        run(draw(910001570, tuple(FAULTS)))

@@ -278,7 +278,7 @@ class RedisRaces:
     def _receive(self, one: _Connected) -> bool:
         """Check the replies to a client; return whether it goes on."""
         racer, process, now = one.racer, one.process, self._cluster.clock.seconds()
-        waited = now - one.since
+        since, waited = one.since, now - one.since
         if process not in self._cluster.processes:
             return False  # Its timers have run out after its end; no client sees that.
         if not self._testbed.timeline.has_all_data(process):
@@ -291,9 +291,9 @@ class RedisRaces:
         runs = self._testbed.pauses.get(process.boot_id, 0) == one.pauses
         if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
             call = next(filter(None, racer.awaited))
-            plain = all(map(is_plain, racer.sent)) and one.lacked_at < one.since
+            plain = all(map(is_plain, racer.sent)) and one.lacked_at < since
             limit_s = reply_limit_s(
-                self._testbed.timeline, process.name, one.since, plain=plain
+                self._testbed.timeline, process.name, since, plain=plain
             )
             if waited > limit_s + SLACK_S:
                 late = f"{process.name} took {waited:.3f} s: {call}"
