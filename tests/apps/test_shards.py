@@ -101,7 +101,9 @@ class ShardTests(RealMachinesCase, RedisServersCase):
         lines = EDGES.strip().splitlines()
         talks: list[Any] = [[x.split() for x in line.split(";")] for line in lines]
         for writes in (True, False):
-            talks += [[call] for call, _ in foreign_calls(writes=writes)]
+            calls = [call for call, _ in foreign_calls(writes=writes)]
+            # Redis does not have the node's own commands.
+            talks += [[call] for call in calls if not call[0].startswith("kvs.")]
         found = [(talk, converse(ours, talk), converse(theirs, talk)) for talk in talks]
         self.assertEqual([one for one in found if one[1] != one[2]], [])
 
