@@ -135,6 +135,12 @@ class IdleTests(SiteLinksCase):
             self.assertFalse(self.suspects_running_node())
             self.assertLess(self.sent["ab"] + self.sent["ba"], 100 * 2000)
 
+    def test_signs_of_life_come_in_time(self) -> None:
+        """Members behind a gateway need not ask the other site themselves."""
+        self.start("aabb")
+        self.cluster.advance(200)
+        self.assertLess(self.sent["ab"] + self.sent["ba"], 200 * 1600)
+
     def test_failure_detection(self) -> None:
         """All nodes believe a silent member dead in time, and no other member."""
         for index in range(4):

@@ -195,7 +195,12 @@ class Exchanges:
             if peer in self.members.peers:
                 self.warn(peer, error)
         self.outcomes[outcome] += 1
+        self._pass_on_signs_of_life(peer)
         return outcome in (Outcome.EQUAL, Outcome.EXCHANGED)
+
+    def _pass_on_signs_of_life(self, peer: Name) -> None:
+        for name in self._idle.to_tell(peer):
+            self.start(name)
 
     async def _exchange_with(self, peer: Name) -> Outcome:
         messenger, replica = self.messenger, self.replica_set.replica
@@ -354,6 +359,8 @@ class Exchanges:
         """
         if request.blocks:
             self.members.expect_silence(peer)
+        if not request.awaits:
+            self._pass_on_signs_of_life(peer)
         mine = self.messenger.header()
         # Before any answer, the Hello may be older than this process and its disk, so
         # it cannot show that this node has caught up with a serving replica.  The Hello

@@ -153,6 +153,15 @@ class IdleLinks:
         """Whether neither an idle peer nor this node has changed since an exchange."""
         return peer in self._idle_peers() and self._exchanged[peer].digest == digest
 
+    def to_tell(self, peer: Name) -> list[Name]:
+        """
+        List the members that get an idle peer's signs of life from this node at once.
+
+        By the next round these may be so old that the members ask the other site.
+        """
+        is_idle = peer in self._exchanged and peer in self._idle_peers()
+        return neighbours(self._members) if is_idle else []
+
     def thin_out(self, targets: list[Name]) -> list[Name]:
         """Replace the idle peers among the targets of a round by those that are due."""
         idle, sites = self._idle_peers(), self._members.sites
