@@ -99,7 +99,7 @@ class SessionTests(ClusterCase):
 
     def test_deltas_in_parts_are_few_at_a_time(self) -> None:
         """Each holds the store's past: beyond the limit, others wait."""
-        sessions = [self.pull(), self.pull()]
+        sessions = [self.pull(), self.pull(by=parse_name("10.0.0.201:8080"))]
         self.assertNotIn(None, sessions)
         self.assertIsNone(self.pull(by=STRANGER))
         self.assertEqual(self.node(0).sender.sending, 2)
