@@ -78,6 +78,7 @@ class Turn:
         self._clock = clock
         self._began: float | None = None
         self._budget_s = TURN_S
+        self._is_overloaded = False
 
     @property
     def spent(self) -> bool:
@@ -99,14 +100,22 @@ class Turn:
         elif now - self._began > self._budget_s:
             raise Overloaded(TOO_LATE)
 
+    def shorten_next(self) -> None:
+        """
+        Give the next turn less time, because too many requests are in flight.
+
+        A write needs several turns until its answer, so long turns would make it late.
+        """
+        self._is_overloaded = True
+
     def _over(self) -> None:
         # A burst is served in one long turn.  Under lasting overload, short turns serve
         # as many requests, and none of them waits for long.
-        if self.spent:
+        if self.spent or self._is_overloaded:
             self._budget_s = max(self._budget_s / 2, TURN_LEAST_S)
         else:
             self._budget_s = min(self._budget_s * 1.25, TURN_S)
-        self._began = None
+        self._began, self._is_overloaded = None, False
 
 
 class RequestBudget:
@@ -170,6 +179,8 @@ class PortState:
     ) -> None:
         """Check whether a request of a client may begin, or raise ``Overloaded``."""
         self.turn.check()
+        if budget.requests.used >= self.settings.requests_in_flight_max:
+            self.turn.shorten_next()
         self.check_room(connection, budget, body_bytes)
 
     def check_room(

@@ -201,6 +201,17 @@ class TurnTests(CrowdCase):
         self.assertFalse(client.lost)
         self.turns.advance(0)
 
+    def test_turns_are_shorter_at_the_limit_of_requests(self) -> None:
+        """The requests in flight need several turns, and must be answered in time."""
+        state = self.site.state
+        state.clients.requests.take(state.settings.requests_in_flight_max)
+        self.assert_refused(self.ask(GET))
+        state.clients.requests.give_back(state.settings.requests_in_flight_max)
+        self.turns.advance(0)
+        self.assertEqual(self.ask(GET).status, 200)
+        self.turns.rightNow += 0.75 * admission.TURN_S
+        self.assert_refused(self.ask(GET))
+
     def test_turns_are_shorter_during_overload(self) -> None:
         """The time for a turn halves after a refusal and grows again without one."""
         turn = self.site.state.turn
