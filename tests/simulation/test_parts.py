@@ -109,6 +109,16 @@ class SessionTests(ClusterCase):
         self.part(first.session, 2)
         self.assertIsNotNone(self.pull(by=STRANGER))
 
+    def test_one_peer_does_not_take_all_places(self) -> None:
+        """A peer receives one delta at a time, so its unused one gives way."""
+        used, unused = self.pull(), self.pull()
+        assert used is not None and unused is not None
+        self.cluster.advance(0.1)
+        self.part(used.session, 1)
+        self.assertIsNotNone(self.pull(by=STRANGER))
+        self.assertIsInstance(self.part(unused.session, 1), Refused)
+        self.assertIsInstance(self.part(used.session, 2), PartAnswer)
+
     def test_an_abandoned_pull_takes_no_place(self) -> None:
         """Found by `kvs simulate`: a disk that was full, and all refused for 10 s."""
         first, second = self.pull(), self.pull()
