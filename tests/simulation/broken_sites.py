@@ -105,8 +105,8 @@ SITES = (
     _broken(
         "R39",
         "a restarted replica waits for a primary that it takes for a proxy",
-        "if takeover.objector and takeover.stands_in(takeover.objector):",
-        "if False:",
+        "members.liveness.presumes_any(replicas)",
+        "False",
         found="restart_beside_a_stand_in",
     ),
     _broken(

@@ -139,19 +139,6 @@ class Takeover:
         may_run = self.replica_set.of(name).place or members.heard_lately(name)
         return bool(may_run) and name in members.leaving()
 
-    def stands_in(self, name: Name) -> bool:
-        """
-        Whether a member of this site serves, although this node takes it for a proxy.
-
-        After its start, a node believes for some seconds that dead members are alive.
-        """
-        site, members = self.primary_order.site, self.members
-        return (
-            bool(site and self.replica_set.of(name).place)
-            and members.sites.of(name) == site
-            and name not in members.replicas()
-        )
-
     def _is_within_site(self) -> bool:
         """
         Whether this node can become its site's primary without asking other sites.
@@ -184,7 +171,7 @@ class Takeover:
             self._asking = None
             self._next_at = self.runtime.now() + settings.busy_wait_s
         objectors = [n for n, one in zip(names, consents, strict=True) if not one]
-        self.objector = max(objectors, key=self.stands_in, default=None)
+        self.objector = objectors[0] if objectors else None
         if not objectors:
             self.primary_order.take_over(term)
         if self.primary_order.is_primary:

@@ -197,8 +197,6 @@ class RoutingPolicy:
             for name in self.members.replicas():
                 if name != me:
                     self.probes.start(name)
-        if takeover.objector and takeover.stands_in(takeover.objector):
-            return takeover.objector
         return takeover.objector if queue and order.unreachable() else None
 
     def may_send(self, name: Name, request: KeyRequest) -> bool:
