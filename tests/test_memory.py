@@ -59,6 +59,8 @@ class SteadyLoad:
             RedisPort(node, state=PortState(node.settings, node.runtime.clock))
             for node in self.cluster.nodes.values()
         ]
+        for port in self._ports:
+            port.shared.tracer.configure(slow_us=10_000, length=1)
         self._rng = random.Random(1)
 
     def run(self, rounds: int) -> int:
