@@ -72,7 +72,12 @@ def relay(
 
 
 def relay_commands(links: Links, group: int, request: HttpRequest) -> Deferred[Answer]:
-    """Relay a request that may pop, and tell the group whether its answer has left."""
+    """
+    Relay an HTTP request with Redis commands to the process of another group (shard).
+
+    If the commands pop list elements, this process reports whether it has sent the
+    response to the client.  The group then confirms or undoes the pops (R43).
+    """
     ticket = next(links.tickets)
 
     def tell(sent: bool) -> None:
