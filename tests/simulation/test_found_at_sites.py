@@ -117,3 +117,7 @@ class FoundTests(SynchronousTestCase):
     def test_far_condition_at_a_new_twin(self) -> None:
         """The start of a twin, like any start, may cost a condition its second."""
         run(Order(seed=0, runs=1, sites=True).plan(719300031))
+
+    def test_listing_meets_the_successor_of_a_lost_write(self) -> None:
+        """A listing is stale if a key written meanwhile comes after a lost write."""
+        run(Order(seed=0, runs=1, sites=True, groups=True).plan(913001374))

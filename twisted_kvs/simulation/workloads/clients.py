@@ -396,12 +396,17 @@ class Clients:
         causes = Cause.LOST_DISK, Cause.OLD_DISK, Cause.REMOVED, Cause.DOWN
         if not self.testbed.timeline.find(causes, since=0.0):
             return None
+        return self._lost_past(operation) or (
+            None if self._can_be_had(session) else Event.LOST_WRITE
+        )
+
+    def _lost_past(self, operation: Operation) -> Event | None:
+        """Return the excuse of a key listing while a write comes after a lost one."""
         if operation is Operation.KEYS and self.monitor.lost:
-            # A page also depends on what the writers of its keys had read.
             known, writes = self.testbed.known(), self.monitor.oracle.writes.values()
             if not all(leq(w.past, known) for w in writes if covered(w, known)):
                 return Event.LOST_WRITE
-        return None if self._can_be_had(session) else Event.LOST_WRITE
+        return None
 
     def _can_be_had(self, session: Session) -> bool:
         """
@@ -461,7 +466,12 @@ class Clients:
             what=asking.operation,
         )
         if not isinstance(result, Failure):
-            asking.may_be_stale = self.may_be_stale(asking.sent) or asking.may_be_stale
+            asking.may_be_stale = (
+                self.may_be_stale(asking.sent)
+                or asking.may_be_stale
+                # A key may have been written while the listing waited.
+                or self._lost_past(asking.operation)
+            )
             self.monitor.answered(asking, result)
 
     def _runs(self, node: Node) -> bool:
