@@ -117,6 +117,13 @@ SITES = (
     ),
     _broken(
         "R40",
+        "a busy peer counts as far",
+        " + peer_lag_s",
+        "",
+        found="load_is_no_distance",
+    ),
+    _broken(
+        "R40",
         "the search for an ETag outlasts its request",
         " or (delay_s and not request.options.tried)",
         "",

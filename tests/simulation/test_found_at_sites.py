@@ -121,3 +121,7 @@ class FoundTests(SynchronousTestCase):
     def test_listing_meets_the_successor_of_a_lost_write(self) -> None:
         """A listing is stale if a key written meanwhile comes after a lost write."""
         run(Order(seed=0, runs=1, sites=True, groups=True).plan(913001374))
+
+    def test_load_is_no_distance(self) -> None:
+        """Writes still wait for a replica that slow scripts have kept busy for long."""
+        run(Order(seed=0, runs=1).plan(921000151))

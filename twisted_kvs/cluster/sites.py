@@ -86,10 +86,14 @@ class Sites:
         """
         return self.is_far(name) if self.is_solitary else not self.is_local(name)
 
-    def measured(self, peer: Name, asked_at: float) -> None:
-        """Record that a peer has just answered a message sent at ``asked_at``."""
-        now = self._runtime.now()
-        self._round_trips[peer].add(now - asked_at, now)
+    def measured(self, peer: Name, asked_at: float, peer_lag_s: float) -> None:
+        """
+        Record that a peer has just answered a message sent at ``asked_at``.
+
+        :param peer_lag_s: the event loop lag that the peer has last reported.
+        """
+        now, lag_s = self._runtime.now(), self._runtime.turn.lag_s + peer_lag_s
+        self._round_trips[peer].add(now - asked_at, now, lag_s=lag_s)
 
     def round_trip_s(self, peer: Name) -> float:
         """Return the round-trip time to a peer; 0 until it is measured."""

@@ -20,6 +20,8 @@ REST_SHARE, REST_MAX_S = 0.1, 0.01
 """After a reactor turn that took over twice its budget, commands pause for this share
 of the turn's duration, up to the maximum.  An answer to a peer needs several turns,
 none of which should wait for a Lua script."""
+LAG_WINDOW_S = 2.0
+"""Seconds for which a reactor turn that exceeded its budget counts as lag."""
 
 
 class TurnBudget:
@@ -36,6 +38,15 @@ class TurnBudget:
         self._queue: deque[Callable[[], object]] = deque()
         self._held: list[Callable[[], object]] | None = None
         """The work that was enqueued since ``hold``; None if work may begin."""
+        self._lag_s = self._lag_until = 0.0
+
+    @property
+    def lag_s(self) -> float:
+        """
+        The event loop lag: how long clients' commands have lately kept messages
+        waiting; 0 if all turns kept their budget.
+        """
+        return self._lag_s if self._now() < self._lag_until else 0.0
 
     def has_time(self) -> bool:
         """
@@ -107,6 +118,9 @@ class TurnBudget:
         if took_s <= TURN_BUDGET_S and not self._queue:
             self._began = None
             return
+        if took_s > max(TURN_BUDGET_S, self.lag_s / 2):
+            self._lag_s = max(took_s, self.lag_s)
+            self._lag_until = self._now() + LAG_WINDOW_S
         # The reactor polls its sockets before it runs a call that a call has made.
         rest_s = REST_SHARE * took_s if took_s > 2 * TURN_BUDGET_S else 0
         self._clock.callLater(min(rest_s, REST_MAX_S), self._resume)

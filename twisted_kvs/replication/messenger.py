@@ -114,7 +114,7 @@ class Messenger:
             refused = isinstance(error, PeerRefused)
             self._members.failed(peer, asked_at=asked_at, refused=refused)
             raise
-        sites.measured(peer, asked_at)
+        sites.measured(peer, asked_at, self._replica_set.of(peer).lag_s)
         self.heard(peer, reply.boot_id)
         self._members.answered(peer)
         header = getattr(reply.answer, "header", None)
@@ -174,6 +174,7 @@ class Messenger:
             site=self._runtime.settings.site,
             cap=Cap.of(self._runtime.settings),
             bypass=replica.bypass,
+            lag_ms=round(self._runtime.turn.lag_s * 1000),
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -216,6 +217,7 @@ class Messenger:
         state.retired, state.log = header.retired, header.log
         state.wall_us, state.release = header.wall_us, header.release
         state.auth, state.cap, state.bypass = header.auth, header.cap, header.bypass
+        state.lag_s = header.lag_ms / 1000
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())

@@ -94,6 +94,8 @@ class PeerState:
     """The members for which the peer's compaction has not waited (R45)."""
     purged: Bypass | None = None
     """The peer's last ``bypass`` whose outdated values this node has evicted."""
+    lag_s: float = 0.0
+    """The event loop lag that the peer has last reported (R40)."""
     standing: Standing = Standing.LAGGING
     place: int = 0
     """The peer's place in the failover order of the primary; 0: it cannot be the

@@ -30,3 +30,11 @@ class RoundTripTests(SynchronousTestCase):
         """A longer route shows within ten seconds, and a shorter one at once."""
         self.assertEqual(estimate(*[0.001] * 5, *[0.2] * 20), 0.2)
         self.assertEqual(estimate(*[0.2] * 20, 0.001), 0.001)
+
+    def test_lasting_load(self) -> None:
+        """Lag does not change the estimate; a delay beyond the lag raises it."""
+        for took_s, wanted in (0.25, 0.08), (0.5, 0.3):
+            trip = RoundTrip(seconds=0.08)
+            for now in range(30):
+                trip.add(took_s, now, lag_s=0.2)
+            self.assertEqual(trip.seconds, wanted)

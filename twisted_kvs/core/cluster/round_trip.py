@@ -31,8 +31,15 @@ class RoundTrip:
         """Whether the first answers, too few for an estimate, all took longer."""
         return self.seconds is None and limit_s < self._shortest_s < math.inf
 
-    def add(self, took_s: float, now: float) -> None:
-        """Record how long the peer took to answer a message."""
+    def add(self, took_s: float, now: float, *, lag_s: float = 0.0) -> None:
+        """
+        Record how long the peer took to answer a message.
+
+        :param lag_s: how much of that time the load of both nodes can explain.  This
+            part never raises the estimate.
+        """
+        if lag_s and self.seconds is not None and took_s > self.seconds:
+            took_s = max(took_s - lag_s, self.seconds)
         self._answers += 1
         if took_s < self._shortest_s:
             self._shortest_s = took_s

@@ -167,6 +167,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """The sender's cap on its data, to detect differing settings; None: it has none."""
     bypass: Bypass | None = None
     """The members for which the sender's compaction has not waited (R45)."""
+    lag_ms: Natural = 0
+    """The sender's event loop lag, so that its load is not taken for distance (R40)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
