@@ -299,3 +299,7 @@ class FoundTests(SynchronousTestCase):
     def test_pipeline_waits_for_a_catch_up(self) -> None:
         """The wait for a reply is judged by the faults during that wait."""
         run(draw(910001570, tuple(FAULTS)))
+
+    def test_removed_node_starts_as_a_store_of_its_own(self) -> None:
+        """Compaction does not wait for a removed node that was wiped and runs alone."""
+        run(draw(967100337, tuple(FAULTS)))

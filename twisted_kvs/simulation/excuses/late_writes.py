@@ -119,6 +119,8 @@ class LateWrites:
             if name not in cluster.nodes
         ]
         held += [(name, self._had([name])) for name in down]
+        # A removed node that starts empty and without a view is a store of its own.
+        alone = timeline.touched(Cause.NOT_ADDED, since=now)
         for name, vv in held:
             if name in cluster.twins:
                 self._note(vv, self._reported_beside(name), Event.STALE_NODE, late=True)
@@ -126,7 +128,7 @@ class LateWrites:
                 continue
             views = dict.fromkeys(p.node.members.view for p in cluster.processes)
             for view in views:
-                if view.removed(name):
+                if view.removed(name) and name not in alone:
                     out_s = now - self._removed_at.get(name, now)
                     late = out_s >= cluster.settings.leaving_s
                     self._note(vv, self._had(view.members), Event.LOST_WRITE, late=late)
