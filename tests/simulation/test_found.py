@@ -303,3 +303,7 @@ class FoundTests(SynchronousTestCase):
     def test_removed_node_starts_as_a_store_of_its_own(self) -> None:
         """Compaction does not wait for a removed node that was wiped and runs alone."""
         run(draw(967100337, tuple(FAULTS)))
+
+    def test_copies_of_lost_writes_are_given_up(self) -> None:
+        """A disk does not have a write if it has given up the write's copy (R28)."""
+        run(draw(317147277, tuple(FAULTS)))

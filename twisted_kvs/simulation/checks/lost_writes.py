@@ -228,7 +228,9 @@ class LostWriteChecks:
         state = disk._state
         if state is None or state.vv.get(dot[0], 0) < dot[1]:
             return False
-        copied = any(self.has(disk, last) for last in self._copied.get(dot, ()))
+        # The copies may have been given up, too.
+        lasts = self._copied.get(dot, ())
+        copied = any(self.has(disk, last, itself=True) for last in lasts)
         if copied or not above(dot, state.cuts):
             return True
         write = self._oracle.writes[dot]
