@@ -125,3 +125,7 @@ class FoundTests(SynchronousTestCase):
     def test_load_is_no_distance(self) -> None:
         """Writes still wait for a replica that slow scripts have kept busy for long."""
         run(Order(seed=0, runs=1).plan(921000151))
+
+    def test_member_dies_before_it_announces_its_upgrade(self) -> None:
+        """The others keep the protocol of 0.3.0, so ``PUBLISH`` counts at all sites."""
+        run(Order(seed=0, runs=1, sites=True).plan(930000113))

@@ -35,14 +35,26 @@ class SiteChecks:
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._slow_at = -math.inf
         """When a disk or the network was last slow enough to look like distance."""
+        self._upgrading_at = -math.inf
+        """When a member last ran release 0.3.0, or could not announce its upgrade."""
 
     def look(self) -> None:
-        """Record slow disks and messages after a simulation step."""
-        cluster = self._cluster
+        """Record upgrades, slow disks and slow messages after a simulation step."""
+        cluster, now = self._cluster, self._timeline.now
+        if cluster.sites and self.is_upgrading:
+            is_down = cluster.disks.keys() - cluster.nodes.keys()
+            if cluster.speaks or is_down or self._timeline.find(STALE, since=now):
+                self._upgrading_at = now
         if cluster.network.locations:
             delays = [process.disk.delay_s[1] for process in cluster.processes]
             if max([cluster.network.faults.delay_s[1], *delays]) >= LATE_S:
-                self._slow_at = self._timeline.now
+                self._slow_at = now
+
+    @property
+    def is_upgrading(self) -> bool:
+        """Whether nodes may still use the protocol of 0.3.0, which has no sites."""
+        is_recent = self._timeline.now - self._upgrading_at < SETTLED_S
+        return is_recent or bool(self._cluster.speaks)
 
     @property
     def have_primaries(self) -> bool:
@@ -112,7 +124,7 @@ class SiteChecks:
         :param plain: whether no command of the request needs a decision.
         """
         cluster, since = self._cluster, sent - SETTLED_S
-        if not cluster.sites or cluster.speaks or not self._timeline.far_s:
+        if not cluster.sites or self.is_upgrading or not self._timeline.far_s:
             return
         if cluster.settings.redis_local and not plain:
             return
