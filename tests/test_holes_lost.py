@@ -129,6 +129,21 @@ class GivenUpTests(LostWriteCase):
         self.cluster.advance(HEALED_S)
         self.assertFalse(self.flags(client))
 
+    def test_h12_two_processes_under_one_name(self) -> None:
+        """Neither gives up the other's writes, until the other is gone."""
+        self.start(3, k=1, lost_after_s=AFTER_S)
+        self.simulation.injector.twin(0, True)
+        self.cluster.advance(2)
+        client = self.client()
+        for number in range(20):
+            client.put(self.names[1], f"k{number}", "value")
+        self.cluster.advance(HEALED_S)
+        given_up = [p.node.lost_writes.given_up for p in self.cluster.processes]
+        self.assertEqual(given_up, [0] * 4)
+        self.simulation.injector.stop_twin(0)
+        self.cluster.advance(HEALED_S)
+        self.assertGreater(self.nodes()[0].lost_writes.given_up, 0)
+
     def test_h12_a_busy_cluster_heals_too(self) -> None:
         """Clocks are always a little ahead of what has arrived."""
         client = self.lose()

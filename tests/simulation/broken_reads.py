@@ -247,6 +247,14 @@ READS = (
     ),
     Mutation(
         "R28",
+        "two processes under one name give up each other's writes",
+        (("replica_set.of(peer).hears_double", "False"),),
+        test=(
+            "tests.test_holes_lost.GivenUpTests.test_h12_two_processes_under_one_name"
+        ),
+    ),
+    Mutation(
+        "R28",
         "a write is given up while a member may be getting it",
         (("max(since, members.last_loss)", "since"),),
         test=(

@@ -59,6 +59,10 @@ class Peer:
     """When this node learned of the peer's removal from the view; None for a member."""
     restarted_at: float = -math.inf
     """When this node noticed the peer's last restart."""
+    former: tuple[int, float] = (0, 0.0)
+    """The boot id of the peer's previous process, and when another first followed."""
+    doubled_at: float = -math.inf
+    """When the previous process last showed that it runs beside its successor."""
     skip_until: float = 0.0
     """Backoff after a failure: clients' requests avoid the peer until this time, in
     monotonic seconds."""
@@ -383,6 +387,7 @@ class Members:
         restarted = bool(peer.boot_id)
         if restarted:
             peer.restarted_at = peer.heard_at
+            self._detect_double(peer, boot_id)
         peer.boot_id, peer.speaks = boot_id, PROTOCOL_MIN
         peer.skip_until = 0.0
         # A new process may be the primary before it has answered this node.
@@ -390,6 +395,20 @@ class Members:
         if restarted:
             self._log_restart(name, peer)
         return restarted
+
+    def _detect_double(self, peer: Peer, boot_id: int) -> None:
+        """Notice a message of a former process that is too late to be its last one."""
+        former, ended_at = peer.former
+        is_late = peer.heard_at - ended_at > self._runtime.settings.dead_after_s
+        if former not in (boot_id, peer.boot_id):
+            peer.former = peer.boot_id, peer.heard_at
+        elif boot_id == former and is_late:
+            peer.doubled_at = peer.heard_at
+
+    def doubled(self) -> tuple[Name, ...]:
+        """Return the peers under whose names two processes have lately sent."""
+        since = self._runtime.now() - self._runtime.settings.lost_after_s
+        return tuple(sorted(n for n in self.peers if self.peer(n).doubled_at > since))
 
     def _log_restart(self, name: Name, peer: Peer) -> None:
         # Two processes with the same name look like a restart with every message.

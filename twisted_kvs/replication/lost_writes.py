@@ -264,6 +264,8 @@ class LostWrites:
             self.members,
             self.replica_set.replica.durable,
         )
+        if any(replica_set.of(peer).hears_double for peer in members.peers):
+            return False  # This node cannot ask the other process under its name.
         # The last messages of a node that is gone may still be on their way.
         due = max(since, members.last_loss) + self.runtime.settings.lost_after_s
         return (

@@ -175,6 +175,7 @@ class Messenger:
             cap=Cap.of(self._runtime.settings),
             bypass=replica.bypass,
             lag_ms=round(self._runtime.turn.lag_s * 1000),
+            doubled=self._members.doubled(),
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -223,6 +224,14 @@ class Messenger:
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())
         replica.hear_lamport(header.lamport)
         self._replica_set.share_generation()
+        hears_double = self._runtime.me in header.doubled
+        if hears_double and not state.hears_double:
+            self._log.warn(
+                "{peer} hears two processes under this node's name; stop one of the "
+                "two, or give it a name of its own",
+                peer=peer,
+            )
+        state.hears_double = hears_double
         if header.actor == replica.actor and boot_id != self._runtime.boot_id:
             self._log.error(
                 "{peer} uses this node's identity {actor}; continuing under a new "

@@ -96,6 +96,8 @@ class PeerState:
     """The peer's last ``bypass`` whose outdated values this node has evicted."""
     lag_s: float = 0.0
     """The event loop lag that the peer has last reported (R40)."""
+    hears_double: bool = False
+    """Whether the peer hears a second process under this node's name (R28)."""
     standing: Standing = Standing.LAGGING
     place: int = 0
     """The peer's place in the failover order of the primary; 0: it cannot be the

@@ -169,6 +169,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """The members for which the sender's compaction has not waited (R45)."""
     lag_ms: Natural = 0
     """The sender's event loop lag, so that its load is not taken for distance (R40)."""
+    doubled: tuple[Name, ...] = ()
+    """The members under whose names the sender hears two processes (R28)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
