@@ -20,8 +20,10 @@ def _take_part(app):
 
 
 for is_cut in False, True:
+    # The cut may undo the last pop of the first round, so each has its own queue.
+    callbacks = f"callbacks-{is_cut}"
     left, right, callback = map(apps[0].signature, ("left", "right", "callback"))
-    chord([left, right], app=apps[0])(callback.set(queue="callbacks"))
+    chord([left, right], app=apps[0])(callback.set(queue=callbacks))
     parts = [_take_part(app) for app in apps]
     parent = queues[0].enqueue("math.sqrt", 9)
     if is_cut:
@@ -34,4 +36,4 @@ for is_cut in False, True:
         network("heal")
     SimpleWorker(queues[1:]).work(burst=True)
     assert child.get_status() == ("deferred" if is_cut else "finished")
-    assert (queues[0].connection.rpop("callbacks") is None) == is_cut
+    assert (queues[0].connection.rpop(callbacks) is None) == is_cut
