@@ -129,3 +129,7 @@ class FoundTests(SynchronousTestCase):
     def test_member_dies_before_it_announces_its_upgrade(self) -> None:
         """The others keep the protocol of 0.3.0, so ``PUBLISH`` counts at all sites."""
         run(Order(seed=0, runs=1, sites=True).plan(930000113))
+
+    def test_command_in_the_instant_of_a_restart(self) -> None:
+        """A primary that has just restarted has the time limit of a failover (R40)."""
+        run(Order(seed=0, runs=1, sites=True).plan(930000523))

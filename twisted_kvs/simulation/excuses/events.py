@@ -214,6 +214,8 @@ class Timeline:
         if len(self._primary_since) != 1:
             return None
         [(process, began)] = self._primary_since.items()
+        if process not in self._cluster.processes:
+            return None  # It has ended in this simulation step.
         unsteady = self.find((Cause.TWIN, Cause.STOP), since=since, node=process.name)
         return None if unsteady or began > since else process.name
 
