@@ -307,3 +307,7 @@ class FoundTests(SynchronousTestCase):
     def test_copies_of_lost_writes_are_given_up(self) -> None:
         """A disk does not have a write if it has given up the write's copy (R28)."""
         run(draw(317147277, tuple(FAULTS)))
+
+    def test_http_retry_meets_slow_scripts(self) -> None:
+        """A busy node may answer an HTTP request with 503."""
+        run(draw_groups(931005639, tuple(FAULTS), merging=False))

@@ -102,6 +102,10 @@ class RefusalChecks:
         if isinstance(result, RefusedCommand) and "has not caught up" in str(result):
             needs |= Requires.REPLICA  # Its node has waited in vain for the data (R15).
         allowed = self._allowed(node, sent, needs)
+        if isinstance(result, Overloaded) and not allowed[ErrorKind.TRY_AGAIN]:
+            # Only over HTTP: a Redis client waits for a busy node.
+            busy = self._timeline.find((Cause.BUSY,), since=sent)
+            allowed[ErrorKind.TRY_AGAIN] = busy
         part = "decisions" if needs & (Requires.ANSWER | Requires.REPLICA) else "plain"
         self._verdicts.judges(
             f"answers: {part}", next(filter(None, allowed.values()), None)
