@@ -311,3 +311,7 @@ class FoundTests(SynchronousTestCase):
     def test_http_retry_meets_slow_scripts(self) -> None:
         """A busy node may answer an HTTP request with 503."""
         run(draw_groups(931005639, tuple(FAULTS), merging=False))
+
+    def test_renewals_that_cancel_out(self) -> None:
+        """They keep the timestamp of a value that is a millisecond old (R31)."""
+        run(draw(337083927, tuple(FAULTS)))

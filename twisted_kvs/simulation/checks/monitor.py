@@ -259,6 +259,7 @@ class Monitor:
             # Only the commands tell whether a CRDT got a new TTL: see ``crdts``.
             old = version.is_seal or again or version.key in self.oracle.merging
             old = old or version.dot in self.renewals.raised | self.oracle.evictions
+            old = old or version.dot in self.renewals.unchanged
             if not (old or is_hidden(self.oracle, version)):
                 self._check_stamp(version)
         if version.value in self.conditions and not again:

@@ -57,6 +57,9 @@ class RenewalChecks:
         self.raised: set[Dot] = set()
         """Writes whose timestamp was raised to just after a sibling that they could not
         replace."""
+        self.unchanged: set[Dot] = set()
+        """Writes that equal one made a simulation step earlier at most: repeats, or
+        TTL changes that cancel out, such as EXPIRE and PERSIST in one pipeline."""
         self._executed: set[Words] = set()
         """The TTL commands that have gone into a version, to notice one that reported
         success and wrote nothing."""
@@ -136,6 +139,8 @@ class RenewalChecks:
         # A write that is sent again, or copied back, may get the same microsecond.
         is_new = abs(now_us - write.ts) <= STEP_S * 1e6
         is_same = all(one.expires == write.expires for one in had)
+        if had and is_new and is_same:
+            self.unchanged.add(write.dot)
         if not had or (is_new and (is_same or _is_replaced(had, here))):
             self._demand_no_renewal(write, writes)
             return
