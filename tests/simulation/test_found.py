@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.cluster.members import Members
 from twisted_kvs.simulation.fault_kinds import FAULTS
 from twisted_kvs.simulation.group_histories import draw_groups
 from twisted_kvs.simulation.histories import Plan, draw, draw_merging, run
@@ -306,6 +307,8 @@ class FoundTests(SynchronousTestCase):
 
     def test_copies_of_lost_writes_are_given_up(self) -> None:
         """A disk does not have a write if it has given up the write's copy (R28)."""
+        # Only two unnoticed processes under one name give up each other's copies.
+        self.patch(Members, "doubled", lambda _: ())
         run(draw(317147277, tuple(FAULTS)))
 
     def test_http_retry_meets_slow_scripts(self) -> None:

@@ -397,7 +397,7 @@ class Members:
         return restarted
 
     def _detect_double(self, peer: Peer, boot_id: int) -> None:
-        """Notice a message of a former process that is too late to be its last one."""
+        """Mark a peer as running twice if its old process goes on sending."""
         former, ended_at = peer.former
         is_late = peer.heard_at - ended_at > self._runtime.settings.dead_after_s
         if former not in (boot_id, peer.boot_id):
