@@ -124,7 +124,8 @@ class Probe:
         self._selector = selectors.DefaultSelector()
         self._writer = self._line(nodes[0])
         self._readers = [self._line(node) for node in nodes]
-        self._rng = random.Random(0)
+        # Not seeded: a second probe would find the keys of the first one at once.
+        self._rng = random.Random()
 
     def _line(self, node: Address) -> _Line:
         made = socket.create_connection(node, LOST_S)
