@@ -1,5 +1,5 @@
 """
-CPU time of a node for commands on values that merge: against a SET, and by their size.
+CPU time of a node for commands on CRDTs: against a SET, and by their size.
 """
 
 from __future__ import annotations

@@ -95,7 +95,7 @@ def primary_first(nodes: list[Node]) -> list[Node]:
 
 
 def _hop(nodes: list[Node], plan: Plan) -> Iterator[Row]:
-    """Load a replica that forwards its commands, and the one that decides."""
+    """Load a replica that forwards its commands, and the primary."""
     nodes = primary_first(nodes)
     fill(nodes[0], 500)
     for name, command in COMMANDS.items():
@@ -104,7 +104,7 @@ def _hop(nodes: list[Node], plan: Plan) -> Iterator[Row]:
                 Order(servers, command, plan.seconds, keys=500, connections=connections)
                 for servers in (nodes[::-1], nodes)
             )
-            yield _pairs(hop, direct, "at the deciding one", plan).cpu(
+            yield _pairs(hop, direct, "at the primary", plan).cpu(
                 f"redis.hop_{name.lower()}_{connections}",
                 f"a {name} at another replica, connections: {connections}",
             )

@@ -1,5 +1,5 @@
 """
-The known ways to get replication wrong, continued: values that merge (R32 to R34).
+The known ways to get replication wrong, continued: CRDTs (R32 to R34).
 
 The last of three replicas is the one that is away.
 """

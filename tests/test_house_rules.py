@@ -47,6 +47,14 @@ RULES = (
         "twisted_kvs/node.py\nclass Database(Utility):\n",
     ),
     Rule(
+        "the field's word is primary, CRDT, history or scenario",
+        "",
+        r"(?i)replica that decides|decider|values? that merges?|merging value"
+        r"|\b(?:storm|stor(?:y|ies))",
+        "tests/test_node.py\n# Ask the replica that decides.\n",
+        "tests/test_node.py\n# The primary decides; see the history.\n",
+    ),
+    Rule(
         "a module has at most 600 lines",
         "",
         r"\A(?:.*\n){602}",

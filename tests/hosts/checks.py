@@ -251,7 +251,7 @@ class Check:
 
     def _may_be_loose(self, request: Request, write: Write | None) -> bool:
         """Return whether there may be a version of it that no answer has named."""
-        if write is None or request.asked.phase == "storm":
+        if write is None or request.asked.phase == "faults":
             return True
         if request.ended - request.asked.at > TRY_S:
             return True

@@ -2,7 +2,7 @@
 What happens to hosts while clients ask: drawn from a seed, done, and undone.
 
 A plan is drawn first and can be printed; every fault in it begins and ends within its
-storm.  Only one fault at a time concerns a process, an interface, a line or the links.
+phase.  Only one fault at a time concerns a process, an interface, a line or the links.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ ASKED_THOUGH_AWAY = 0.05
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """One fault; times are seconds from the beginning of the storm."""
+    """One fault; times are seconds from the beginning of its phase."""
 
     kind: str
     hosts: tuple[int, ...]
@@ -47,7 +47,7 @@ def draw_plan(
     rng: random.Random, hosts: int, length_s: float, *, clocks: bool
 ) -> list[Fault]:
     """
-    Draw the faults of one storm, at least one.
+    Draw the faults of one phase, at least one.
 
     :param clocks: whether clocks may be set wrong.
     """
@@ -121,7 +121,7 @@ class FaultInjector:
         access = host.within if within else self._network.over(host)
         return Way(host.name, access, within)
 
-    def storm(self, plan: Sequence[Fault]) -> None:
+    def inject(self, plan: Sequence[Fault]) -> None:
         """Let a plan happen; returns when all of it has ended."""
         began = time.monotonic()
         events = [(fault.begins_s, n, True) for n, fault in enumerate(plan)]

@@ -15,7 +15,7 @@ from typing import Literal
 
 import msgspec
 
-Phase = Literal["storm", "quiet", "sweep"]
+Phase = Literal["faults", "quiet", "sweep"]
 """Under faults; under load when all is well; the readings in between."""
 
 

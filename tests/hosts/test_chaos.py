@@ -33,8 +33,8 @@ from .history import Agreed, Began, Done, Generations, History, Late, Phase
 from .host_case import HostCase
 
 MINUTES = float(os.environ.get("KVS_HOST_MINUTES", "2"))
-STORMS = 2
-STORM_S = 8.0
+FAULT_PHASES = 2
+FAULT_PHASE_S = 8.0
 QUIET_S = SETTLES_S + 1
 AGREES_S = 20.0
 """Far above what is promised, so that a late agreement is seen as such."""
@@ -116,14 +116,14 @@ class Run:
         ]
 
     def do(self) -> None:
-        """Run all storms, each until all agree, with quiet times between them."""
+        """Run each phase of faults until all nodes agree, between quiet phases."""
         clocks = self.seed % CLOCKS == 0
         self._let_ask("quiet", partial(time.sleep, QUIET_S))
-        for storm in range(STORMS):
-            plan = draw_plan(self._rng, len(self._hosts), STORM_S, clocks=clocks)
-            self._let_ask("storm", partial(self.injector.storm, plan))
+        for number in range(FAULT_PHASES):
+            plan = draw_plan(self._rng, len(self._hosts), FAULT_PHASE_S, clocks=clocks)
+            self._let_ask("faults", partial(self.injector.inject, plan))
             self.history.add(Done(at=self.history.now(), what="calm", nodes=[]))
-            if not self._agree(storm):
+            if not self._agree(number):
                 break
             if any(fault.kind == "wipe" for fault in plan):
                 # Writes that only this node had are gone; no node could give them.
@@ -147,7 +147,7 @@ class Run:
             for client in self._clients:
                 client.wait()
 
-    def _agree(self, storm: int) -> bool:
+    def _agree(self, number: int) -> bool:
         """
         Read everything everywhere until all show the same, and are sure.
 
@@ -161,7 +161,7 @@ class Run:
                 time.sleep(POLL_S)
                 continue
             sweeps += 1
-            session = f"sweep-{storm}-{sweeps}"
+            session = f"sweep-{number}-{sweeps}"
             if all(self._same(key, session) for key in self._keys):
                 self.history.add(Agreed(at=self.history.now(), sweep=session))
                 return True

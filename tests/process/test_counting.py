@@ -71,7 +71,7 @@ class CountingTests(CuttableCase):
     """Clients of three replicas increment one key."""
 
     def test_some(self) -> None:
-        """The replica that decides is cut off once, and killed once."""
+        """The primary is cut off once, and killed once."""
         self.count(150, [("cut", 0), ("kill", 0)])
 
     def test_many(self) -> None:

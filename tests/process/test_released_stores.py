@@ -47,7 +47,7 @@ class SingleTests(ReleasedCase):
         self.open(WITH_GROUPS)
 
     def test_assumed_version(self) -> None:
-        """A store of format 4 has merging values; its node can be rolled back."""
+        """A store of format 4 has CRDTs; its node can be rolled back."""
         node, replies = self.open(ASSUMING)
         self.start_released(node)
         wait_ready(node)

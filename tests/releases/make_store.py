@@ -86,7 +86,7 @@ CRDT_WRITES = (
     *("3:SET redis/text other", "3:INCR crdt/counter", "15:HSET crdt/hash in 15"),
     f"15:EXPIREAT crdt/hash {FAR}",
 )
-"""Merging values, names of any bytes and other databases; see ``parse_command``."""
+"""CRDTs, names of any bytes and other databases; see ``parse_command``."""
 SIDE_WRITES = (
     *("INCRBY crdt/counter 1{side}0", "HINCRBY crdt/hash a 100", "3:INCR crdt/counter"),
     *("HSET crdt/hash {side} v", "SADD crdt/set {side}", "ZINCRBY crdt/zset 1 b"),

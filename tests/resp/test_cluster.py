@@ -32,7 +32,7 @@ class ShardTests(ShardCase):
     """Which nodes are listed."""
 
     def test_all_agree(self) -> None:
-        """Every node lists all members, with the replica that decides as master."""
+        """Every node lists all members, with the primary as master."""
         self.open()
         for at in range(4):
             self.assert_shard(at, 0, 1, 2, 3)

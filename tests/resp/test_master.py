@@ -57,8 +57,8 @@ class MasterCase(RedisCase):
 class QuestionTests(MasterCase):
     """Which node is named."""
 
-    def test_decider(self) -> None:
-        """All nodes name the replica that decides, which accepts the role."""
+    def test_primary(self) -> None:
+        """All nodes name the primary, which accepts the role."""
         self.open()
         self.assertEqual([self.master(at) for at in range(4)], ["10.1.0.0:6379"] * 4)
         self.assertEqual(self.master(1, "::ffff:10.1.0.1"), "10.1.0.0:6379")
@@ -87,7 +87,7 @@ class QuestionTests(MasterCase):
         self.assertEqual(self.master(1, "192.168.0.1"), "192.168.0.1:6379")
 
     def test_doubt(self) -> None:
-        """A node names itself if its client may be unable to use the decider."""
+        """A node names itself if its client may be unable to use the primary."""
         for primary, own in (
             (None, default(1)),
             (RedisAddress(), default(1)),
@@ -112,8 +112,8 @@ class QuestionTests(MasterCase):
         self.open(announced(0), redis_local=True)
         self.assertEqual(self.master(1), "10.1.0.1:6379")
 
-    def test_silent_decider(self) -> None:
-        """A dead or frozen decider is not named, even before it is believed dead."""
+    def test_silent_primary(self) -> None:
+        """A dead or frozen primary is not named, even before it is believed dead."""
         for frozen in (False, True):
             self.open()
             if frozen:
@@ -124,7 +124,7 @@ class QuestionTests(MasterCase):
             self.cluster.advance(5)
             self.assertEqual(self.master(2), "10.1.0.1:6379")
 
-    def test_draining_decider(self) -> None:
+    def test_draining_primary(self) -> None:
         """No node names one that is about to stop."""
         self.open()
         self.port_of(0).state.drain()
@@ -162,8 +162,8 @@ class SwitchTests(MasterCase):
         messages: list[Any] = line.received()
         return [message[-1].split()[3].decode() for message in messages]
 
-    def test_killed_decider(self) -> None:
-        """Subscribers get a live node within a second, and then the next decider."""
+    def test_killed_primary(self) -> None:
+        """Subscribers get a live node within a second, and then the next primary."""
         self.open()
         line = self.subscribe(2)
         self.cluster.kill(self.names[0])
@@ -172,31 +172,31 @@ class SwitchTests(MasterCase):
         hosts = first + self.heard(line, 1)
         self.assertIn(hosts, (["10.1.0.1"], ["10.1.0.2", "10.1.0.1"]))
 
-    def test_dead_decider(self) -> None:
-        """Subscribers get a live node after one probe, and later the next decider."""
+    def test_dead_primary(self) -> None:
+        """Subscribers get a live node after one probe, and later the next primary."""
         self.open()
         line, by_pattern = self.subscribe(2), self.connect(2)
         by_pattern.ask("PSUBSCRIBE", "*")
         self.cluster.kill(self.names[0])
-        # A refused connection would name the next decider at once.
+        # A refused connection would name the next primary at once.
         for at in (1, 2, 3):
             self.simulation.injector.cut(0, at)
         self.cluster.advance(2.1)
         told = [b"+switch-master", b"kvs 10.1.0.0 6379 10.1.0.2 6379"]
         self.assertEqual(line.received(), [[b"message", *told]])
         self.assertEqual(by_pattern.received(), [[b"pmessage", b"*", *told]])
-        # They hear of this node again if it believes the decider dead before that.
+        # They hear of this node again if it believes the primary dead before that.
         self.assertIn(self.heard(line, 10), (["10.1.0.1"], ["10.1.0.2", "10.1.0.1"]))
 
-    def test_frozen_decider(self) -> None:
-        """A decider that is silent without closing its connections is replaced, too."""
+    def test_frozen_primary(self) -> None:
+        """A primary that is silent without closing its connections is replaced, too."""
         self.open()
         line = self.subscribe(2)
         self.simulation.injector.pause(0, 20_000)
         self.assertEqual(self.heard(line, 5)[-1:], ["10.1.0.1"])
 
     def test_short_stall(self) -> None:
-        """A decider that is slow for a moment stays."""
+        """A primary that is slow for a moment stays."""
         self.open()
         line = self.subscribe(2)
         self.simulation.injector.pause(0, 1100)

@@ -1,4 +1,4 @@
-"""All Redis commands have one order while the replica that decides answers (R30)."""
+"""All Redis commands have one order while the primary answers (R30)."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ class HealthyTests(OrderCase):
 
 
 class FailureTests(OrderCase):
-    """Plain commands go on when the replica that decides does not answer."""
+    """Plain commands go on when the primary does not answer."""
 
     def assert_available(self) -> None:
         """Check that old and new clients of all other nodes are answered in time."""

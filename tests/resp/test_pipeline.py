@@ -13,7 +13,7 @@ from twisted_kvs.simulation.world.redis_client import (
 
 
 class PipelineTests(RedisCase):
-    """Pipelines at the replica that decides, at another one, and at a proxy."""
+    """Pipelines at the primary, at another one, and at a proxy."""
 
     def setUp(self) -> None:
         self.start(4, compact_interval_s=3600)

@@ -1,5 +1,5 @@
 """
-Ways to break the rules for values that merge; they are tried on histories of those.
+Ways to break the rules for CRDTs; they are tried on histories of those.
 
 ``python -m tests.simulation.mutations`` prints the checker that notices each.
 """
@@ -21,7 +21,7 @@ def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
 MERGES = (
     _broken(
         "R32",
-        "the latest sibling of a merging value wins",
+        "the latest sibling of a CRDT wins",
         "    if len(ranked) == 1:\n",
         "    if ranked:\n",
     ),
@@ -81,7 +81,7 @@ MERGES = (
     ),
     _broken(
         "R33",
-        "a plain write over a merging value does not say what it removes",
+        "a plain write over a CRDT does not say what it removes",
         "merges(value) or (siblings and has_crdt(siblings))",
         "merges(value)",
     ),

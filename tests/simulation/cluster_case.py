@@ -23,13 +23,13 @@ class ClusterCase(SynchronousTestCase):
         self.start(4, k=3)  # names[0] to names[2] are replicas, names[3] is a proxy
         client = self.client()
         client.put(self.names[0], "key", "value")
-        self.storm.weather.partition(0b0001)  # the first node against all others
+        self.simulation.injector.partition(0b0001)  # the first node against all others
         self.cluster.advance(5)  # seconds
-        self.storm.weather.heal()
+        self.simulation.injector.heal()
         self.assertEqual(client.get(self.names[3], "key"), "value")
 
-    ``simulation`` has every fault as a method, ``cluster`` nodes, disks and network,
-    and ``node(0)`` is a real ``Node``.
+    ``simulation`` injects the faults, ``cluster`` has nodes, disks and network, and
+    ``node(0)`` is a real ``Node``.
     """
 
     older = False

@@ -38,7 +38,7 @@ SCENARIOS = {
     "join_by_seeds": "before it has joined",
     "rejoin_with_empty_disk": "a removed node may join",
 }
-"""Each story, and words of the mutation that it is for."""
+"""Each scenario, and words of the mutation that it is for."""
 WRITTEN = {
     **{words: f"{scenario} 0 0" for scenario, words in SCENARIOS.items()},
     "shortest renewal": (

@@ -504,7 +504,7 @@ class ReplayTests(SynchronousTestCase):
     """One seed replays everything."""
 
     def trace(self, seed: int) -> int:
-        """Hash every message of a storm."""
+        """Hash every message of a history."""
         simulation = Simulation(nodes=4, seed=seed)
         history = seeded(9, REQUESTS | CUTS | NOISE | KILLS | CLOCKS, size=120)
         simulation.run(history)

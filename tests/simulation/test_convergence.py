@@ -179,7 +179,7 @@ class NodeTests(HistoryCase):
     seeds = 8
 
     def run_one(self, history: list[Op], shape: Shape) -> Counter[str]:
-        """Run a storm in which every delta of two versions has parts."""
+        """Run a history in which every delta of two versions has parts."""
         return Simulation(TUNED, older=False, sites=None, **shape).run(history).events
 
     def test_deltas_in_many_parts_and_roles_that_change(self) -> None:

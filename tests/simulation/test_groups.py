@@ -282,7 +282,7 @@ class FamilyTests(ExcuseCase):
         self.assertEqual(numbers, {0, 1, 2, 3})
 
     def test_every_moment_is_awaited(self) -> None:
-        """Each state that is worth a split is drawn, with a story that leads to it."""
+        """Each state that is worth a split is drawn, with a scenario leading to it."""
         ops = [op for seed in range(300) for op in draw_groups(seed).history]
         self.assertEqual(
             {op[1] for op in ops if op[0] == "split_at_state"}, set(MOMENTS)

@@ -69,7 +69,7 @@ class MutationTests(SynchronousTestCase):
             self.assertTrue(names and names <= OPERATIONS.keys(), words)
 
     def test_each_story_catches_what_it_is_for(self) -> None:
-        """Each story alone reveals its hole; only the profile ``long`` tries all."""
+        """Each scenario alone reveals its hole; the profile ``long`` tries all."""
         step = max(1, 500 // settings().max_examples)
         for scenario, hole in list(SCENARIOS.items())[::step]:
             caught = check(named(hole), seed=1, limit=300)

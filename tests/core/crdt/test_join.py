@@ -1,4 +1,4 @@
-"""Laws of the join of merging values (R32), also after they have forgotten (R34)."""
+"""Laws of the join of CRDTs (R32), also after they have forgotten (R34)."""
 
 from __future__ import annotations
 

@@ -82,7 +82,7 @@ class RaceTests(ChangeCase):
                 self.cluster.advance(0.005)
 
     def test_a_full_disk(self) -> None:
-        """If the disk of the deciding replica is full, the next replica decides."""
+        """If the disk of the primary is full, the next replica decides."""
         for full in (True, False):
             self.simulation.injector.full(0, full)
             for number in range(40):
@@ -102,7 +102,7 @@ class RaceTests(ChangeCase):
                 self.simulation.injector.full(0, number % 100 == 20)
 
     def test_next_replica_knows_earlier_decisions(self) -> None:
-        """The deciding replica may stop right after its answer."""
+        """The primary may stop right after its answer."""
         for number in range(40):
             one, two = (Write(f"k{number}", value, NO_VALUE) for value in (b"1", b"2"))
             first = self.names.index(self.node(3).writes._primary_order.queue()[0])

@@ -73,7 +73,7 @@ class GivenUpKeyTests(ExcuseCase):
 
 
 class ListedCounterTests(ExcuseCase):
-    """A session covers the merging values in a list."""
+    """A session covers the CRDTs in a list."""
 
     def setUp(self) -> None:
         """Let a client see an increment that the last replica lacks."""

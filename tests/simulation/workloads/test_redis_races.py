@@ -16,7 +16,7 @@ from twisted_kvs.simulation.model.linearizability import (
 from twisted_kvs.simulation.simulation import Simulation
 
 RACES = 5
-"""In each cluster; the checks of a storm get slower with every write."""
+"""In each cluster; the checks of a history get slower with every write."""
 
 
 class HealthyTests(SynchronousTestCase):
@@ -38,7 +38,7 @@ class HealthyTests(SynchronousTestCase):
         self.assertEqual(simulation.events["order found"], RACES)
 
     def test_spread(self) -> None:
-        """Found by seed 700055: the replica that decides passes no command on."""
+        """Found by seed 700055: the primary passes no command on."""
         simulation = Simulation(SPREAD, nodes=3)
         for draw in range(RACES):
             simulation.redis_races.race(draw, 0, False)

@@ -45,14 +45,14 @@ NOTHING = Told(None, {}, "", "", 0)
 """What a client knows that has read nothing."""
 
 
-class Tale:
-    """A history of two replicas, told line by line; a second passes with each."""
+class WrittenHistory:
+    """A history of two replicas that a test writes; each record takes a second."""
 
     def __init__(self) -> None:
         """Begin."""
         self.records: list[Record] = [Began(at=0, seed=0, nodes=NODES, replicas=2)]
         self._codec = PayloadCodec(Secrets([DEFAULT_SECRET]))
-        self.phase: Phase = "storm"
+        self.phase: Phase = "faults"
         """Of what is read."""
         self._retired = NOBODY
         self._now = 0.0
@@ -92,14 +92,14 @@ class Tale:
 
     def lose(self, value: str, *, given: Told = NOTHING) -> None:
         """Record a write to the first node that was not answered."""
-        asked = self._ask(value, 0, given, phase="storm")
+        asked = self._ask(value, 0, given, phase="faults")
         self.records.append(
             Unanswered(at=asked.at + 0.01, number=asked.number, error="none")
         )
 
     def refuse(self, value: str, message: str) -> None:
         """Record a write that the first node answered with 503."""
-        asked = self._ask(value, 0, NOTHING, phase="storm")
+        asked = self._ask(value, 0, NOTHING, phase="faults")
         at, number = asked.at + 0.01, asked.number
         self.records.append(Answered(at=at, number=number, status=503, message=message))
 
@@ -147,7 +147,7 @@ class Tale:
         self.phase = "sweep"
         for at, shown in enumerate((first, second or first)):
             self.get(shown, at=at)
-        self.phase = "storm"
+        self.phase = "faults"
         self.records.append(Agreed(at=self._now, sweep="sweep"))
 
     def pass_by(self, seconds: float) -> None:
