@@ -127,8 +127,9 @@ class ProductionTests(ProcessCase):
 
     def test_move(self) -> None:
         """While the cluster moves to new machines, no read misses a stored key."""
-        blocks = read_commands(PROJECT / "docs/guide/production.md")
-        first, new = blocks[:2], [one for one in blocks if "test_move" in one.setting]
+        first = read_commands(PROJECT / "docs/guide/production.md")[:2]
+        blocks = read_commands(PROJECT / "docs/operations/deployment.md")
+        new = [one for one in blocks if "test_move" in one.setting]
         shown = f"no key was missing {MOVE_KEYS}"
         changes = changes_for_this_machine()[1]
         # On a busy machine, `kvs remove` may refuse and must be run again.
